@@ -43,10 +43,7 @@ lockattr-macros = { path = "crates/lockattr-macros" }
 lockattr-runtime = { path = "crates/lockattr-runtime" }
 
 [profile.dev]
-debug = "line-tables-only"
-
-[profile.dev.build-override]
-debug = "line-tables-only"
+debug = false
 
 [workspace]
 TOML

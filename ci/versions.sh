@@ -53,10 +53,7 @@ $drivers
 tokio = { version = "1", features = ["macros", "rt", "time"] }
 
 [profile.dev]
-debug = "line-tables-only"
-
-[profile.dev.build-override]
-debug = "line-tables-only"
+debug = false
 
 [workspace]
 TOML
