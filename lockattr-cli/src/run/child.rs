@@ -34,31 +34,11 @@ impl Group {
         }
     }
 
-    /// Whether all have ended. That may read a file for each process of the machine.
-    pub(crate) fn is_empty(self) -> bool {
-        self.is_collected() || self.is_dead().unwrap_or(false)
-    }
-
     /// Whether all have ended, and nothing is left of them.
     pub(crate) fn is_collected(self) -> bool {
         // The first process of a container inherits those whose parents have gone, and has to collect them.
         while let Ok(Some(_)) = waitpgid(self.0, WaitOptions::NOHANG) {}
         test_kill_process_group(self.0) == Err(Errno::SRCH)
-    }
-
-    /// Whether all members are zombies: the first process of a container may never collect them. `None` where that cannot be seen.
-    fn is_dead(self) -> Option<bool> {
-        let group = self.0.as_raw_pid().to_string();
-        let lives = |process: fs::DirEntry| {
-            let status = fs::read_to_string(process.path().join("stat")).ok()?;
-            // Behind the name, which may have anything in it: state, parent, group (proc_pid_stat(5)).
-            let mut fields = status.rsplit_once(')')?.1.split_whitespace();
-            let state = fields.next()?;
-            Some(fields.nth(1)? == group && !matches!(state, "Z" | "X"))
-        };
-        let mut processes = fs::read_dir("/proc").ok()?.flatten().peekable();
-        processes.peek()?;
-        Some(!processes.any(|process| lives(process).unwrap_or(false)))
     }
 }
 

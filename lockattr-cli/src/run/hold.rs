@@ -1,6 +1,6 @@
 //! The time the command runs: signals and the terminal for it, and its end when the lock is lost.
 //!
-//! Invariant: with `--on-lost kill` nothing of the command's group runs when the lease has run out.
+//! Invariant: with `--on-lost kill` nothing of the job runs when the lease has run out.
 
 use std::io::{IsTerminal as _, stdin, stdout};
 use std::process::Command;
@@ -10,7 +10,8 @@ use std::{io, mem};
 use lockattr::{Held, LockError, LossCause, Moment};
 use rustix::process::{Signal, WaitStatus, getpgrp, getsid, kill_current_process_group};
 
-use super::child::{Child, Event, Group, until};
+use super::child::{Child, Event, until};
+use super::job::{Job, new_tag};
 use super::report::Say;
 use super::signals::Signals;
 use super::terminal::{Terminal, suspend};
@@ -26,6 +27,8 @@ const LOOK: Duration = Duration::from_millis(20);
 const LOOK_CLOSELY: Duration = Duration::from_secs(1);
 /// How long a killed process may take to be gone.
 const DYING: Duration = Duration::from_secs(1);
+/// The signals that ask a process to exit.
+const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// How the command ended.
 pub(super) struct Ended {
@@ -36,7 +39,7 @@ pub(super) struct Ended {
     pub(super) is_stopped: bool,
 }
 
-/// Runs the command until it and its group have ended.
+/// Runs the command until all processes of its job have ended.
 pub(super) async fn hold(
     held: &Held,
     options: &Run,
@@ -51,12 +54,14 @@ pub(super) async fn hold(
     // it then.
     let is_interactive = stdin().is_terminal() && stdout().is_terminal();
     let takes_terminal = is_interactive && terminal.as_ref().is_some_and(Terminal::is_ours);
-    let child = Child::start(command(held, options, store, takes_terminal)?).await?;
+    let (mut command, tag) = (command(held, options, store, takes_terminal)?, new_tag());
+    command.env(&tag, "1");
+    let child = Child::start(command).await?;
     let mut running = Running {
         held,
         options,
         say,
-        group: child.group,
+        job: Job::new(child.group, tag),
         terminal,
         watchdog,
         lease: Duration::ZERO,
@@ -99,7 +104,7 @@ struct Running<'a> {
     held: &'a Held,
     options: &'a Run,
     say: Say,
-    group: Group,
+    job: Job,
     terminal: Option<Terminal>,
     watchdog: Watchdog,
     /// How long the lock lasts after a renewal, which may be less than was asked for: ZooKeeper has a limit.
@@ -129,7 +134,7 @@ impl Running<'_> {
                 signal = signals.next() => self.pass_on(signal),
                 event = child.next() => match event {
                     // A signal that was passed on may have resumed it since.
-                    Event::Stopped(signal) if self.group.is_stopped() => self.stopped(signal).await,
+                    Event::Stopped(signal) if self.job.group.is_stopped() => self.stopped(signal).await,
                     Event::Stopped(_) => {}
                     Event::Ended(status) => {
                         // The watchdog may have killed it for a lost lock while this process was stopped.
@@ -137,6 +142,11 @@ impl Running<'_> {
                         ended = Some((status, self.lost.is_some() && self.options.on_lost == OnLost::Kill));
                         self.take_terminal_back(status);
                         if self.end == End::Open {
+                            // A shell that dies of a signal does not forward it.
+                            let signal = status.terminating_signal().and_then(Signal::from_named_raw);
+                            if let Some(signal) = signal.filter(|signal| TERMINATING.contains(signal)) {
+                                self.deliver(signal, Job::send_to_orphans);
+                            }
                             self.end = End::Left(Moment::now() + self.grace());
                         }
                     }
@@ -164,7 +174,7 @@ impl Running<'_> {
             Ok(()) => {
                 // The lease lasts a tenth longer than this process relies on the lock. The watchdog gets half of that.
                 let latest = if kills { Moment::now() + left + self.lease / 20 } else { Moment::NEVER };
-                return self.watchdog.expect(self.group, latest);
+                return self.watchdog.expect(&self.job, latest);
             }
             // Another holder may have it already. The command still has time to end, as `break` announces.
             Err(LockError::Lost { cause: cause @ LossCause::NotOurs, .. }) => (cause.to_string(), grace),
@@ -188,9 +198,9 @@ impl Running<'_> {
     fn ask_to_end(&mut self, time_left: Duration) {
         let at = Moment::now() + time_left;
         self.end = End::Asked(at);
-        self.watchdog.expect(self.group, at + self.lease / 20);
+        self.watchdog.expect(&self.job, at + self.lease / 20);
         if !time_left.is_zero() {
-            self.pass_on(Signal::TERM);
+            self.deliver(Signal::TERM, Job::send);
         }
     }
 
@@ -207,21 +217,23 @@ impl Running<'_> {
             }
             End::Asked(at) if at <= now => {
                 self.end = End::Killed(now);
-                self.send(Signal::KILL);
+                self.deliver(Signal::KILL, Job::send);
             }
+            // A process may have changed its group during the scan.
+            End::Killed(_) => drop(self.job.send(Signal::KILL)),
             _ => {}
         }
     }
 
-    /// Whether nothing of the group runs any more.
+    /// Whether nothing of the job runs any more.
     fn is_alone(&mut self) -> bool {
         let now = Moment::now();
         let is_due = matches!(self.end, End::Left(at) if at <= now);
-        if now < self.next_close_look && !is_due {
-            return self.group.is_collected();
+        if now < self.next_close_look && !is_due && !self.job.may_have_exited() {
+            return false;
         }
         self.next_close_look = now + LOOK_CLOSELY;
-        self.group.is_empty()
+        self.job.has_exited()
     }
 
     /// Whether the group has members that cannot be killed, such as processes of another user.
@@ -244,17 +256,23 @@ impl Running<'_> {
         }
     }
 
-    fn pass_on(&self, signal: Signal) {
-        self.send(signal);
-        if ![Signal::USR1, Signal::USR2].contains(&signal) {
-            // A stopped process would not hear it.
-            self.send(Signal::CONT);
-        }
+    /// Forwards a signal. A group whose parent still runs is left to that parent, which may stop it in its own order.
+    fn pass_on(&mut self, signal: Signal) {
+        self.deliver(signal, |job, signal| job.send_to_orphans(signal).and(job.group.send(signal)));
     }
 
-    fn send(&self, signal: Signal) {
-        if let Err(error) = self.group.send(signal) {
+    /// Signals the command's own group.
+    fn send(&mut self, signal: Signal) {
+        self.deliver(signal, |job, signal| job.group.send(signal));
+    }
+
+    fn deliver(&mut self, signal: Signal, send: fn(&mut Job, Signal) -> io::Result<()>) {
+        if let Err(error) = send(&mut self.job, signal) {
             self.say.line(&format!("the command does not get signal {}: {error}", signal.as_raw()));
+        }
+        if TERMINATING.contains(&signal) {
+            // A stopped process would not handle it.
+            let _ = send(&mut self.job, Signal::CONT);
         }
     }
 
@@ -264,8 +282,8 @@ impl Running<'_> {
         let Some(terminal) = &self.terminal else { return };
         let asks = [Signal::TTIN, Signal::TTOU].into_iter().find(|asks| asks.as_raw() == signal);
         let wants_terminal = asks.is_some();
-        if terminal.is_with(self.group.0) || (wants_terminal && !terminal.is_ours()) {
-            if terminal.is_with(self.group.0) {
+        if terminal.is_with(self.job.group.0) || (wants_terminal && !terminal.is_ours()) {
+            if terminal.is_with(self.job.group.0) {
                 terminal.give(getpgrp());
             }
             // The session's first process may get the terminal once another command of its pipeline has ended.
@@ -279,7 +297,7 @@ impl Running<'_> {
             return;
         }
         if terminal.is_ours() {
-            terminal.give(self.group.0);
+            terminal.give(self.job.group.0);
         }
         // If the lock ran out meanwhile, the command must not take another step.
         if self.held.is_held() || self.options.on_lost == OnLost::Warn {
@@ -300,7 +318,7 @@ impl Running<'_> {
 
     fn take_terminal_back(&mut self, status: WaitStatus) {
         let Some(terminal) = mem::take(&mut self.terminal) else { return };
-        if terminal.is_with(self.group.0) {
+        if terminal.is_with(self.job.group.0) {
             terminal.give(getpgrp());
             // Ctrl-C was meant for the script around this as well, and went to the command's group alone.
             if status.terminating_signal() == Some(Signal::INT.as_raw()) {

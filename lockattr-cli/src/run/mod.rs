@@ -1,10 +1,11 @@
 //! `lockattr run`: takes the lock, runs the command, gives the lock back.
 //!
-//! Invariant: the lock is given back after the command and its group have ended, on every way out.
+//! Invariant: the lock is given back after all processes of the job have ended, on every way out.
 
 mod child;
 pub(crate) mod helper;
 mod hold;
+mod job;
 mod nested;
 mod report;
 pub(crate) mod signals;

@@ -16,6 +16,7 @@ use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal};
 
 use super::child::{Group, until};
+use super::job::Job;
 use crate::address::this_program;
 
 /// Timers stand still while the machine sleeps, so the clock is looked at this often.
@@ -34,11 +35,13 @@ impl Watchdog {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
 
-    /// The group is to be dead by `at`, unless another moment is told before.
-    pub(crate) fn expect(&mut self, group: Group, at: Moment) {
+    /// The job is to be dead by `at`, unless another moment is told before.
+    pub(super) fn expect(&mut self, job: &Job, at: Moment) {
         if let Some(orders) = &mut self.0.stdin {
             // A killed watchdog matters only if this process is killed as well.
-            let _ = orders.write_all(format!("{} {}\n", group.0.as_raw_pid(), at.as_nanos()).as_bytes());
+            let _ = orders.write_all(
+                format!("{} {} {}\n", job.group.0.as_raw_pid(), job.tag, at.as_nanos()).as_bytes(),
+            );
         }
     }
 }
@@ -61,7 +64,7 @@ pub(crate) fn watch() -> ExitCode {
     });
     let mut order = None;
     loop {
-        let wait = order.map_or(LOOK, |(_, at)| until(at).min(LOOK));
+        let wait = order.as_ref().map_or(LOOK, |&(_, at)| until(at).min(LOOK));
         let is_alone = match orders.recv_timeout(wait) {
             Ok(text) => {
                 // The last one may be torn, if `lockattr run` was killed while it wrote.
@@ -71,20 +74,21 @@ pub(crate) fn watch() -> ExitCode {
             Err(RecvTimeoutError::Timeout) => false,
             Err(RecvTimeoutError::Disconnected) => true,
         };
-        let Some((group, at)) = order else {
+        let Some((job, at)) = &mut order else {
             if is_alone {
                 return ExitCode::SUCCESS;
             }
             continue;
         };
-        if is_alone || until(at).is_zero() {
-            let _ = group.send(Signal::KILL);
+        if is_alone || until(*at).is_zero() {
+            let _ = job.send(Signal::KILL);
             return ExitCode::SUCCESS;
         }
     }
 }
 
-fn read(order: &str) -> Option<(Group, Moment)> {
-    let (group, at) = order.split_once(' ')?;
-    Some((Group(Pid::from_raw(group.parse().ok()?)?), Moment::from_nanos(at.parse().ok()?)))
+fn read(order: &str) -> Option<(Job, Moment)> {
+    let mut words = order.split(' ');
+    let job = Job::new(Group(Pid::from_raw(words.next()?.parse().ok()?)?), words.next()?.to_owned());
+    Some((job, Moment::from_nanos(words.next()?.parse().ok()?)))
 }

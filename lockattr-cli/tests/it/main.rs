@@ -5,6 +5,7 @@
 mod servers;
 
 mod exits;
+mod groups;
 mod loss;
 mod operators;
 mod secrets;

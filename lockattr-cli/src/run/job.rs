@@ -1,0 +1,137 @@
+//! Every process that runs under the lock: the command's process group, and the groups that its descendants create,
+//! as `timeout` and shells with job control do.
+//!
+//! Invariant: a process leaves the job only with `setsid`. Without Linux's `/proc`, the job is the command's group.
+
+use std::collections::BTreeSet;
+use std::{fs, io};
+
+use lockattr::Moment;
+use rustix::process::{Pid, Signal};
+
+use super::child::Group;
+
+/// The name of a new environment variable that tags a job's processes. Unlike ancestry, it survives the death of a
+/// parent, `lockattr run` included.
+pub(super) fn new_tag() -> String {
+    format!("LOCKATTR_JOB_{}_{}", std::process::id(), Moment::now().as_nanos())
+}
+
+pub(super) struct Job {
+    /// The command's own group.
+    pub(super) group: Group,
+    pub(super) tag: String,
+    /// The result of the last scan. It keeps track of orphans that have cleared their environment.
+    members: Vec<Process>,
+}
+
+impl Job {
+    pub(super) fn new(group: Group, tag: String) -> Self {
+        Self { group, tag, members: Vec::new() }
+    }
+
+    /// Signals every group of the job.
+    pub(super) fn send(&mut self, signal: Signal) -> io::Result<()> {
+        // A scan takes time, which a lease that is running out does not have.
+        if signal == Signal::KILL {
+            let _ = self.group.send(signal);
+        }
+        self.scan();
+        let results = self.other_groups().map(|group| group.send(signal));
+        results.fold(self.group.send(signal), Result::and)
+    }
+
+    /// Signals the groups that have no parent left in the job to forward the signal.
+    pub(super) fn send_to_orphans(&mut self, signal: Signal) -> io::Result<()> {
+        self.scan();
+        let is_orphaned = |group: &Group| {
+            let (inside, outside): (Vec<&Process>, _) =
+                self.members.iter().partition(|member| member.group == group.0.as_raw_pid());
+            !inside.iter().any(|child| outside.iter().any(|parent| parent.pid == child.parent))
+        };
+        let results = self.other_groups().filter(is_orphaned).map(|group| group.send(signal));
+        results.reduce(Result::and).unwrap_or(Ok(()))
+    }
+
+    /// Whether the groups of the last scan are gone. Much cheaper than [`has_exited`](Self::has_exited).
+    pub(super) fn may_have_exited(&self) -> bool {
+        self.group.is_collected() && self.other_groups().all(Group::is_collected)
+    }
+
+    pub(super) fn has_exited(&mut self) -> bool {
+        match self.scan() {
+            Some(()) => self.members.is_empty(),
+            None => self.group.is_collected(),
+        }
+    }
+
+    /// Updates the members, by reading a file for each process of the machine. `None` if `/proc` cannot tell.
+    fn scan(&mut self) -> Option<()> {
+        let (mut members, mut others): (Vec<_>, Vec<_>) = session()?.partition(|process| {
+            process.group == self.group.0.as_raw_pid()
+                || self
+                    .members
+                    .iter()
+                    .any(|known| (known.pid, known.started) == (process.pid, process.started))
+                || process.has_variable(&self.tag)
+        });
+        let mut next = 0;
+        while let Some(&Process { pid, group, .. }) = members.get(next) {
+            members.extend(others.extract_if(.., |other| other.parent == pid || other.group == group));
+            next += 1;
+        }
+        self.members = members;
+        Some(())
+    }
+
+    fn other_groups(&self) -> impl Iterator<Item = Group> {
+        let groups: BTreeSet<i32> = self.members.iter().map(|member| member.group).collect();
+        groups.into_iter().filter_map(Pid::from_raw).filter(|group| *group != self.group.0).map(Group)
+    }
+}
+
+/// The live processes of this session, other than those of this process's group.
+fn session() -> Option<impl Iterator<Item = Process>> {
+    // A `/proc` of another PID namespace has ids that mean nothing here.
+    let this = Process::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
+    let all =
+        fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| Process::read(entry.file_name().to_str()?));
+    Some(all.filter(move |process| process.session == this.session && process.group != this.group))
+}
+
+struct Process {
+    pid: i32,
+    parent: i32,
+    group: i32,
+    session: i32,
+    /// Distinguishes processes that reuse an id.
+    started: u64,
+}
+
+impl Process {
+    /// Parses `proc_pid_stat(5)`. `None` for a zombie too: a container's first process may never reap it.
+    fn read(name: &str) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{name}/stat")).ok()?;
+        // The program's name may contain any bytes.
+        let stat = String::from_utf8_lossy(&stat);
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let [state, parent, group, session, ..] = fields[..] else { return None };
+        // A process whose main thread has exited looks like a zombie while its other threads run.
+        if matches!(state, "Z" | "X") && fields.get(17)?.parse::<u32>().ok()? <= 1 {
+            return None;
+        }
+        Some(Self {
+            pid: stat.split(' ').next()?.parse().ok()?,
+            parent: parent.parse().ok()?,
+            group: group.parse().ok()?,
+            session: session.parse().ok()?,
+            started: fields.get(19)?.parse().ok()?,
+        })
+    }
+
+    fn has_variable(&self, name: &str) -> bool {
+        let environment = fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
+        let mut entries = environment.split(|&byte| byte == 0);
+        entries.any(|entry| entry.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b"=")))
+    }
+}
