@@ -10,7 +10,7 @@ use lockattr::store::SqliteStore;
 
 use crate::address::{file, place, stores};
 use crate::args::StoreArguments;
-use crate::exit::Failure;
+use crate::exit::{Failure, complain};
 
 /// How long a store may take to be opened. A driver may wait for a silent server much longer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -43,8 +43,16 @@ const BUILT: &[&str] = &[
     "zookeeper",
 ];
 
-/// Opens the store.
+/// Opens the store, and prints its warnings to stderr.
 pub(crate) async fn open(store: &StoreArguments) -> Result<Locker, Failure> {
+    let locker = open_quietly(store).await?;
+    for warning in locker.warnings() {
+        complain(&format!("warning: {}", warning.text));
+    }
+    Ok(locker)
+}
+
+pub(crate) async fn open_quietly(store: &StoreArguments) -> Result<Locker, Failure> {
     let locker = if let Some(url) = &store.url {
         connect(url).await?
     } else {

@@ -78,6 +78,13 @@ impl Program for Postgres {
     }
 }
 
+/// Runs SQL statements with `psql`.
+pub(crate) fn execute(url: &str, statements: &str) -> Result<(), Failure> {
+    let output =
+        Command::new(program("psql")?).args(["--no-psqlrc", "--command", statements, url]).output()?;
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
+}
+
 /// One of PostgreSQL's programs: from the newest version that Debian has installed, or from the path.
 fn program(name: &str) -> Result<PathBuf, Failure> {
     let mut versions: Vec<_> =

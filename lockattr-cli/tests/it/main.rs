@@ -13,3 +13,4 @@ mod shared;
 mod signals;
 mod support;
 mod terminal;
+mod warnings;

@@ -10,7 +10,7 @@ use crate::error::{LockError, Step};
 use crate::held::Held;
 use crate::key;
 use crate::store::erased::{ErasedStore, erase};
-use crate::store::{Audit, Level, Store};
+use crate::store::{Audit, Finding, Level, Store};
 
 /// Longest prefix, in bytes.
 const LONGEST_PREFIX: usize = 128;
@@ -48,6 +48,8 @@ pub struct Locker {
     /// How long the record of a free key stays, if the caller has said so.
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
+    /// The urgent findings of `connect`. A thin pointer, since every lock request clones the locker.
+    urgent: Option<Arc<Vec<Finding>>>,
 }
 
 impl Locker {
@@ -82,26 +84,49 @@ impl Locker {
     /// The error lists the URLs that are known. [`LockError::Store`] if the store cannot be opened or
     /// reached. Neither error ever shows a password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
-        let locker = Self::on(crate::store::connect(url).await?, Arc::new(Machine::new()));
-        for finding in locker.audit().await?.findings {
+        let mut locker = Self::on(crate::store::connect(url).await?, Arc::new(Machine::new()));
+        let findings = locker.audit().await?.findings;
+        for finding in &findings {
             let store = locker.shared.store.name();
-            if finding.level < Level::P2 {
+            if finding.is_urgent || finding.level < Level::P2 {
                 tracing::warn!(store, level = ?finding.level, "{}", finding.text);
             } else {
                 tracing::debug!(store, "{}", finding.text);
             }
         }
+        let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
+        locker.urgent = (!urgent.is_empty()).then(|| Arc::new(urgent));
         Ok(locker)
+    }
+
+    /// Signs that this locker may not exclude the processes that it should, such as a quoted prefix or a second lock
+    /// table. They were found by [`connect`](Self::connect) and [`prefix`](Self::prefix), which also log them; this
+    /// method sends no request.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Finding> {
+        self.urgent
+            .iter()
+            .flat_map(|urgent| urgent.iter().cloned())
+            .chain(audit_prefix(&self.prefix))
+            .collect()
     }
 
     pub(crate) fn on(store: Arc<dyn ErasedStore>, env: Env) -> Self {
         let prefix = Arc::from(store.default_prefix());
         let shared = Shared::new(store, env);
-        Self { shared, prefix, lock_delay: Duration::ZERO, retention: None, max_waiters: MOST_WAITERS }
+        Self {
+            shared,
+            prefix,
+            lock_delay: Duration::ZERO,
+            retention: None,
+            max_waiters: MOST_WAITERS,
+            urgent: None,
+        }
     }
 
     /// Puts `prefix` before every key, instead of the store's default. It may be empty. Two programs exclude
-    /// each other only if both prefix and key are the same.
+    /// each other only if both prefix and key are the same. A prefix with surrounding quotes or whitespace is used as
+    /// given, with a warning.
     ///
     /// # Errors
     ///
@@ -114,6 +139,9 @@ impl Locker {
         }
         if prefix.chars().any(char::is_control) {
             return Err(LockError::Setup { reason: "the prefix contains a control character".to_owned() });
+        }
+        if let Some(finding) = audit_prefix(prefix) {
+            tracing::warn!(store = self.shared.store.name(), "{}", finding.text);
         }
         self.prefix = Arc::from(prefix);
         Ok(self)
@@ -151,11 +179,11 @@ impl Locker {
     ///
     /// [`LockError::Store`] if the store cannot be asked.
     pub async fn audit(&self) -> Result<Audit, LockError> {
-        self.shared
-            .store
-            .audit()
-            .await
-            .map_err(|error| self.store_error("the store's configuration", Step::Audit, error))
+        let audit = self.shared.store.audit().await;
+        let mut audit =
+            audit.map_err(|error| self.store_error("the store's configuration", Step::Audit, error))?;
+        audit.findings.extend(audit_prefix(&self.prefix));
+        Ok(audit)
     }
 
     /// Fails if the store's configuration guarantees less than `level`.
@@ -202,6 +230,23 @@ impl Locker {
     pub(super) fn store_error(&self, what: &str, step: Step, source: crate::store::StoreError) -> LockError {
         LockError::of_store(what, step, self.shared.store.name(), source)
     }
+}
+
+/// A shell strips quotes and padding from an env file, and `docker run --env-file` keeps them. Stripping them here
+/// would move the locks of a running deployment.
+fn audit_prefix(prefix: &str) -> Option<Finding> {
+    let stray = if prefix.trim() != prefix {
+        "whitespace"
+    } else if prefix.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']) != prefix {
+        "a quotation mark"
+    } else {
+        return None;
+    };
+    let text = format!(
+        "the prefix `{prefix}` starts or ends with {stray}, so processes that omit it use separate locks; if that is \
+         unintended (env files are a common cause), stop the processes that use this prefix and correct it"
+    );
+    Some(Finding::new(Level::P2, text).urgent())
 }
 
 impl fmt::Debug for Locker {

@@ -38,12 +38,21 @@ pub struct Finding {
     pub level: Level,
     /// What was found, and what to do.
     pub text: String,
+    /// Whether two holders are possible in normal operation, without a crash or failover. Such a finding is logged
+    /// as a warning whatever its level, and is one of [`Locker::warnings`](crate::Locker::warnings).
+    pub is_urgent: bool,
 }
 
 impl Finding {
     /// A finding that allows at most `level`.
     #[must_use]
     pub fn new(level: Level, text: impl Into<String>) -> Self {
-        Self { level, text: text.into() }
+        Self { level, text: text.into(), is_urgent: false }
+    }
+
+    /// Marks the finding as [urgent](Self::is_urgent).
+    #[must_use]
+    pub fn urgent(self) -> Self {
+        Self { is_urgent: true, ..self }
     }
 }

@@ -287,7 +287,7 @@ impl Store for Quorum {
                     level = level.min(audit.level);
                     let findings_here = audit.findings.iter();
                     findings
-                        .extend(findings_here.map(|f| Finding::new(f.level, format!("{of}: {}", f.text))));
+                        .extend(findings_here.map(|f| Finding { text: format!("{of}: {}", f.text), ..*f }));
                 }
                 Err(error) => {
                     findings.push(Finding::new(Level::P1, format!("{of} cannot be asked: {}", why(error))));

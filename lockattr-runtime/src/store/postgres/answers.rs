@@ -51,5 +51,15 @@ pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
          the last grants",
     );
     let level = if findings.is_empty() { Level::P2 } else { Level::None };
+    // The level stays, since a table per tenant is a valid setup.
+    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(unreadable)? {
+        let name: &str = row.try_get("name").map_err(unreadable)?;
+        let text = format!(
+            "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
+             tables do not exclude each other; to share locks, stop the processes and give all of them the same \
+             `lockattr_table=SCHEMA.TABLE` in the URL; to keep them separate, add `lockattr_table={name}`"
+        );
+        findings.push(Finding::new(Level::P2, text).urgent());
+    }
     Ok(Audit::new(level, findings))
 }

@@ -256,8 +256,12 @@ pub(super) fn audit(table: &Table) -> String {
          (select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
          and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
          (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')) as replicas, \
-         (select relpersistence::text from pg_class where oid = '{}'::regclass) as persistence",
-        table.quoted()
+         t.relpersistence::text as persistence, t.relnamespace::regnamespace::text || '.' || t.relname::text as name, \
+         (select min(o.relnamespace::regnamespace::text) from pg_class o where {is_unqualified} and o.relname = t.relname \
+         and o.oid <> t.oid and o.relkind in ('r', 'p') and o.relpersistence <> 't') as other_schema \
+         from pg_class t where t.oid = '{}'::regclass",
+        table.quoted(),
+        is_unqualified = !table.plain().contains('.'),
     )
 }
 

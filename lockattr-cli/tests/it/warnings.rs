@@ -1,0 +1,51 @@
+//! Setups that split one set of locks in two get a warning on stderr, and keep their locks where they are.
+
+use std::process::Command;
+
+use crate::support::{User, stop, text};
+
+fn stderr(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_quoted_or_padded_prefix() {
+    let user = User::new();
+    let run = |prefix: &str, words: &str| stderr(user.lockattr(words).env("LOCKATTR_PREFIX", prefix));
+    assert_eq!(run("app:", "run -k k -- true"), "");
+    assert_eq!(run("ann's app:", "run -k k -- true"), "");
+    let holder = user.hold("--prefix app: -k k", "started; exec sleep 1000");
+    for (prefix, cause) in
+        [("\"app:\"", "quot"), ("'app:'", "quot"), ("app: ", "whitespace"), (" app:", "whitespace")]
+    {
+        for words in ["run -n -k k -- true", "list"] {
+            let warning = run(prefix, words);
+            assert!(warning.starts_with("lockattr: warning:") && warning.contains(cause), "{warning}");
+        }
+    }
+    stop(holder);
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn one_table_per_postgres_role() {
+    use crate::servers::Server;
+    use crate::servers::postgres::{Postgres, execute};
+
+    let server = Server::start(Postgres::default()).unwrap();
+    let roles = "create user app; create user cron; create schema authorization app; create schema authorization cron";
+    execute(&server.url(), roles).unwrap();
+    let run = |role: &str, parameter: &str| {
+        let url = format!("{}&{parameter}", server.url().replace("postgres@", &format!("{role}@")));
+        stderr(&mut User::of(&url).lockattr("run -k k -- true"))
+    };
+    assert_eq!(run("app", "lockattr_migrate=true"), "");
+    for (role, other) in [("cron", "app"), ("app", "cron")] {
+        let warning = run(role, "lockattr_migrate=true");
+        assert!(warning.contains(&format!("uses the table `{role}.lockattr_lock`")), "{warning}");
+        assert!(warning.contains(&format!("schema `{other}`")), "{warning}");
+    }
+    assert_eq!(run("cron", "lockattr_table=cron.lockattr_lock"), "");
+}
