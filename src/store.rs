@@ -27,3 +27,4 @@ pub use lockattr_runtime::store::{RedisOptions, RedisStore};
 pub use lockattr_runtime::store::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]
 pub use lockattr_runtime::store::{ZooKeeper, ZooKeeperOptions, ZooKeeperStore};
+pub use lockattr_runtime::{Check, CheckOutcome, SelfTest};

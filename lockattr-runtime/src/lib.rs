@@ -28,7 +28,10 @@ mod time;
 pub use error::{LockError, Locked, LossCause, Step, UsedWindow};
 pub use fence::{FenceGate, StaleToken};
 pub use held::Held;
-pub use lock::{Blocking, Guard, LockBuilder, Locker, Scope, current, holds, shutdown, unit};
+pub use lock::{
+    Blocking, Check, CheckOutcome, Guard, LockBuilder, Locker, Scope, SelfTest, current, holds, shutdown,
+    unit,
+};
 pub use options::{LockOptions, OnLost, Wait};
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub use pin::PinTransaction;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use comfy_table::{Attribute, Cell, Color};
-use lockattr::store::{Audit, Level};
+use lockattr::store::{Audit, Check, CheckOutcome, Level, SelfTest};
 use lockattr::{Locker, Moment};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::table::beside;
 use crate::address::place;
 use crate::args::StoreArguments;
-use crate::exit::{Answer, BUSY, Failure};
-use crate::store::{open, own_file};
+use crate::exit::{Answer, BUSY, Failure, UNAVAILABLE};
+use crate::store::{open_quietly, own_file};
 use crate::text::milliseconds;
 
 /// The number of measurements.
@@ -27,17 +27,33 @@ const PROMISES: [(Level, &str); 2] = [
 const FENCING: &str = "P3: stale writes are refused, if what gets them checks LOCKATTR_TOKEN";
 
 pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer, Failure> {
+    let not_run = |failure: Failure| Failure {
+        text: format!("{}\nThe self-test did not run.", failure.text),
+        ..failure
+    };
     let started = Moment::now();
-    let locker = open(store).await?;
+    let locker = open_quietly(store).await.map_err(not_run)?;
     let connected = Moment::now().since(started);
-    let round_trips = measure(async || look(&locker).await).await?;
-    let cycles = measure(async || cycle(&locker).await).await?;
-    let audit = locker.audit().await?;
+    let round_trips = measure(async || look(&locker).await).await.map_err(not_run)?;
+    let report = locker.self_test(&open_quietly(store).await.map_err(not_run)?).await?;
+    let mut audit = locker.audit().await?;
+    let cycles = if report.passed() {
+        measure(async || cycle(&locker).await).await?
+    } else {
+        audit.level = Level::None;
+        Vec::new()
+    };
     let (scheme, place) = match &store.url {
         Some(url) => (url.split(':').next().unwrap_or_default().to_ascii_lowercase(), place(url)),
         None => ("sqlite".to_owned(), own_file()?.display().to_string()),
     };
-    let code = if audit.level >= Level::P1 { 0 } else { BUSY };
+    let code = if audit.level >= Level::P1 {
+        0
+    } else if is_incomplete(&report) {
+        UNAVAILABLE
+    } else {
+        BUSY
+    };
     let text = if json {
         let findings = audit
             .findings
@@ -48,16 +64,49 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
             "place": place,
             "connect_ms": milliseconds(connected),
             "round_trip_ms": milliseconds(median(&round_trips)),
-            "lock_ms": milliseconds(median(&cycles)),
+            "lock_ms": report.passed().then(|| milliseconds(median(&cycles))),
+            "checks": report.checks.iter().map(check_json).collect::<Value>(),
             "level": format!("{:?}", audit.level),
             "findings": findings.collect::<Vec<_>>(),
         })
         .to_string()
     } else {
         let place = if store.url.is_some() { place } else { format!("{place}, since no URL is given") };
-        page(&place, connected, &round_trips, &cycles, &audit)
+        page(&place, connected, &round_trips, &cycles, &report, &audit)
     };
     Ok(Answer { text, code })
+}
+
+/// Whether the test neither passed nor found a fault.
+fn is_incomplete(report: &SelfTest) -> bool {
+    !report.passed() && report.failures().next().is_none()
+}
+
+fn check_json(check: &Check) -> Value {
+    let (outcome, reason) = match &check.outcome {
+        CheckOutcome::Passed => ("passed", None),
+        CheckOutcome::Failed(reason) => ("failed", Some(reason)),
+        CheckOutcome::NotRun(reason) => ("not_run", Some(reason)),
+    };
+    json!({ "name": check.name, "outcome": outcome, "reason": reason })
+}
+
+fn checks(report: &SelfTest) -> String {
+    let row = |sign: &str, colour: Color, text: String| [Cell::new(sign).fg(colour), Cell::new(text)];
+    if let [Check { outcome: CheckOutcome::NotRun(reason), .. }, rest @ ..] = &report.checks[..]
+        && rest.iter().all(|check| matches!(check.outcome, CheckOutcome::NotRun(_)))
+    {
+        return beside([row(
+            "?",
+            Color::Yellow,
+            format!("the self-test did not run, as it could not write: {reason}"),
+        )]);
+    }
+    beside(report.checks.iter().map(|check| match check.outcome {
+        CheckOutcome::Passed => row("✓", Color::Green, check.to_string()),
+        CheckOutcome::Failed(_) => row("✗", Color::Red, check.to_string()),
+        CheckOutcome::NotRun(_) => row("?", Color::Yellow, check.to_string()),
+    }))
 }
 
 /// How long `step` took each time, in order.
@@ -95,6 +144,7 @@ fn page(
     connected: Duration,
     round_trips: &[Duration],
     cycles: &[Duration],
+    report: &SelfTest,
     audit: &Audit,
 ) -> String {
     let fast = |times: &[Duration]| {
@@ -104,23 +154,30 @@ fn page(
         ("store", place.to_owned()),
         ("connected", format!("in {}", short(connected))),
         ("round trip", fast(round_trips)),
-        ("lock, unlock", fast(cycles)),
+        ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { fast(cycles) }),
     ];
     let facts = facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]);
     let promises = PROMISES.map(|(level, promise)| {
-        let (sign, colour) = if audit.level >= level { ("✓", Color::Green) } else { ("✗", Color::Red) };
+        let (sign, colour) = if audit.level >= level {
+            ("✓", Color::Green)
+        } else if is_incomplete(report) {
+            ("?", Color::Yellow)
+        } else {
+            ("✗", Color::Red)
+        };
         [Cell::new(sign).fg(colour), Cell::new(promise)]
     });
     let fencing = [Cell::new("·").add_attribute(Attribute::Dim), Cell::new(FENCING)];
     let findings = audit.findings.iter().map(|finding| {
         let sign = match finding.level {
-            Level::P2 => Cell::new("·").add_attribute(Attribute::Dim),
-            Level::P1 => Cell::new("!").fg(Color::Yellow),
+            Level::P2 if !finding.is_urgent => Cell::new("·").add_attribute(Attribute::Dim),
+            Level::P1 | Level::P2 => Cell::new("!").fg(Color::Yellow),
             _ => Cell::new("✗").fg(Color::Red),
         };
         [sign, Cell::new(&finding.text)]
     });
-    [beside(facts), beside(promises.into_iter().chain([fencing])), beside(findings)].join("\n\n")
+    [beside(facts), checks(report), beside(promises.into_iter().chain([fencing])), beside(findings)]
+        .join("\n\n")
 }
 
 /// A time that may be far below a second.

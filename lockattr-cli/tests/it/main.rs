@@ -4,6 +4,7 @@
 #[path = "../../../tests/servers/mod.rs"]
 mod servers;
 
+mod doctor;
 mod exits;
 mod groups;
 mod loss;

@@ -200,7 +200,10 @@ fn the_doctor_says_what_locks_are_worth() {
     let file = object(&User::new(), "doctor --json");
     assert_eq!((&file["store"], &file["level"]), (&"sqlite".into(), &"P2".into()), "{file}");
     let members: Vec<_> = file.as_object().unwrap().keys().collect();
-    assert_eq!(members, ["connect_ms", "findings", "level", "lock_ms", "place", "round_trip_ms", "store"]);
+    assert_eq!(
+        members,
+        ["checks", "connect_ms", "findings", "level", "lock_ms", "place", "round_trip_ms", "store"]
+    );
 
     // A cache that may drop locks.
     let server = Server::start(Redis::evicting()).unwrap();

@@ -30,6 +30,7 @@ mod scope;
 mod admin;
 mod blocking;
 mod builder;
+mod self_test;
 mod shutdown;
 mod taken;
 mod unit;
@@ -45,6 +46,7 @@ pub use guard::Guard;
 pub use locker::Locker;
 pub(crate) use scope::all as held_by_body;
 pub use scope::{Scope, current, holds};
+pub use self_test::{Check, CheckOutcome, SelfTest};
 #[cfg(feature = "testing")]
 pub(crate) use shared::either;
 pub use shutdown::shutdown;

@@ -271,3 +271,16 @@ fn a_store_that_knows_no_offsets_is_never_asked_for_one() {
     let case = cases::windows::an_offset_moves_the_windows_or_is_refused;
     run(open, "no_offsets", "it::broken::no_offsets", case);
 }
+
+#[tokio::test]
+async fn the_self_test_finds_rounded_leases_and_releases_by_a_wrong_owner() {
+    for (fault, words) in
+        [(Fault::WholeSeconds, "expiry failed"), (Fault::TakesOvertakenForReleased, "ownership failed")]
+    {
+        let records = MemoryStore::new();
+        super::self_test::assert_fails(
+            &super::self_test::run(|| Broken(records.clone(), fault)).await,
+            words,
+        );
+    }
+}

@@ -58,6 +58,7 @@ mod redis_sentinel;
 mod redis_server;
 #[cfg(all(unix, feature = "redis-tls"))]
 mod redis_tls;
+mod self_test;
 mod shelf;
 #[cfg(feature = "sqlite")]
 mod sqlite_boots;

@@ -1,0 +1,74 @@
+//! `lockattr doctor` runs the self-test on every store, and ticks no guarantee unless it passes.
+
+use serde_json::Value;
+
+use crate::servers::{self, Server};
+use crate::support::{User, code, text};
+
+fn assert_passes(user: &User) {
+    let output = user.lockattr("doctor --json").output().unwrap();
+    let report: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output)));
+    let outcomes: Vec<_> =
+        report["checks"].as_array().unwrap().iter().map(|check| &check["outcome"]).collect();
+    assert_eq!(outcomes, ["passed"; 6], "{report}");
+    assert_eq!(code(output.status), 0, "{report}");
+    assert_eq!(text(&user.lockattr("list --json").output().unwrap()), "[]\n");
+}
+
+#[test]
+fn sqlite() {
+    assert_passes(&User::new());
+}
+
+macro_rules! passes_on {
+    ($($name:ident, $feature:literal: $program:expr;)*) => {$(
+        #[cfg(feature = $feature)]
+        #[test]
+        fn $name() {
+            let server = Server::start($program).unwrap();
+            assert_passes(&User::of(&server.url()));
+        }
+    )*};
+}
+
+passes_on! {
+    redis, "redis": servers::redis::Redis::durable();
+    postgres, "postgres": servers::postgres::Postgres::default().migrating();
+    mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
+    mongodb, "mongodb": servers::mongodb::MongoDb::default();
+    etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
+}
+
+#[cfg(feature = "postgres")]
+fn doctor_after(statements: &str, role: &str) -> (i32, String) {
+    let server = Server::start(servers::postgres::Postgres::default()).unwrap();
+    assert!(User::of(&server.url()).lockattr("migrate").output().unwrap().status.success());
+    servers::postgres::execute(&server.url(), statements).unwrap();
+    let user = User::of(&server.url().replace("postgres@", &format!("{role}@")));
+    let output = user.lockattr("doctor").output().unwrap();
+    let page = text(&output).split_whitespace().collect::<Vec<_>>().join(" ");
+    (code(output.status), page)
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_user_without_write_access_is_told_that_the_test_did_not_run() {
+    let (code, page) = doctor_after("create user reader; grant select on lockattr_lock to reader", "reader");
+    assert_eq!(code, 69, "{page}");
+    assert!(page.contains("self-test did not run") && !page.contains('✓'), "{page}");
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_failed_check_is_named_and_no_guarantee_is_ticked() {
+    let forgets_leases = "create function forget() returns trigger language plpgsql as
+            'begin new.expires_at = null; new.owner = null; return new; end';
+        create trigger forget before insert or update on lockattr_lock for each row execute function forget()";
+    let (code, page) = doctor_after(forgets_leases, "postgres");
+    assert_eq!(code, 1, "{page}");
+    for line in ["✗ exclusion failed", "✗ P1", "✗ P2"] {
+        assert!(page.contains(line), "{page}");
+    }
+}

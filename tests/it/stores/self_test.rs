@@ -1,0 +1,77 @@
+//! The self-test names each fault that it checks for, and does not blame a store that is only slow.
+
+#[allow(dead_code, reason = "only the torture selects faults by name")]
+#[path = "../../torture/broken.rs"]
+mod broken;
+
+use lockattr::store::{CheckOutcome, MemoryStore, SelfTest, Store};
+use lockattr::{LockError, Locker};
+
+use self::broken::{Broken, Fault};
+
+pub(super) async fn run<S: Store>(open: impl Fn() -> S) -> SelfTest {
+    let (first, second) = (Locker::new(open()), Locker::new(open()));
+    // Spawned, since services need the future to be `Send`.
+    tokio::spawn(async move { first.self_test(&second).await }).await.unwrap().unwrap()
+}
+
+pub(super) fn assert_fails(report: &SelfTest, words: &str) {
+    assert!(!report.passed());
+    assert!(report.failures().any(|check| check.to_string().contains(words)), "no {words:?} in:\n{report}");
+}
+
+#[tokio::test]
+async fn each_broken_store_fails_its_check() {
+    let mut runs = tokio::task::JoinSet::new();
+    for (fault, words) in [
+        (Fault::GrantsTwice, "exclusion failed: a second connection acquired a held key"),
+        (Fault::GrantsTwice, "race failed: 2 contenders"),
+        (Fault::TokensGoBack, "tokens failed: token"),
+        (Fault::ForgetsReleases, "released key was refused"),
+        (Fault::ForgetsRenewals, "renewal failed: a lease of"),
+        (Fault::ForgetsRenewals, "ownership failed: the store confirmed a renewal"),
+        (Fault::EndsEarly, "expiry failed: a lease of"),
+        (Fault::EndsLate, "was still held"),
+        (Fault::SaysLost, "renewal failed: the owner could not renew"),
+    ] {
+        let store = MemoryStore::new();
+        runs.spawn(async move { assert_fails(&run(|| Broken::new(store.clone(), fault)).await, words) });
+    }
+    runs.join_all().await;
+}
+
+#[tokio::test]
+async fn a_store_error_is_neither_a_pass_nor_a_violation() {
+    let store = MemoryStore::new();
+    let report = run(|| Broken::new(store.clone(), Fault::Refuses)).await;
+    let not_run = CheckOutcome::NotRun("the store is broken".to_owned());
+    assert!(report.checks.iter().any(|check| check.outcome == not_run), "{report}");
+    assert!(!report.passed() && report.failures().count() == 0, "{report}");
+    assert_eq!(store.list("", None, 10).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_stall_longer_than_the_lease_is_no_violation() {
+    let store = MemoryStore::new();
+    let stall = async {
+        while store.list("", None, 1).await.unwrap().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        std::thread::sleep(std::time::Duration::from_secs(2));
+    };
+    let (report, ()) = tokio::join!(run(|| store.clone()), stall);
+    assert!(report.passed(), "{report}");
+}
+
+#[tokio::test]
+async fn lockers_with_different_prefixes_fail() {
+    let store = MemoryStore::new();
+    let other = Locker::new(store.clone()).prefix("app:").unwrap();
+    assert_fails(&Locker::new(store).self_test(&other).await.unwrap(), "exclusion failed");
+}
+
+#[tokio::test]
+async fn a_clone_is_not_a_second_connection() {
+    let locker = Locker::new(MemoryStore::new());
+    assert!(matches!(locker.self_test(&locker.clone()).await, Err(LockError::Setup { .. })));
+}
