@@ -124,7 +124,7 @@ step "fail-overs of etcd and ZooKeeper" 1800 waiting --ignored a_fail_over
 step "container" 600 waiting --ignored of_a_container
 step "Redis 8 and Valkey 9" 1800 newer_redis
 step "MySQL 9" 1800 newer_mysql
-step "processes of the first version" 3600 ci/versions.sh
+step "earlier releases" 3600 ci/versions.sh
 step "contention, $rounds rounds" 3600 contention
 step "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
     cargo test "${all[@]}" --release --test it -- simulation

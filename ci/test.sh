@@ -20,8 +20,8 @@ export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-200}
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
 one=(--locked --lib --package lockattr --package lockattr-drivers)
-# Processes of the first version run beside today's on these stores; on all of them in full.sh.
-compared=(sqlite redis)
+# Processes of earlier releases run beside today's on these stores; on all of them in full.sh.
+compared=(sqlite redis etcd zookeeper)
 
 # What needs processors and no quiet, so that it can go on while tests wait.
 compile() {
@@ -39,7 +39,7 @@ compile() {
         step "clippy, $feature alone" 900 cargo clippy "${one[@]}" --features "$feature" -- --deny warnings
     done
     step "packages" 900 ci/package.sh
-    step "the first version" 900 ci/versions.sh --build "${compared[@]}"
+    step "build earlier releases" 900 ci/versions.sh --build "${compared[@]}"
 }
 
 step "tools" 600 tools
@@ -58,5 +58,5 @@ joined
 # Processes that are killed, stopped and cut off, over every store that is here; see tests/torture/main.rs. Their
 # leases last a second or so and would run out on a busy machine, so nothing is compiled meanwhile.
 step "torture" 1500 cargo test "${all[@]}" --test torture
-step "processes of the first version" 600 ci/versions.sh "${compared[@]}"
+step "earlier releases" 600 ci/versions.sh "${compared[@]}"
 step "nothing runs on" 60 nothing_runs_on

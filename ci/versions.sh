@@ -1,54 +1,58 @@
 #!/usr/bin/env bash
-# Runs processes of the first published version beside those of these sources, on one key: `ci/versions.sh redis sqlite`,
-# or without arguments on every store. See tests/versions/main.rs. It needs the repository's history.
+# Runs processes of each earlier release beside those of these sources; see tests/versions/main.rs. It needs the
+# repository's history.
 #
-#   ci/versions.sh --build redis sqlite     only builds the older process
-#   ci/versions.sh --release redis sqlite   with optimized processes of both versions, to compare their speed
+#   ci/versions.sh [STORE…]           the test, on all stores by default
+#   ci/versions.sh --build [STORE…]   only builds the older workers
+#   ci/versions.sh --bench [STORE…]   compares throughput and the longest wait, with optimized builds
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-version=d75f702
-build_only=
+all_stores="sqlite redis postgres mysql mongodb etcd zookeeper"
+# The commit of each release, and its stores.
+releases=("d75f702 sqlite redis postgres mysql mongodb" "c73f257 $all_stores")
+
+mode=--test
+if [[ ${1:-} == --build || ${1:-} == --bench ]]; then
+    mode=$1
+    shift
+fi
+wanted=${*:-$all_stores}
+for store in $wanted; do
+    if [[ " $all_stores " != *" $store "* ]]; then
+        echo "unknown store \`$store\`; choose from: $all_stores"
+        exit 2
+    fi
+done
+
 profile=dev
 folder=debug
+# With the drivers beside it, an older worker reuses the dependencies that the other checks have compiled.
 drivers="lockattr-drivers = { path = \"$PWD/tests/drivers\" }"
-case ${1:-} in
-    --build)
-        build_only=yes
-        shift
-        ;;
-    --release)
-        profile=release
-        folder=release
-        drivers=
-        shift
-        ;;
-esac
-stores=("$@")
-if [ $# = 0 ]; then stores=(sqlite redis postgres mysql mongodb); fi
-
-if ! git cat-file -e "$version^{commit}" 2>/dev/null; then
-    echo "This copy of the repository lacks the commit $version, the first version, which today's processes have to get on"
-    echo "with. \`git fetch --unshallow\` brings it."
-    exit 1
-fi
-
+if [ "$mode" = --bench ]; then profile=release folder=release drivers=; fi
 target=$(cargo metadata --format-version 1 --no-deps | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
-old=$target/versions/$version
-mkdir -p "$old/worker/src"
-git archive "$version" | tar -x -C "$old"
-# Both versions share the built dependencies, and Cargo tells packages apart by name and number alone. With the drivers
-# beside it, the older one has them as the other checks have compiled them.
-sed -i 's/"\(=\{0,1\}\)0\.1\.0"/"\10.0.1"/' "$old/Cargo.toml"
-cp -p tests/versions/worker.rs "$old/worker/src/main.rs"
-cp Cargo.lock "$old/worker"
-cat >"$old/worker/Cargo.toml" <<TOML
+
+# build COMMIT STORE…
+build() {
+    local commit=$1 old=$target/versions/$1
+    shift
+    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+        echo "This checkout lacks the released commit $commit. Use a full clone, or run \`git fetch --unshallow\`."
+        exit 1
+    fi
+    mkdir -p "$old/worker/src"
+    git archive "$commit" | tar -x -C "$old"
+    # All releases share one target directory, where Cargo tells packages apart by name and version.
+    git show "$commit:Cargo.toml" | sed "s/\"\(=\{0,1\}\)0\.1\.0\"/\"\10.0.1-$commit\"/" >"$old/Cargo.toml"
+    cp -p tests/versions/worker.rs "$old/worker/src/main.rs"
+    cp Cargo.lock "$old/worker"
+    cat >"$old/worker/Cargo.toml" <<TOML
 [package]
-name = "lockattr-old-worker"
+name = "lockattr-worker-$commit"
 edition = "2024"
 
 [dependencies]
-lockattr = { path = "..", features = [$(printf '"%s", ' "${stores[@]}")] }
+lockattr = { path = "..", features = [$(printf '"%s", ' "$@")] }
 $drivers
 tokio = { version = "1", features = ["macros", "rt", "time"] }
 
@@ -57,8 +61,19 @@ debug = false
 
 [workspace]
 TOML
-cargo build --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target"
-if [ -z "$build_only" ]; then
-    LOCKATTR_OLD_WORKER=$target/$folder/lockattr-old-worker \
-        cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "${stores[@]}"
-fi
+    cargo build --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target"
+}
+
+for release in "${releases[@]}"; do
+    commit=${release%% *}
+    stores=()
+    for store in $wanted; do
+        if [[ "$release " == *" $store "* ]]; then stores+=("$store"); fi
+    done
+    if [ ${#stores[@]} = 0 ]; then continue; fi
+    build "$commit" "${stores[@]}"
+    if [ "$mode" = --build ]; then continue; fi
+    echo "Beside $commit:"
+    LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
+        cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "$mode" "${stores[@]}"
+done

@@ -57,6 +57,20 @@ pub(crate) fn race(
     Ok(all)
 }
 
+/// A race for an exclusive lock. Fails if two holds overlap or a token does not increase.
+pub(crate) fn exclusive(
+    workers: &[&Path],
+    url: &str,
+    key: &str,
+    length: Duration,
+) -> Result<Vec<Hold>, Failure> {
+    let holds = race(workers, url, key, "alone", length)?;
+    match holds.windows(2).find(|pair| pair[0].left > pair[1].entered || pair[0].token >= pair[1].token) {
+        Some(pair) => Err(format!("two had it at once, or the token did not grow: {pair:?}").into()),
+        None => Ok(holds),
+    }
+}
+
 fn hold(line: &str) -> Result<Hold, Failure> {
     let numbers: Vec<u64> = line.split(' ').map(str::parse).collect::<Result<_, _>>()?;
     let [asked, entered, left, token, most] = numbers[..] else { return Err(line.into()) };

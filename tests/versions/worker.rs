@@ -6,6 +6,7 @@ use std::error::Error;
 use std::io::Write as _;
 use std::time::Duration;
 
+use lockattr::lease::RecordState;
 use lockattr::{LockBuilder, Locker, Moment};
 
 const EXPIRES: Duration = Duration::from_secs(10);
@@ -30,6 +31,44 @@ fn request(locker: &Locker, key: &str, way: &str, n: usize) -> Option<(LockBuild
     })
 }
 
+/// Prints one record of each kind, after it has written it or before it is refused by it.
+async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
+    const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+    for kind in ["exclusive", "readers", "permits", "minimum hold", "window"] {
+        let key = format!("{prefix}:{kind}");
+        let request = || {
+            let request = locker.lock(&key).expires(PATIENCE);
+            match kind {
+                "readers" => request.read(writes),
+                "permits" => request.permits(2),
+                "minimum hold" => request.min_hold(PATIENCE),
+                "window" => request.once_per(YEAR),
+                _ => request,
+            }
+        };
+        match kind {
+            _ if !writes => {}
+            "exclusive" => std::mem::forget(request().acquire().await?),
+            "readers" | "permits" => {
+                std::mem::forget([request().acquire().await?, request().acquire().await?]);
+            }
+            _ => request().acquire().await?.release().await?,
+        }
+        let record = locker.inspect(&key).await?.ok_or("the record is missing")?;
+        let state = match record.state {
+            RecordState::Held { holder, .. } => format!("held by {holder:?}"),
+            RecordState::Shared { holders, .. } => format!("shared by {holders:?}"),
+            RecordState::Kept { .. } => "kept".to_owned(),
+            other => format!("{other:?}"),
+        };
+        println!("{key}: token {}, {state}", record.token);
+        if !writes && request().try_acquire().await?.is_some() {
+            return Err(format!("{key} was acquired a second time").into());
+        }
+    }
+    Ok(())
+}
+
 /// Arguments: the store's URL, the key, and the way to ask for it. It says when it has connected, and is told when to end. Then
 /// it prints a line for each hold: when it was asked for, entered and left, its token, and how many may have it at once. Times
 /// are nanoseconds of the machine's clock.
@@ -38,6 +77,11 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let [url, key, way] = &arguments[..] else { return Err("a URL, a key and a way".into()) };
     let locker = Locker::connect(url).await?;
+    if way.ends_with(" records") {
+        records(&locker, key, way == "write records").await?;
+        // Like a crash, this closes no session.
+        std::process::exit(0);
+    }
     println!();
     let mut end = String::new();
     std::io::stdin().read_line(&mut end)?;
