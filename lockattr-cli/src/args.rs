@@ -109,6 +109,11 @@ pub(crate) enum Command {
         #[arg(long, value_name = "N")]
         token: FencingToken,
     },
+    /// Let a --once-per job run again in the current window
+    Reopen {
+        /// The key, as it was locked. It must be free
+        key: String,
+    },
     /// Show the locks that are held, as they change
     Watch {
         /// Only keys that begin with this

@@ -55,6 +55,7 @@ async fn serve(arguments: Arguments) -> ExitCode {
         Command::List { beginning } => admin::list(&store, &beginning, json).await,
         Command::Show { key } => admin::show(&store, &key, json).await,
         Command::Break { key, token } => admin::end(&store, &key, token, json).await,
+        Command::Reopen { key } => admin::reopen(&store, &key, json).await,
         Command::Doctor => admin::doctor(&store, json).await,
         Command::Migrate { print } => admin::migrate(&store, print).await,
         Command::Completions { shell } => Ok(pages::completions(shell).into()),

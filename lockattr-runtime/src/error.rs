@@ -10,6 +10,7 @@ mod reasons;
 #[cfg(test)]
 mod tests;
 mod text;
+mod window;
 
 use std::fmt;
 use std::panic::Location;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};
+pub(crate) use self::window::{MAY_BE_USED, REOPENING, window_may_be_used};
 use crate::lease::Holder;
 use crate::store::StoreError;
 
@@ -113,7 +115,7 @@ pub enum LockError {
         reason: String,
     },
     /// The store cannot do this; it was not asked, and no weaker lock was taken.
-    #[error("{locked} cannot be locked: the {store} store does not support {feature}; use a store that does")]
+    #[error("{}", text::unsupported(locked, feature, store))]
     #[non_exhaustive]
     Unsupported {
         /// What was to be locked.

@@ -13,7 +13,7 @@ mod remark;
 mod shown;
 mod token;
 mod waiting;
-pub use answers::{Acquired, AcquiredMany, Forced, Released, Renewed};
+pub use answers::{Acquired, AcquiredMany, Forced, Released, Renewed, Reopened};
 pub use records::{Record, RecordState};
 pub use remark::Remark;
 pub(crate) use remark::Remarks;
@@ -128,6 +128,9 @@ pub struct Lease {
     /// By how much the windows of `once_per` begin later than those that are counted from 1970: less than a window.
     /// Only for stores that [honour it](crate::store::Store::offsets_windows).
     pub window_offset: Duration,
+    /// Set on the release of a `once_per` lease whose acquisition failed, so that no work ever started under it. See
+    /// [`Store::release`](crate::store::Store::release).
+    pub is_unused: bool,
     /// For how long the caller goes on asking while the key is taken; zero if it does not. If others share
     /// the key, the store lets no new holders in for that time, but for a few seconds at most, so that this
     /// request gets its turn.
@@ -151,9 +154,15 @@ impl Lease {
             token_floor: None,
             once_per: None,
             window_offset: Duration::ZERO,
+            is_unused: false,
             waits: Duration::ZERO,
             holder: Arc::new(Holder::default()),
             remarks: Remarks::default(),
         }
+    }
+
+    /// This lease as it is released after a failed acquisition.
+    pub(crate) fn unused(&self) -> Self {
+        Self { is_unused: self.once_per.is_some(), ..self.clone() }
     }
 }

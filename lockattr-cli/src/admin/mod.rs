@@ -1,4 +1,4 @@
-//! The commands for operators: see the holders of locks, and end their leases.
+//! The commands for operators: see the holders of locks, end their leases, and reopen windows.
 
 mod doctor;
 mod migrate;
@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::lease::{FencingToken, Forced, Record, RecordState};
+use lockattr::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use serde_json::{Value, json};
 
 pub(crate) use self::doctor::doctor;
@@ -157,4 +157,29 @@ pub(crate) async fn end(
         )
     };
     Ok(Answer { text, code })
+}
+
+/// Reopens the `--once-per` window of `key`.
+pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Result<Answer, Failure> {
+    let outcome = open_existing(store).await?.reopen(key).await?;
+    let key = typed(key);
+    let name = styled(BOLD, &key);
+    let (reason, text) = match outcome {
+        Reopened::Reopened => (None, format!("The window of {name} is open: its job can run once more.")),
+        Reopened::NotUsed => (
+            Some("not_used"),
+            format!("Nothing was reopened: {name} has no used window in {}.", place_of(store)?),
+        ),
+        _ => (
+            Some("taken"),
+            format!(
+                "Nothing was reopened: {name} is taken.\nWait until it is free, or see `lockattr show {}` for how to end \
+                 the lock.",
+                quoted(&key)
+            ),
+        ),
+    };
+    let text =
+        if json { json!({ "reopened": reason.is_none(), "reason": reason }).to_string() } else { text };
+    Ok(Answer { text, code: if reason.is_none() { 0 } else { BUSY } })
 }

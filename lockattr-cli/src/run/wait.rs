@@ -59,7 +59,13 @@ pub(super) async fn acquire(
         Err(signal) => Unlocked::Signal(signal),
     };
     // The store may have granted the last request. Its release is on the way.
-    is_settled(locker).await;
+    if !is_settled(locker).await && options.once_per.is_some() && matches!(unlocked, Unlocked::Signal(_)) {
+        say.line(&format!(
+            "the store did not respond, so the window may be used although the command did not start; \
+             `lockattr reopen {}` reopens it",
+            quoted(&options.keys[0])
+        ));
+    }
     Err(unlocked)
 }
 

@@ -15,3 +15,4 @@ mod signals;
 mod support;
 mod terminal;
 mod warnings;
+mod windows;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::steps::Steps;
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
 use crate::store::erased::{ErasedStore, erase};
 use crate::store::{Audit, Feature, Store, StoreError, TtlRange, Watch};
 
@@ -120,6 +122,12 @@ impl Store for AnyStore {
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let answer = self.0.force_release(key, token).await;
         self.1.add("force the release of", &[], &(key, token), &answer);
+        answer
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        let answer = self.0.reopen(key, token).await;
+        self.1.add("reopen the window of", &[], &(key, token), &answer);
         answer
     }
 

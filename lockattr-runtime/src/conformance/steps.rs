@@ -121,6 +121,7 @@ fn rest(lease: &Lease) -> String {
     add(lease.tokens > 1, format!("{} tokens", lease.tokens));
     add(lease.token_floor.is_some(), format!("token floor {}", lease.token_floor.unwrap_or_default()));
     add(lease.once_per.is_some(), format!("once per {:?}", lease.once_per.unwrap_or_default()));
+    add(lease.is_unused, "unused".to_owned());
     add(!lease.window_offset.is_zero(), format!("windows {:?} later", lease.window_offset));
     text
 }

@@ -1,9 +1,9 @@
-//! `once_per`: one grant in each window of the store's wall clock, however its lease ended.
+//! `once_per`: one grant in each window of the store's wall clock, however its lease ended, unless it is reopened.
 
 use std::time::{Duration, SystemTime};
 
 use super::bench::{Bench, PATIENCE, refuse, rival, take, take_over, until_free};
-use crate::lease::Lease;
+use crate::lease::{AcquiredMany, FencingToken, Lease, Released, Reopened};
 use crate::store::Store;
 use crate::{LockError, Locker};
 
@@ -87,4 +87,85 @@ pub(super) async fn collect_does_not_forget_a_window<S: Store>(bench: &Bench<S>)
     store.release(&lease, None).await.unwrap();
     store.collect(Duration::ZERO, 1000).await.unwrap();
     refuse(store, &rival(&lease)).await;
+}
+
+/// Whether the store reopens windows. If it does not, a locker has to say so.
+async fn reopens<S: Store>(bench: &Bench<S>) -> bool {
+    let answer = bench.store.reopen(&bench.key("never"), FencingToken::new(0)).await.unwrap();
+    if answer == Reopened::Unsupported {
+        let error = Locker::new(bench.another().await).reopen("never").await.unwrap_err();
+        assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
+        return false;
+    }
+    assert_eq!(answer, Reopened::NotUsed);
+    true
+}
+
+pub(super) async fn an_unused_grant_leaves_its_window_open<S: Store>(bench: &Bench<S>) {
+    if !reopens(bench).await {
+        return;
+    }
+    let store = &*bench.store;
+    let live = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
+    let first = take(store, &live).await;
+    assert_eq!(store.release(&live.unused(), None).await.unwrap(), Released::Released);
+
+    let expired = Lease { once_per: live.once_per, ..bench.brief("nightly") };
+    assert!(take(&bench.another().await, &expired).await > first);
+    until_free(store, &expired.key).await;
+    assert_eq!(store.release(&expired.unused(), None).await.unwrap(), Released::Released);
+    take(&bench.another().await, &rival(&live)).await;
+}
+
+pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let ran = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
+    let refused = rival(&ran).unused();
+    take(store, &ran).await;
+    assert_eq!(store.release(&refused, None).await.unwrap(), Released::NotHeld);
+    store.release(&ran, None).await.unwrap();
+    for late in [refused, ran.unused()] {
+        store.release(&late, None).await.unwrap();
+        refuse(store, &rival(&ran)).await;
+    }
+    let shorter = Lease { once_per: Some(Duration::from_secs(1)), ..rival(&ran) };
+    take_over(store, &shorter).await;
+    store.release(&shorter.unused(), None).await.unwrap();
+    refuse(store, &rival(&ran)).await;
+}
+
+pub(super) async fn a_refused_key_leaves_the_windows_of_the_others_open<S: Store>(bench: &Bench<S>) {
+    if !reopens(bench).await {
+        return;
+    }
+    let store = &*bench.store;
+    let first = Lease { once_per: Some(wide()), ..bench.lease("a") };
+    let second = Lease { key: bench.key("b"), ..first.clone() };
+    take(store, &rival(&second)).await;
+    let answer = store.acquire_many(&[first.clone(), second]).await.unwrap();
+    assert!(matches!(answer, AcquiredMany::Taken { index: 1, .. }), "{answer:?}");
+    take(store, &rival(&first)).await;
+}
+
+pub(super) async fn an_operator_reopens_a_window_for_one_more_grant<S: Store>(bench: &Bench<S>) {
+    if !reopens(bench).await {
+        return;
+    }
+    let store = &*bench.store;
+    let lease = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
+    let reopen = async |token| store.reopen(&lease.key, token).await.unwrap();
+    let first = take(store, &lease).await;
+    assert_eq!(reopen(first).await, Reopened::Taken, "its job is running");
+    store.release(&lease, None).await.unwrap();
+    refuse(store, &rival(&lease)).await;
+    assert_eq!(reopen(first).await, Reopened::Reopened);
+    assert_eq!(reopen(first).await, Reopened::NotUsed);
+
+    let crashed = Lease { once_per: lease.once_per, ..bench.brief("nightly") };
+    let second = take(&bench.another().await, &crashed).await;
+    until_free(store, &lease.key).await;
+    assert_eq!(reopen(first).await, Reopened::Taken, "a delayed duplicate");
+    refuse(store, &rival(&lease)).await;
+    assert_eq!(reopen(second).await, Reopened::Reopened);
+    assert!(take(&bench.another().await, &rival(&lease)).await > second);
 }

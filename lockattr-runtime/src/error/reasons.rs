@@ -32,6 +32,8 @@ pub enum Step {
     Collect,
     /// Reading the server's configuration.
     Audit,
+    /// Reopening a `once_per` window.
+    Reopen,
 }
 
 impl Step {
@@ -57,6 +59,7 @@ impl fmt::Display for Step {
             Self::Inspect => "inspecting",
             Self::List => "listing",
             Self::ForceRelease => "force-releasing",
+            Self::Reopen => "reopening the window of",
             Self::Collect => "collecting old records",
             Self::Audit => "auditing the store",
         })

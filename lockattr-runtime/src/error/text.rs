@@ -6,7 +6,7 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::{Locked, Step, UsedWindow};
+use super::{Locked, REOPENING, Step, UsedWindow};
 use crate::lease::Holder;
 use crate::store::StoreError;
 
@@ -79,7 +79,7 @@ pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &Sto
 }
 
 /// All that an error's causes say. Many a driver's error repeats its own cause.
-fn causes(error: &StoreError) -> String {
+pub(super) fn causes(error: &StoreError) -> String {
     let mut text = String::new();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let cause = cause.to_string();
@@ -88,6 +88,14 @@ fn causes(error: &StoreError) -> String {
         }
     }
     text
+}
+
+pub(super) fn unsupported(locked: &Locked, feature: &str, store: &str) -> String {
+    let (verb, remedy) = match feature {
+        REOPENING => ("reopened", "run the job once without `once_per`"),
+        _ => ("locked", "use a store that does"),
+    };
+    format!("{locked} cannot be {verb}: the {store} store does not support {feature}; {remedy}")
 }
 
 pub(super) const fn way_out(is_shared: bool) -> &'static str {

@@ -190,3 +190,18 @@ pub enum Forced {
     /// The record has another token, or nobody holds it: nothing was changed.
     Changed,
 }
+
+/// The outcome of [`Locker::reopen`](crate::Locker::reopen) and [`Store::reopen`](crate::store::Store::reopen).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reopened {
+    /// The key's last grant no longer counts against any `once_per` window.
+    Reopened,
+    /// Nothing changed: the key has no record, or has not been granted since it was last reopened.
+    NotUsed,
+    /// Nothing changed: the key is held, is kept by a minimum hold, or has been granted again meanwhile.
+    Taken,
+    /// The store cannot reopen windows. A locker reports this as
+    /// [`LockError::Unsupported`](crate::LockError::Unsupported).
+    Unsupported,
+}

@@ -238,8 +238,7 @@ impl<'a> Acquisition<'a> {
     async fn wait_to_ask_again(&mut self, answer: Answer, at: Moment, fresh: bool) -> Result<(), LockError> {
         self.tell_attempt(answer);
         if fresh {
-            // Dropping the old lease releases whatever the store may hold for it.
-            self.lease = None;
+            self.discard_lease().await;
         }
         let is_taken = matches!(answer, Answer::Taken { .. });
         if is_taken && self.waits() && self.ticket.is_none() {

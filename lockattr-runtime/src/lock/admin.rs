@@ -1,11 +1,11 @@
-//! Looking at a store, and ending other holders' leases.
+//! Looking at a store, ending other holders' leases, and reopening windows.
 
 use std::sync::Arc;
 
 use super::locker::Locker;
-use crate::error::{LockError, Locked, Step};
+use crate::error::{LockError, Locked, REOPENING, Step};
 use crate::key;
-use crate::lease::{FencingToken, Forced, Record, RecordState};
+use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
 
 impl Locker {
@@ -86,6 +86,47 @@ impl Locker {
         }
         observe::forced(key, token, self.shared.store.name(), holder.as_deref(), forced);
         Ok(forced)
+    }
+
+    /// Reopens the [`once_per`](crate::LockBuilder::once_per) window of `key`, so that its job can run once more in it.
+    ///
+    /// The store does not know whether the job has run, so check that first. A key that is held or kept by a minimum hold
+    /// is left alone: wait until it is free, or [`force_release`](Self::force_release) it. A process in which a caller is
+    /// already waiting for the next window notices the change within a minute.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::{Locker, LockError, lease::Reopened, store::MemoryStore};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+    /// # let locker = Locker::new(MemoryStore::new());
+    /// let daily = || locker.lock("billing").once_per(Duration::from_hours(24));
+    /// daily().acquire().await?.release().await?;
+    /// assert_eq!(locker.reopen("billing").await?, Reopened::Reopened);
+    /// assert!(daily().try_acquire().await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As for [`inspect`](Self::inspect); and [`LockError::Unsupported`] if the store cannot reopen windows.
+    pub async fn reopen(&self, key: &str) -> Result<Reopened, LockError> {
+        let (stored, token) = match self.inspect(key).await? {
+            Some(record) => ([&*self.prefix, &*record.key].concat().into(), record.token),
+            None => (self.store_key(key), FencingToken::new(0)),
+        };
+        let store = self.shared.store.name();
+        let outcome = self.shared.store.reopen(&stored, token).await;
+        match outcome.map_err(|error| self.store_error(key, Step::Reopen, error))? {
+            Reopened::Unsupported => {
+                Err(LockError::Unsupported { locked: Locked::plain(key), feature: REOPENING, store })
+            }
+            Reopened::Reopened => {
+                tracing::warn!(key, store, "a `once_per` window was reopened manually");
+                Ok(Reopened::Reopened)
+            }
+            unchanged => Ok(unchanged),
+        }
     }
 
     /// The record that was meant if `key` has the locker's prefix in front, as the store's own tools show it: such a key

@@ -120,6 +120,9 @@ impl LockBuilder {
     /// key only, and only in stores that support it: others return
     /// [`LockError::Unsupported`](crate::LockError::Unsupported).
     ///
+    /// An acquisition that fails or is cancelled reopens its window in the background. If the process exits before the
+    /// store is reachable again, use [`Locker::reopen`](crate::Locker::reopen).
+    ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
     /// # use std::time::Duration;

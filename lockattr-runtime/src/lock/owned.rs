@@ -27,6 +27,9 @@ pub(crate) struct OwnedLease {
     refused: Moment,
     /// The lock that had the lease, until the store has answered its release.
     ended: Option<Arc<Hold>>,
+    /// A `once_per` lease under which no body has started, so releasing it reopens its window. Once a body has started
+    /// this stays false even after the release, because a failover may bring the lease back.
+    is_unused: bool,
     /// A release was sent. What later ones find may be its effect.
     was_released: bool,
     /// Nothing is left to do, or another part of the process does it.
@@ -42,7 +45,9 @@ impl OwnedLease {
         wake: Option<Arc<Notify>>,
     ) -> Self {
         shared.leases.add(Arc::clone(&leases), locked.clone(), wake);
-        Self::with(shared, leases, locked.clone(), LeaseState::default())
+        let mut lease = Self::with(shared, leases, locked.clone(), LeaseState::default());
+        lease.is_unused = lease.leases[0].once_per.is_some();
+        lease
     }
 
     /// The lease that `hold` has left for the next task.
@@ -59,6 +64,13 @@ impl OwnedLease {
         lease
     }
 
+    /// Closes `hold`, which never had a guard, and releases its lease in the background.
+    pub(crate) fn cancel(shared: &Arc<Shared>, hold: &Hold) {
+        hold.close();
+        let mut lease = Self::left_by(shared, hold);
+        lease.is_unused = lease.leases[0].once_per.is_some();
+    }
+
     /// A lease that the store's queue has granted, and that no task takes.
     pub(crate) fn of_nobody(shared: &Arc<Shared>, turn: Turn, locked: Locked) -> Self {
         let mut lease = Self::with(shared, [turn.into_lease()].into(), locked, LeaseState::default());
@@ -68,7 +80,17 @@ impl OwnedLease {
 
     fn with(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked, state: LeaseState) -> Self {
         let (shared, refused) = (Arc::clone(shared), Moment::default());
-        Self { shared, leases, locked, state, refused, ended: None, was_released: false, is_done: false }
+        Self {
+            shared,
+            leases,
+            locked,
+            state,
+            refused,
+            ended: None,
+            is_unused: false,
+            was_released: false,
+            is_done: false,
+        }
     }
 
     pub(crate) fn leases(&self) -> &[Lease] {
@@ -78,6 +100,11 @@ impl OwnedLease {
     /// Whether the store cannot hold anything for its owner, so that another one may replace it.
     pub(crate) fn is_idle(&self) -> bool {
         self.state.is_clear()
+    }
+
+    /// Whether a grant that no body has used may occupy a `once_per` window.
+    pub(crate) fn may_waste_window(&self) -> bool {
+        self.is_unused && !self.is_idle()
     }
 
     /// Whether a grant would have at least so many tokens.
@@ -194,6 +221,7 @@ impl Drop for OwnedLease {
         let (shared, leases, locked) = (&self.shared, Arc::clone(&self.leases), self.locked.clone());
         let mut lease = Self::with(shared, leases, locked, self.state);
         (lease.ended, lease.was_released, lease.is_done) = (self.ended.take(), self.was_released, true);
+        lease.is_unused = self.is_unused;
         shared.env.spawn(Box::pin(lease.release_all()));
     }
 }

@@ -235,7 +235,7 @@ fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usi
         return Err(invalid(format!("`once_per` is {window:?}, but must be 1 ms to 366 days")));
     }
     if keys > 1 {
-        // A key that is given back because another one was taken would have used up its window.
+        // A crash between two keys would use the window of only one of them.
         return Err(invalid(format!("`once_per` is for one key, but {keys} were given")));
     }
     if offset >= window {

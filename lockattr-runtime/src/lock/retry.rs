@@ -25,6 +25,8 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(25);
 const TOLD: Duration = Duration::from_secs(1);
 /// How long the store keeps a place in its queue for a waiter that does not ask again.
 const STAYS: Duration = Duration::from_secs(3);
+/// A waiter for the next window asks this often whether the current one has been reopened.
+const REOPENED: Duration = Duration::from_mins(1);
 /// From this attempt on, the pauses do not grow any more.
 const GROWN: u32 = 6;
 /// When the key has a new holder, the pauses grow again from a tenth of a second. The key was free for a
@@ -65,7 +67,7 @@ pub(crate) enum News {
     Freed,
     /// That the store's queue has granted it the key.
     Turn,
-    /// Nothing, and it need not ask before the remaining time is over: a window ends by itself.
+    /// Nothing, and it rarely needs to ask: a window ends by itself, unless it is reopened.
     Window,
 }
 
@@ -197,7 +199,7 @@ impl Retry {
                 let mut pause = match news {
                     News::Turn => told(random),
                     News::Freed if self.attempts >= GROWN => told(random),
-                    News::Window => remaining + drawn(AFTER_EXPIRY, random),
+                    News::Window => remaining.min(REOPENED) + drawn(AFTER_EXPIRY, random),
                     News::Freed | News::None => full_jitter(self.attempts, random),
                 };
                 if !remaining.is_zero() {

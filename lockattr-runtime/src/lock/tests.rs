@@ -30,6 +30,7 @@ mod taken;
 mod threads;
 mod turns;
 mod units;
+mod unused_windows;
 mod waiting;
 mod windows;
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 use super::StoreError;
 use super::reach::Reach;
 use super::traits::{Audit, Feature, Store, TtlRange, Watch};
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
 
 /// Async functions behind `dyn` return their futures boxed.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -52,6 +54,7 @@ pub(crate) trait ErasedStore: Send + Sync {
         key: &'a str,
         token: FencingToken,
     ) -> Boxed<'a, Result<Forced, StoreError>>;
+    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Boxed<'a, Result<Reopened, StoreError>>;
     fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>>;
     fn watch(&self) -> Option<Watch>;
     fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>>;
@@ -137,6 +140,9 @@ impl<S: Store> ErasedStore for Erased<S> {
         token: FencingToken,
     ) -> Boxed<'a, Result<Forced, StoreError>> {
         Box::pin(self.store.force_release(key, token))
+    }
+    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Boxed<'a, Result<Reopened, StoreError>> {
+        Box::pin(self.store.reopen(key, token))
     }
     fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>> {
         Box::pin(self.store.collect(retention, limit))

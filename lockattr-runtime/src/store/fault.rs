@@ -10,7 +10,9 @@ use std::time::Duration;
 pub use self::script::{Fault, Faults, Verb};
 use super::StoreError;
 use super::traits::{Audit, Feature, Store, TtlRange, Watch, acquire_one_by_one, release_one_by_one};
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
 
 /// Wraps a store, and makes requests fail as its [`Faults`] say. Clones share the store and the script.
 ///
@@ -229,6 +231,15 @@ impl<S: Store> Store for FaultStore<S> {
         self.send(Verb::ForceRelease, move |inner| {
             let key = Arc::clone(&key);
             async move { inner.force_release(&key, token).await }
+        })
+        .await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        let key: Arc<str> = key.into();
+        self.send(Verb::Reopen, move |inner| {
+            let key = Arc::clone(&key);
+            async move { inner.reopen(&key, token).await }
         })
         .await
     }

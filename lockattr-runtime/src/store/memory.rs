@@ -13,10 +13,11 @@ use super::StoreError;
 use super::clock::{Clock, Reading};
 use super::entry::Entry;
 use super::hints::Hints;
-use super::step::{self, Acquire, Force, Join, News, Open, Release, Renew, Request, step};
+use super::step::{self, Acquire, Force, Join, News, Open, Release, Renew, Reopen, Request, step};
 use super::traits::{Audit, Feature, Finding, Level, Store, Wake, Watch};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+    Waiting,
 };
 #[cfg(feature = "testing")]
 use crate::time::Moment;
@@ -205,6 +206,10 @@ impl Store for MemoryStore {
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
         self.step(&key, Force(&key, token))
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        self.step(&key.into(), Reopen(token))
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

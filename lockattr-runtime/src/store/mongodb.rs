@@ -27,12 +27,12 @@ pub use self::options::MongoDbOptions;
 use super::StoreError;
 use super::listener::Listener;
 use super::order::Urgency;
-use super::step::Force;
+use super::step::{Force, Reopen};
 use super::swap;
 use super::traits::{Audit, Feature, Store, Watch};
 use crate::error::LockError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
 };
 
 /// How long the server may work on a step, including the wait for a majority. It is more than the core's own five
@@ -254,6 +254,10 @@ impl Store for MongoDbStore {
         let (records, name) = ((self, Urgency::InLine), key.into());
         let meaning = |answer| (answer == Forced::Released).then_some(answer);
         self.end(|| swap::step(&records, key, Force(&name, token)), meaning).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        swap::step(&(self, Urgency::InLine), key, Reopen(token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -19,11 +19,13 @@ use sqlx::mysql::{MySql, MySqlPool, MySqlRow};
 pub use self::options::MySqlOptions;
 use super::StoreError;
 use super::sql::{Connections, Failed, Row, Table, Urgency};
-use super::step::Force;
+use super::step::{Force, Reopen};
 use super::swap::{self, Records as _};
 use super::traits::{Audit, Feature, Finding, Level, Store};
 use crate::error::{LockError, Step};
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+};
 
 /// Keeps leases in a table of a MySQL or MariaDB database, for all processes that reach the same primary.
 ///
@@ -217,6 +219,10 @@ impl Store for MySqlStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         swap::step(&(self, Urgency::InLine), key, Force(&key.into(), token)).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        swap::step(&(self, Urgency::InLine), key, Reopen(token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -23,11 +23,13 @@ pub use self::options::PostgresOptions;
 use super::StoreError;
 use super::listener::Listener;
 use super::sql::{Connections, Failed, Row, Table, Urgency};
-use super::step::Force;
+use super::step::{Force, Reopen};
 use super::swap;
 use super::traits::{Audit, Feature, Store, Watch};
 use crate::error::{LockError, Step};
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+};
 
 /// The oldest version that the statements allow, as `server_version_num`.
 const OLDEST: i64 = 110_000;
@@ -228,6 +230,10 @@ impl Store for PostgresStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         swap::step(&(self, Urgency::InLine), key, Force(&key.into(), token)).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        swap::step(&(self, Urgency::InLine), key, Reopen(token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

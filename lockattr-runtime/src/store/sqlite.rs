@@ -31,12 +31,12 @@ pub(super) use self::url::read as read_url;
 use super::StoreError;
 use super::clock::Reading;
 use super::entry::Entry;
-use super::step::{self, Acquire, Force, News, Release, Renew, step};
+use super::step::{self, Acquire, Force, News, Release, Renew, Reopen, step};
 use super::traits::{Audit, Feature, Store, Watch};
 use crate::error::LockError;
 use crate::keeper::Keeper;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
 };
 
 /// How many acquisitions and releases of a process may wait for its connection at once. A renewal waits behind no more
@@ -168,7 +168,7 @@ impl Store for SqliteStore {
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let lease = lease.clone();
-        self.step(vec![Arc::clone(&lease.key)], keep.is_some(), move |records, at| {
+        self.step(vec![Arc::clone(&lease.key)], keep.is_some() || lease.is_unused, move |records, at| {
             step(&mut records[0], Release(&lease, keep), at)
         })
         .await
@@ -246,6 +246,10 @@ impl Store for SqliteStore {
             step(&mut records[0], Force(&key, token), at)
         })
         .await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        self.step(vec![key.into()], true, move |records, at| step(&mut records[0], Reopen(token), at)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -6,6 +6,7 @@
 //! says instead whom the store has to tell. After a step that fails, the record means the same as before.
 
 mod many;
+mod reopen;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::many::{acquire_many, release_many};
+pub(crate) use self::reopen::Reopen;
 use super::StoreError;
 use super::clock::Reading;
 use super::entry::{Entry, LARGEST_TOKEN};
@@ -307,6 +309,9 @@ fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -
         _ => Duration::ZERO,
     };
     record.free(at);
+    if lease.is_unused {
+        reopen::undo_grant(record, lease);
+    }
     if !kept.is_zero() {
         (record.expires, record.ttl) = (Some(at.now + kept), kept);
         record.idle_since = at.wall.saturating_add(kept);

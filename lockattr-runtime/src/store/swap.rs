@@ -192,9 +192,14 @@ pub(crate) async fn acquire<S: Records>(records: &S, lease: &Lease) -> Result<Ac
             Err(found) => seen = found,
         }
     }
+    run(records, ROUNDS, &lease.key, Acquire(&in_whole_units::<S>(lease)), seen).await
+}
+
+/// `lease`, with its window truncated to the store's resolution.
+fn in_whole_units<S: Records>(lease: &Lease) -> Lease {
     let unit = S::WINDOW.as_nanos();
     let once_per = lease.once_per.map(|window| Duration::from_nanos_u128(window.as_nanos() / unit * unit));
-    run(records, ROUNDS, &lease.key, Acquire(&Lease { once_per, ..lease.clone() }), seen).await
+    Lease { once_per, ..lease.clone() }
 }
 
 pub(crate) async fn renew(records: &impl Records, lease: &Lease) -> Result<Renewed, StoreError> {
@@ -207,15 +212,16 @@ pub(crate) async fn renew(records: &impl Records, lease: &Lease) -> Result<Renew
     step(records, &lease.key, Renew(lease)).await
 }
 
-pub(crate) async fn release(
-    records: &impl Records,
+pub(crate) async fn release<S: Records>(
+    records: &S,
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
-    if lease.mode == Mode::Exclusive && keep.is_none() && records.give_back(lease).await? {
+    if lease.mode == Mode::Exclusive && keep.is_none() && !lease.is_unused && records.give_back(lease).await?
+    {
         return Ok(Released::Released);
     }
-    step(records, &lease.key, Release(lease, keep)).await
+    step(records, &lease.key, Release(&in_whole_units::<S>(lease), keep)).await
 }
 
 /// If a group keeps `leases` waiting at the key number `refused`, it lets nobody in for a while, and neither do the

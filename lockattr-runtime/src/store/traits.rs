@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::StoreError;
 pub use super::audit::{Audit, Finding, Level};
 pub use super::watch::{Wake, Watch};
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
 
 /// A place that keeps leases.
 ///
@@ -128,6 +130,9 @@ pub trait Store: Send + Sync + 'static {
     /// A lease that has expired is still its owner's while nobody else has had the key: the answer is
     /// [`Released::Released`], the key needs no lock delay any more, and it is not kept. After another grant the answer is
     /// [`Released::NotHeld`].
+    ///
+    /// If this ends a lease that [is unused](Lease::is_unused), a store that implements [`reopen`](Self::reopen) also
+    /// backdates the grant to just before its `once_per` window. That reopens this window and no earlier one.
     fn release(
         &self,
         lease: &Lease,
@@ -176,6 +181,18 @@ pub trait Store: Send + Sync + 'static {
         token: FencingToken,
     ) -> impl Future<Output = Result<Forced, StoreError>> + Send;
 
+    /// Forgets when the key was last granted, so that `once_per` allows another grant in the current window.
+    ///
+    /// The key must be free and `token` must be the record's token, which then grows by one. A delayed duplicate of this
+    /// request therefore cannot reopen the window again. Returns [`Reopened::Unsupported`] by default.
+    fn reopen(
+        &self,
+        _key: &str,
+        _token: FencingToken,
+    ) -> impl Future<Output = Result<Reopened, StoreError>> + Send {
+        async { Ok(Reopened::Unsupported) }
+    }
+
     /// Removes at most `limit` records that nobody holds and that have not been used for `retention`. Returns how many.
     fn collect(
         &self,
@@ -216,8 +233,12 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
             Acquired::Spent => AcquiredMany::Spent { index },
         };
         // An earlier attempt of a spent owner, whose answer was lost, may hold the later keys too.
-        let held = if refusal == (AcquiredMany::Spent { index }) { leases } else { &leases[..index] };
-        release_one_by_one(store, held, None).await?;
+        let held = if refusal == (AcquiredMany::Spent { index }) {
+            leases.to_vec()
+        } else {
+            leases[..index].iter().map(Lease::unused).collect()
+        };
+        release_one_by_one(store, &held, None).await?;
         return Ok(refusal);
     }
     Ok(AcquiredMany::Granted { tokens, remaining: shortest })

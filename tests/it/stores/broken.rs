@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use lockattr::conformance::{cases, run};
 use lockattr::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+    Waiting,
 };
 use lockattr::store::{Audit, Feature, MemoryStore, Store, StoreError, TtlRange, Watch};
 
@@ -26,6 +27,8 @@ enum Fault {
     IgnoresOffsets,
     /// A store that was written before windows could have an offset. That is no fault.
     KnowsNoOffsets,
+    /// A failed acquisition uses up its window.
+    WastesWindows,
     /// Of a lease of 1.9 seconds it keeps one.
     WholeSeconds,
     /// A repeated request is told the whole ttl, and not what is left of it.
@@ -126,7 +129,9 @@ impl Store for Broken {
         if self.1 == Fault::ForgetsTheExpired && self.is_over(&lease.key).await {
             return Ok(Released::NotHeld);
         }
-        let answer = self.0.release(lease, keep).await?;
+        let mut lease = lease.clone();
+        lease.is_unused &= self.1 != Fault::WastesWindows;
+        let answer = self.0.release(&lease, keep).await?;
         let is_wrong = self.1 == Fault::TakesOvertakenForReleased && answer == Released::NotHeld;
         Ok(if is_wrong { Released::AlreadyReleased } else { answer })
     }
@@ -156,6 +161,10 @@ impl Store for Broken {
             return Ok(Forced::Changed);
         }
         self.0.force_release(key, token).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        self.0.reopen(key, token).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
@@ -226,6 +235,10 @@ finds!(
         "→ AlreadyReleased",
     ]
 );
+finds!(a_wasted_window_is_found: WastesWindows, windows::an_unused_grant_leaves_its_window_open, [
+    "breaks a rule: an unused grant leaves its window open",
+    "unused → Released",
+]);
 finds!(an_offset_that_is_ignored_is_found: IgnoresOffsets, windows::an_offset_moves_the_windows_or_is_refused, [
     "breaks a rule: an offset moves the windows or is refused",
     "are left of a window that ends in half a day",

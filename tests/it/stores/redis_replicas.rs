@@ -104,3 +104,17 @@ async fn the_log_says_that_the_store_works_again_when_it_grants_again() {
     drop(locker.lock("job").wait(TTL).acquire().await.unwrap());
     assert_eq!(warnings.count(), 2, "it works again");
 }
+
+/// From Redis 7.2 the stalled replica is noticed only after the grant.
+#[tokio::test]
+async fn an_unconfirmed_grant_leaves_its_window_open() {
+    let (_primary, replica, store) = servers().await;
+    let yearly = |locker: &Locker| locker.lock("job").once_per(Duration::from_hours(366 * 24));
+    replica.pause().unwrap();
+    let first = Locker::new(store.clone());
+    let error = yearly(&first).try_acquire().await.unwrap_err();
+    assert!(error.to_string().contains("lockattr reopen"), "{error}");
+    first.shutdown(TTL).await;
+    replica.resume().unwrap();
+    drop(yearly(&Locker::new(store)).wait(TTL).acquire().await.unwrap());
+}

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::Acquisition;
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, window_may_be_used};
 use crate::held::Grant;
 use crate::lease::Mode;
 use crate::lock::guard::Guard;
@@ -28,6 +28,11 @@ impl Acquisition<'_> {
         }
         let (options, locked) = (request.options, request.names[0].clone());
         let hold = lease.begin(grant, request.names, request.place, options.min_hold);
+        // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
+        if shared.is_closing() {
+            OwnedLease::cancel(shared, &hold);
+            return Err(LockError::ShuttingDown { locked });
+        }
         let guard = Guard::new(shared, hold, options);
         let waited_for_window =
             self.answers.taken.as_ref().is_some_and(|(_, obstacle)| obstacle.window.is_some());
@@ -46,8 +51,17 @@ impl Acquisition<'_> {
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
-        // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
-        if shared.is_closing() { Err(LockError::ShuttingDown { locked }) } else { Ok(guard) }
+        Ok(guard)
+    }
+
+    /// Gives up the last attempt's owner. Dropping its lease releases whatever the store may hold for it.
+    pub(super) async fn discard_lease(&mut self) {
+        // Otherwise the next attempt could find the window used by this one.
+        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.may_waste_window()) {
+            // A failure is logged, and retried in the background.
+            let _ = Box::pin(lease.release()).await;
+        }
+        self.lease = None;
     }
 
     /// Fails once the locker shuts down.
@@ -73,6 +87,11 @@ impl Acquisition<'_> {
                 "its answers came too late: by then the lease had run out, or nearly; use a longer `expires`",
             )),
         };
+        let is_in_doubt =
+            source.is_unknown() || self.lease.as_ref().is_some_and(OwnedLease::may_waste_window);
+        if is_in_doubt && self.request.options.once_per.is_some() {
+            return self.store_failed(Arc::new(window_may_be_used(source)));
+        }
         self.store_failed(source)
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::OwnedLease;
-use crate::error::LossCause;
+use crate::error::{LossCause, MAY_BE_USED};
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::leases::Leases;
 use crate::lock::retry::full_jitter;
@@ -20,6 +20,8 @@ use crate::term::Standing;
 
 /// So many loops at a time may ask the store as often as they like.
 const MANY: usize = 100;
+/// How long to keep trying to reopen a window, which stays used after its lease has expired.
+const REOPEN_FOR: Duration = Duration::from_hours(1);
 
 impl OwnedLease {
     /// Sends one release. If that fails, or an earlier request may still arrive, dropping the lease sends more.
@@ -34,7 +36,9 @@ impl OwnedLease {
         }
         let is_first = !std::mem::replace(&mut self.was_released, true);
         let answer = {
-            let work = pin!(send(&*self.shared.store, &self.leases, keep));
+            let unused: Option<Box<[Lease]>> =
+                self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
+            let work = pin!(send(&*self.shared.store, unused.as_deref().unwrap_or(&self.leases), keep));
             self.shared.within(RELEASE_TIMEOUT, work).await
         };
         let no_answer = || Err(StoreError::unknown(format!("no answer within {RELEASE_TIMEOUT:?}")));
@@ -45,6 +49,14 @@ impl OwnedLease {
                 self.release_answered(*answer, held_for, keep, by_others);
             }
             Err(error) => observe::release_failed(&self.locked, self.shared.store.name(), error),
+        }
+        if is_first && self.is_unused && answer.is_err() {
+            // A caller that was dropped or shut down gets no error that could say this.
+            tracing::warn!(
+                template = self.locked.template(),
+                store = self.shared.store.name(),
+                "{MAY_BE_USED}"
+            );
         }
         answer
     }
@@ -95,11 +107,16 @@ impl OwnedLease {
             self.given_up();
         }
         let since = shared.env.now();
+        let window = self.leases[0].once_per.filter(|_| self.is_unused);
+        let mut reopen_until = window.map(|window| since + window.min(REOPEN_FOR));
         for attempt in 1.. {
             // A failure was logged.
-            let _ = self.release().await;
+            let was_found = self.release().await.is_ok_and(|answer| answer != Released::NotHeld);
             let now = shared.env.now();
-            let Some(until) = self.state.left_until(now) else { break };
+            reopen_until = reopen_until.filter(|until| !was_found && self.may_waste_window() && now < *until);
+            // A long outage must not accumulate these loops.
+            let longer = reopen_until.filter(|_| Arc::strong_count(&releasing) < MANY);
+            let Some(until) = self.state.left_until(now).max(longer) else { break };
             let mut pause = full_jitter(attempt, shared.env.random());
             if self.ended.is_none() {
                 // No lock that was held is left, but a request that has probably never arrived. After an outage there may be

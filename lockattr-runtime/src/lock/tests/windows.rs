@@ -79,6 +79,7 @@ async fn a_window_that_a_lost_grant_has_used_up_is_not_busy() {
     let asking = tokio::spawn(asking);
     tokio::time::sleep(15 * SECOND).await;
     store.faults().heal();
+    store.faults().always(Verb::Release, Fault::Refuse);
     let error = asking.await.expect("no panic").expect_err("nobody knows whether the job ran");
     assert!(matches!(error, LockError::Store { .. }), "{error}");
 }
@@ -93,6 +94,7 @@ async fn after_a_lost_grant_a_waiter_still_gets_the_next_window() {
     let asking = tokio::spawn(asking);
     tokio::time::sleep(15 * SECOND).await;
     store.faults().heal();
+    store.faults().always(Verb::Release, Fault::Refuse);
     drop(asking.await.expect("no panic").expect("it gets the next window"));
 }
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::Cells;
 use super::records::Shared;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
 };
 use crate::store::StoreError;
 use crate::store::clock::Clock;
-use crate::store::step::Force;
+use crate::store::step::{Force, Reopen};
 use crate::store::swap::{self, Records as _};
 use crate::store::traits::{Audit, Feature, Store, TtlRange, Watch};
 
@@ -155,6 +155,10 @@ impl<C: Cells> Store for CellStore<C> {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         swap::step(&&*self.shared, key, Force(&key.into(), token)).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        swap::step(&&*self.shared, key, Reopen(token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -28,6 +28,8 @@ pub enum Verb {
     Collect,
     /// `audit`.
     Audit,
+    /// `reopen`.
+    Reopen,
 }
 
 /// One way in which a request goes wrong.

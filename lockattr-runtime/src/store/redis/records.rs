@@ -117,6 +117,8 @@ impl Records for Arc<Connection> {
     /// Token, owner, expiry and holder as they were read; empty if the key has no record.
     type Version = [Vec<u8>; 4];
 
+    const WINDOW: Duration = Duration::from_micros(1);
+
     fn lines(&self) -> &Lines {
         &self.groups
     }

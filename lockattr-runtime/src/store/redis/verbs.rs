@@ -1,4 +1,4 @@
-//! The verbs of the store. Each is one script, but for keys that are shared, whose rules are in `step.rs`.
+//! The verbs of the store. Each is one script, but for shared keys and reopened windows, whose rules are in `step.rs`.
 //!
 //! Invariant: a grant or a renewal is answered only when as many replicas have it as the options demand.
 
@@ -13,8 +13,9 @@ use super::link::Link;
 use super::scripts::{ACQUIRE, FORCE, JOIN, LOOK, OPEN, RELEASE, RENEW};
 use super::{DEFAULT_PREFIX, RedisStore, answers, failure, put_keys, records};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Record, Released, Renewed, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Record, Released, Renewed, Reopened, Waiting,
 };
+use crate::store::step::Reopen;
 use crate::store::traits::{Audit, Feature, Store, Watch, release_one_by_one};
 use crate::store::{StoreError, group, swap};
 
@@ -161,7 +162,7 @@ impl Store for RedisStore {
             return Box::pin(swap::acquire(&self.0, lease)).await;
         }
         if lease.once_per.is_some() && self.0.replicas() > 0 {
-            // Without the replicas the grant would not count, and would use up its window all the same.
+            // Avoids a grant that would have to be undone. From Redis 7.2 this detects only disconnected replicas.
             let look = |command: &mut Cmd, _: &Connection| put_keys(command, [&*lease.key]);
             self.0.run(&lease.key, &LOOK, look).await?.copied(lease.ttl).await?;
         }
@@ -210,7 +211,7 @@ impl Store for RedisStore {
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        if lease.mode != Mode::Exclusive {
+        if lease.mode != Mode::Exclusive || lease.is_unused {
             return Box::pin(swap::release(&self.0, lease, keep)).await;
         }
         self.0.forget(lease.owner);
@@ -240,7 +241,8 @@ impl Store for RedisStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
-        if self.0.is_split().await? || leases.len() < 2 || leases[0].mode != Mode::Exclusive {
+        let has_script = |lease: &Lease| lease.mode == Mode::Exclusive && !lease.is_unused;
+        if self.0.is_split().await? || leases.len() < 2 || !leases.iter().all(has_script) {
             return release_one_by_one(self, leases, keep).await;
         }
         answers::released_all(&self.release_all(leases, keep).await?)
@@ -264,6 +266,10 @@ impl Store for RedisStore {
             0 => Forced::Changed,
             _ => Forced::Released,
         })
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        swap::step(&self.0, key, Reopen(token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

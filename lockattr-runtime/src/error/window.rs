@@ -1,0 +1,36 @@
+//! What errors say about a `once_per` window that a failed acquisition may have used.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+
+use super::text::causes;
+use crate::store::StoreError;
+
+/// The unsupported feature of a store that cannot reopen windows.
+pub(crate) const REOPENING: &str = "reopening `once_per` windows";
+
+pub(crate) const MAY_BE_USED: &str = "this attempt may have used the `once_per` window: if a retry is refused although \
+    the job has run nowhere, reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
+
+/// Adds that warning to the last failure of an acquisition, and keeps its chain of causes.
+pub(crate) fn window_may_be_used(failure: Arc<StoreError>) -> StoreError {
+    let is_lasting = failure.is_lasting();
+    let error = StoreError::unknown(MayBeUsed(failure));
+    if is_lasting { error.lasting() } else { error }
+}
+
+#[derive(Debug)]
+struct MayBeUsed(Arc<StoreError>);
+
+impl fmt::Display for MayBeUsed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {MAY_BE_USED}", causes(&self.0))
+    }
+}
+
+impl Error for MayBeUsed {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        self.0.source()
+    }
+}
