@@ -239,6 +239,10 @@ pub(crate) struct ChildArguments {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
+    // `humantime` reads it as months, while most people who type it mean minutes.
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("the unit `M` is ambiguous; write `m` for minutes, or `months`".to_owned());
+    }
     let read = match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
         Err(_) => humantime::parse_duration(text).ok(),
@@ -262,6 +266,21 @@ mod tests {
     #[test]
     fn the_options_fit_together() {
         Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn a_capital_m_is_ambiguous_in_every_duration() {
+        for option in ["wait", "expires", "lock-delay", "min-hold", "once-per", "window-offset", "kill-after"]
+        {
+            for time in ["5M", "5 M", "1h5M30s", "0.5M"] {
+                let words = ["lockattr", "run", "-k", "k", &format!("--{option}={time}"), "--", "true"];
+                let error = Arguments::try_parse_from(words).unwrap_err().to_string();
+                assert!(error.contains("`M` is ambiguous"), "{error}");
+            }
+        }
+        for (text, seconds) in [("5m", 300), ("5min", 300), ("1month", 2_630_016), ("2 months", 5_260_032)] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
     }
 
     #[test]
