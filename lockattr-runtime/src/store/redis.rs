@@ -9,7 +9,7 @@
 //! Waiters have places in the field `queue`, which `join.lua` describes. The field `told` names the process that
 //! hears of new waiters.
 //!
-//! Invariants: a verb is one script, and so one atomic step. Every eviction policy but `allkeys-*` spares a key that is
+//! Invariants: a verb is one script, and so one atomic step. Every accepted eviction policy spares a key that is
 //! held, kept or in an open window: it has no key ttl where that would let the server evict it. Requests go straight into
 //! the queue of a connection, whose task lives on the keeper or on the caller's own runtime, unless there are so many that
 //! `batch.rs` sends them together.
@@ -64,7 +64,8 @@ const DEFAULT_PREFIX: &str = "lockattr:";
 /// `enable_all`, serves one more for the requests of its own tasks, which saves them the way through the other thread.
 ///
 /// **What the server must be**: one primary. The store refuses a replica, and a server that may evict held locks
-/// (`maxmemory-policy allkeys-*` with a memory limit). Every other policy spares held locks. When memory is full,
+/// (`maxmemory-policy allkeys-*` with a memory limit, or an unknown policy); `noeviction` and `volatile-*` are safe. It
+/// notices a change to an unsafe policy within a minute, and then refuses new locks. When memory is full,
 /// renewals and releases still work, and new locks are refused. A server without an append-only file forgets its locks
 /// when it restarts, and a server with replicas may forget some at a fail-over unless [`RedisOptions::replicas`] is their
 /// number: [`Store::audit`](super::Store::audit) reports both.

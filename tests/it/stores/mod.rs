@@ -47,6 +47,8 @@ mod redis_logins;
 #[cfg(all(unix, feature = "redis"))]
 mod redis_nodes;
 #[cfg(all(unix, feature = "redis"))]
+mod redis_policies;
+#[cfg(all(unix, feature = "redis"))]
 mod redis_replicas;
 #[cfg(all(target_os = "linux", feature = "redis"))]
 mod redis_rules;

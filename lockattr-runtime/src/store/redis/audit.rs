@@ -26,6 +26,7 @@ impl Connection {
         let mut all = Audit::new(Level::P2, Vec::new());
         for (node, replicas) in self.primaries().await? {
             let server = node.server().await?;
+            node.update_policy(&server);
             let known = if self.place().sentinels().is_some() { self.watched().await? } else { replicas };
             let (is_memorydb, is_node) = (self.place().is_memorydb(), self.nodes.is_some());
             let audit = server.audit(Setting { is_memorydb, is_node, known, demanded: self.replicas() });
@@ -63,14 +64,8 @@ impl Server {
                  grant it `+info`";
             return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
         }
-        if self.evicts_held() {
-            note(
-                Level::None,
-                format!(
-                    "`maxmemory-policy` is `{}`: when memory is full, the server may evict locks that are held",
-                    self.field("maxmemory_policy")
-                ),
-            );
+        if let Some(why) = self.eviction() {
+            note(Level::None, why);
         }
         if is_memorydb {
             note(
@@ -163,7 +158,7 @@ mod tests {
     #[test]
     fn a_single_durable_server_reaches_all() {
         let server = Server::durable(&[]);
-        assert_eq!(server.refusal(false), None);
+        assert_eq!(server.refusal(), None);
         assert_eq!(server.audit(Setting::default()).level, Level::P2);
     }
 

@@ -4,6 +4,7 @@
 //! Invariant: a request whose answer was lost is not sent again on the same connection. If there is no connection, a
 //! request starts an attempt to connect or joins the one under way; shortly after a failed attempt it is refused at once.
 
+mod eviction;
 mod listen;
 mod near;
 mod open;
@@ -20,6 +21,7 @@ use redis::{Cmd, RedisError};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use self::eviction::Eviction;
 pub(super) use self::near::Near;
 pub(super) use self::waiters::Waiters;
 use super::failure;
@@ -52,8 +54,7 @@ pub(super) struct Connection {
     changed: Notify,
     number: AtomicU64,
     cluster: AtomicBool,
-    /// The server may evict records that have a key ttl.
-    evicts: AtomicBool,
+    eviction: Eviction,
     hints: Hints,
     pub(super) groups: Lines,
     watched: AtomicBool,
@@ -84,7 +85,7 @@ impl Connection {
             changed: Notify::new(),
             number: AtomicU64::new(0),
             cluster: AtomicBool::new(false),
-            evicts: AtomicBool::new(false),
+            eviction: Eviction::default(),
             hints: Hints::default(),
             groups: Lines::default(),
             watched: AtomicBool::new(false),
@@ -109,7 +110,7 @@ impl Connection {
     /// ttl.
     pub(super) fn retention(&self) -> i64 {
         let retention = i64::try_from(self.options.retention.as_millis()).unwrap_or(i64::MAX);
-        if self.evicts.load(Ordering::Relaxed) { -retention } else { retention }
+        if self.eviction.is_volatile.load(Ordering::Relaxed) { -retention } else { retention }
     }
 
     /// Appends the retention, and the channel on which releases are published.

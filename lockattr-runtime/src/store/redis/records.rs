@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::answers::{self, array, unexpected};
 use super::connection::Connection;
 use super::put_keys;
-use super::scripts::{LOOK, REPLACE};
+use super::scripts::{GRANT, LOOK, REPLACE};
 use crate::lease::{Owner, Record};
 use crate::store::StoreError;
 use crate::store::clock::Reading;
@@ -176,7 +176,8 @@ impl Records for Arc<Connection> {
             let tells = matches!(news, Some(News::Freed(_))) && (self.is_cluster() || may_be_free());
             command.arg(u8::from(tells));
         };
-        let answer = self.run(key, &REPLACE, fill).await?;
+        let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
+        let answer = self.run(key, if grants { &GRANT } else { &REPLACE }, fill).await?;
         match &answer.value {
             Value::Int(1) => {
                 // A fail-over that forgets a release does no harm.

@@ -23,6 +23,11 @@ impl Script {
         Self { hash: Text::new(&text).get_hash().to_owned(), text, part }
     }
 
+    /// Whether it is sent to acquire a lock.
+    pub(super) fn grants(&self) -> bool {
+        [&ACQUIRE, &JOIN, &GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
+    }
+
     /// The Redis command in a line of the text. Lines count from one.
     pub(super) fn command(&self, line: usize) -> Option<&str> {
         let line = self.text.lines().nth(line.checked_sub(1)?)?;
@@ -56,6 +61,9 @@ scripts! {
     REPLACE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/replace.lua";
     COLLECT: "lua/now.lua" "lua/collect.lua";
 }
+
+/// [`REPLACE`], when it adds a holder.
+pub(super) static GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone(), None));
 
 /// Does what several of the others would do one after the other. Each is a function there, and they share the time.
 pub(super) static BATCH: LazyLock<Script> = LazyLock::new(|| {

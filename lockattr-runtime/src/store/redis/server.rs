@@ -10,13 +10,15 @@ use super::link::Link;
 #[derive(Debug)]
 pub(super) struct Server(HashMap<String, String>);
 
+fn is_forbidden(error: &RedisError) -> bool {
+    error.code() == Some("NOPERM") || error.detail().is_some_and(|text| text.starts_with("unknown command"))
+}
+
 impl Server {
-    /// Asks the server. A user without a right to `INFO` learns less, from `HELLO`.
+    /// Asks the server. If `INFO` is forbidden or disabled, `HELLO` tells less.
     pub(super) async fn of(link: &Link) -> Result<Self, RedisError> {
         match link.ask(&redis::cmd("INFO")).await {
-            Err(error) if error.code() == Some("NOPERM") => {
-                Ok(Self::greeted(link.ask(&redis::cmd("HELLO")).await?))
-            }
+            Err(error) if is_forbidden(&error) => Ok(Self::greeted(link.ask(&redis::cmd("HELLO")).await?)),
             info => Ok(Self::read(&redis::from_redis_value::<String>(info?)?)),
         }
     }
@@ -59,18 +61,29 @@ impl Server {
         self.field("run_id")
     }
 
-    pub(super) fn evicts_held(&self) -> bool {
-        self.is_on("maxmemory") && self.field("maxmemory_policy").starts_with("allkeys-")
+    /// Why the reported policy may evict held locks. `None` if it cannot, or if the server reports no policy.
+    pub(super) fn eviction(&self) -> Option<String> {
+        let policy = self.field("maxmemory_policy");
+        let why = match (policy, self.field("maxmemory")) {
+            ("" | "noeviction", _) => return None,
+            _ if policy.starts_with("volatile-") => return None,
+            // A server with policies of its own may have limits of its own, whatever `maxmemory` says.
+            _ if !policy.starts_with("allkeys-") => ", which lockattr does not know",
+            (_, "0") => return None,
+            (_, "") => " and it does not report its memory limit",
+            _ => " and it has a memory limit",
+        };
+        Some(format!("the server's `maxmemory-policy` is `{policy}`{why}, so it may evict held locks"))
     }
 
-    /// Whether it may evict keys that have a key ttl, and only those, as far as is known.
+    /// Whether a key TTL may expose a record to eviction.
     pub(super) fn evicts_volatile(&self) -> bool {
         let policy = self.field("maxmemory_policy");
-        policy.is_empty() || policy.starts_with("volatile-")
+        policy != "noeviction" && !policy.starts_with("allkeys-")
     }
 
     /// Why the store must not use the server; `None` if it may.
-    pub(super) fn refusal(&self, allow_eviction: bool) -> Option<String> {
+    pub(super) fn refusal(&self) -> Option<String> {
         // Valkey has its own name for the field.
         if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
             return Some(
@@ -87,13 +100,6 @@ impl Server {
                 "it is a read-only replica of {}:{}; give the address of the primary",
                 self.field("master_host"),
                 self.field("master_port")
-            ));
-        }
-        if self.evicts_held() && !allow_eviction {
-            return Some(format!(
-                "its `maxmemory-policy` is `{}` and it has a memory limit, so it may evict locks that are held; set \
-                 the policy to `noeviction` or `volatile-lru`, use another server, or set `allow_eviction`",
-                self.field("maxmemory_policy")
             ));
         }
         None
@@ -128,23 +134,28 @@ mod tests {
             ]))
         };
         let primary = greeted("standalone", "master");
-        assert_eq!((primary.refusal(false), primary.is_cluster()), (None, false));
+        assert_eq!((primary.refusal(), primary.is_cluster()), (None, false));
         assert!(primary.evicts_volatile());
         assert!(greeted("cluster", "master").is_cluster());
-        assert!(greeted("standalone", "replica").refusal(false).is_some_and(|why| why.contains("replica")));
-        assert!(greeted("sentinel", "master").refusal(false).is_some_and(|why| why.contains("Sentinel")));
+        assert!(greeted("standalone", "replica").refusal().is_some_and(|why| why.contains("replica")));
+        assert!(greeted("sentinel", "master").refusal().is_some_and(|why| why.contains("Sentinel")));
     }
 
     #[test]
     fn only_eviction_of_what_is_held_is_refused() {
         let policy = |policy, limit| Server::durable(&[("maxmemory", limit), ("maxmemory_policy", policy)]);
-        assert!(policy("allkeys-lru", "1").refusal(false).is_some());
-        assert_eq!(policy("allkeys-lru", "1").refusal(true), None);
-        assert_eq!(policy("allkeys-lru", "0").refusal(false), None);
-        assert_eq!(policy("volatile-lru", "1").refusal(false), None);
-        for mode in ["redis_mode", "server_mode"] {
-            assert!(Server::durable(&[(mode, "sentinel")]).refusal(true).is_some());
+        for (name, limit) in
+            [("allkeys-lru", "1"), ("allkeys-lru", ""), ("optimistic-volatile", "1"), ("eviction", "0")]
+        {
+            assert!(policy(name, limit).eviction().is_some_and(|why| why.contains(name)), "{name} {limit}");
         }
-        assert!(Server::durable(&[("role", "slave")]).refusal(true).is_some());
+        for (name, limit) in [("allkeys-lru", "0"), ("volatile-lru", "1"), ("noeviction", ""), ("", "")] {
+            assert_eq!(policy(name, limit).eviction(), None);
+        }
+        assert!(policy("optimistic-volatile", "1").evicts_volatile());
+        for mode in ["redis_mode", "server_mode"] {
+            assert!(Server::durable(&[(mode, "sentinel")]).refusal().is_some());
+        }
+        assert!(Server::durable(&[("role", "slave")]).refusal().is_some());
     }
 }

@@ -36,13 +36,11 @@ impl Connection {
             return Err("it is no node of a Redis Cluster; write `redis:`".to_owned());
         }
         // A replica knows the nodes of its cluster as well as a primary.
-        if !(self.place.is_any() && server.is_replica())
-            && let Some(why) = server.refusal(self.options.allow_eviction)
-        {
-            return Err(why);
+        if !(self.place.is_any() && server.is_replica()) {
+            server.refusal().map_or(Ok(()), Err)?;
+            self.accept_policy(&server)?;
         }
         self.cluster.store(server.is_cluster(), Ordering::Relaxed);
-        self.evicts.store(server.evicts_volatile(), Ordering::Relaxed);
         let link = Arc::new(link);
         let weak = Arc::downgrade(self);
         tokio::spawn(watch_over(Arc::downgrade(&link), Arc::downgrade(self), move |link| {
@@ -143,7 +141,7 @@ async fn look_again(connection: Weak<Connection>, link: Weak<Link>) {
         tokio::time::sleep(LOOK).await;
         let Some((connection, link)) = connection.upgrade().zip(link.upgrade()) else { return };
         if let Ok(server) = Server::of(&link).await {
-            connection.evicts.store(server.evicts_volatile(), Ordering::Relaxed);
+            connection.update_policy(&server);
         }
         if connection.is_deaf() {
             // The user may have got the right by now.

@@ -34,6 +34,7 @@ impl Connection {
         is_asking: bool,
         fill: &(impl Fn(&mut Cmd, &Self) + Sync),
     ) -> Result<Result<Answer, RedisError>, StoreError> {
+        self.check_policy(script)?;
         let command = |verb: &str, script: &str| {
             // Enough for a request about one key, so that the buffer does not grow.
             let mut command = Cmd::with_capacity(12, 256);
