@@ -43,3 +43,14 @@ async fn a_disabled_info_command_is_a_finding_and_locks_work() {
     assert_eq!(locker.audit().await.unwrap().level, Level::None);
     locker.lock("job").run(async |_| ()).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_record_that_may_not_be_read_is_not_reported_as_free() {
+    let server = Server::start(&[]);
+    let (store, job) = (server.store().await, lease("job"));
+    take(&store, &job).await;
+    server.tell(&["ACL", "SETUSER", "default", "-hmget"]);
+    let error = store.inspect(&job.key).await.unwrap_err();
+    assert!(why(&error).contains("hmget"), "{error:?}");
+    store.list("", None, 10).await.unwrap_err();
+}

@@ -64,12 +64,14 @@ pub(super) fn read(text: &str) -> Arc<Holder> {
 }
 
 pub(super) fn acquired(answer: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-    if let (Value::Int(token), [lease]) = (answer, leases) {
+    if let (Value::Int(token @ 1..), [lease]) = (answer, leases) {
         let tokens = vec![FencingToken::new(positive(*token)?)];
         return Ok(AcquiredMany::Granted { tokens, remaining: Duration::from_micros(micros(lease.ttl)) });
     }
     let items = array(answer)?;
-    let index = |items: &[Value]| Ok::<_, StoreError>(size(number(items, 1)?)?.saturating_sub(1));
+    let index = |items: &[Value]| {
+        size(number(items, 1)?)?.checked_sub(1).filter(|index| *index < leases.len()).ok_or_else(unexpected)
+    };
     match first(items)? {
         1 => {
             let end = leases.len() + 2;
@@ -150,8 +152,9 @@ pub(super) fn renewed(answer: &Value) -> Result<Renewed, StoreError> {
     }
 }
 
-pub(super) fn released_all(answer: &Value) -> Result<Vec<Released>, StoreError> {
-    array(answer)?.iter().map(released).collect()
+pub(super) fn released_all(answer: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
+    let codes = Some(array(answer)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected)?;
+    codes.iter().map(released).collect()
 }
 
 pub(super) fn released(code: &Value) -> Result<Released, StoreError> {
@@ -244,5 +247,21 @@ fn text(items: &[Value], at: usize) -> Result<String, StoreError> {
     match items.get(at) {
         Some(Value::BulkString(bytes)) => Ok(String::from_utf8_lossy(bytes).into_owned()),
         _ => Err(unexpected()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_that_no_script_gives_is_an_error() {
+        let leases = [Lease::new("k", Owner::random(), Duration::from_secs(1))];
+        let list = |numbers: &[i64]| Value::Array(numbers.iter().copied().map(Value::Int).collect());
+        for response in [Value::Nil, Value::Int(0), list(&[]), list(&[1, 5]), list(&[-1, 0]), list(&[-1, 2])]
+        {
+            assert!(acquired(&response, &leases).is_err_and(|error| error.is_unknown()), "{response:?}");
+        }
+        assert!(released_all(&list(&[1]), 2).is_err());
     }
 }

@@ -27,7 +27,15 @@ impl Connection {
         for (node, replicas) in self.primaries().await? {
             let server = node.server().await?;
             node.update_policy(&server);
-            let known = if self.place().sentinels().is_some() { self.watched().await? } else { replicas };
+            let known = if self.place().sentinels().is_some() { self.watched().await? } else { Ok(replicas) };
+            let known = known.unwrap_or_else(|why| {
+                let text = format!(
+                    "`SENTINEL REPLICAS` failed, so it is unknown whether a failover may lose locks: {why}"
+                );
+                all.level = Level::None;
+                all.findings.push(Finding::new(Level::None, text));
+                0
+            });
             let (is_memorydb, is_node) = (self.place().is_memorydb(), self.nodes.is_some());
             let audit = server.audit(Setting { is_memorydb, is_node, known, demanded: self.replicas() });
             all.level = all.level.min(audit.level);
@@ -40,8 +48,8 @@ impl Connection {
         Ok(all)
     }
 
-    /// How many replicas the Sentinels know.
-    async fn watched(self: &Arc<Self>) -> Result<u32, StoreError> {
+    /// How many replicas the Sentinels know, or why they do not say.
+    async fn watched(self: &Arc<Self>) -> Result<Result<u32, String>, StoreError> {
         let connection = Arc::clone(self);
         // The keeper has timers, which the caller's executor may lack.
         let known = self.keeper().map_err(StoreError::refused)?.spawn(async move {
@@ -50,7 +58,7 @@ impl Connection {
                 None => Ok(0),
             }
         });
-        known.await.map_err(StoreError::refused)?.map_err(StoreError::refused)
+        known.await.map_err(StoreError::refused)
     }
 }
 
@@ -59,10 +67,16 @@ impl Server {
         let is_memorydb = setting.is_memorydb;
         let mut findings = Vec::new();
         let mut note = |level, text: String| findings.push(Finding::new(level, text));
-        if self.field("maxmemory_policy").is_empty() {
-            let text = "the user has no right to `INFO`, so nobody knows whether the server keeps locks that are held: \
-                 grant it `+info`";
+        if self.is_from_hello() {
+            let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
+                 and grant the user `+info`";
             return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
+        }
+        for (field, question) in self.unanswered(is_memorydb) {
+            let text = format!(
+                "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
+            );
+            note(Level::None, text);
         }
         if let Some(why) = self.eviction() {
             note(Level::None, why);
@@ -73,7 +87,7 @@ impl Server {
                 "Amazon MemoryDB answers when its log has the step in several zones, so a fail-over loses no lock"
                     .to_owned(),
             );
-        } else if !self.is_on("aof_enabled") {
+        } else if self.field("aof_enabled") == "0" {
             note(
                 Level::None,
                 "the append-only file is off: the server forgets held locks when it restarts, and keeps its \
@@ -101,6 +115,12 @@ impl Server {
         } else if !is_memorydb && let Some((level, text)) = self.replication(setting) {
             note(level, text);
         }
+        if setting.is_node && setting.demanded > 0 && !is_memorydb {
+            let text = "`replicas` does not cover a failover during resharding: Redis does not replicate a slot's migration \
+                 state, so a promoted replica may grant a key that has moved and is still held; reshard while no locks are \
+                 held, and finish an interrupted resharding with `redis-cli --cluster fix`";
+            note(Level::P2, text.to_owned());
+        }
         note(
             Level::P2,
             "leases end by the server's wall clock: if it is set forward, they end early".to_owned(),
@@ -109,10 +129,30 @@ impl Server {
         Audit::new(level, findings)
     }
 
+    /// The fields that are missing or have an unknown value, each with the question that it leaves open.
+    fn unanswered(&self, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
+        const RESTART: &str = "held locks survive a restart";
+        let mut open = Vec::new();
+        let mut check = |field, is_valid: fn(&str) -> bool, question| {
+            if !is_valid(self.field(field)) {
+                open.push((field, question));
+            }
+        };
+        check("maxmemory_policy", |policy| !policy.is_empty(), "the server evicts held locks");
+        if !is_memorydb {
+            check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART);
+            if self.field("aof_enabled") == "1" {
+                check("aof_last_write_status", |status| matches!(status, "ok" | "err"), RESTART);
+            }
+            check("connected_slaves", |count| count.parse::<u32>().is_ok(), "a failover may lose locks");
+        }
+        open
+    }
+
     /// What a fail-over may do; `None` without replicas.
     ///
     /// `WAIT` counts replicas and does not name them. So only if all of them have a grant, the one that is promoted has it.
-    fn replication(&self, Setting { known, demanded, .. }: Setting) -> Option<(Level, String)> {
+    fn replication(&self, Setting { known, demanded, is_node, .. }: Setting) -> Option<(Level, String)> {
         let connected = self.field("connected_slaves").parse().unwrap_or_default();
         let replicas = known.max(connected);
         if replicas > demanded {
@@ -141,8 +181,9 @@ impl Server {
             } else {
                 String::new()
             };
+            let except = if is_node { " except during resharding" } else { "" };
             let text = format!(
-                "a lock counts when {demanded} replicas have it, so a fail-over loses none; while fewer are there, nobody gets \
+                "a lock counts when {demanded} replicas have it, so a fail-over loses none{except}; while fewer are there, nobody gets \
                  a lock{now}. The new primary's clock then ends the leases: set `lock_delay` to more than the difference \
                  between the clocks"
             );
@@ -169,6 +210,11 @@ mod tests {
             (&[("aof_last_write_status", "err")], "append-only"),
             (&[("connected_slaves", "2")], "2 replicas"),
             (&[("cluster_enabled", "1")], "Cluster"),
+            (&[("maxmemory_policy", "eviction")], "`eviction`"),
+            (&[("maxmemory_policy", "")], "`maxmemory_policy`"),
+            (&[("aof_enabled", "no")], "`aof_enabled`"),
+            (&[("aof_last_write_status", "")], "`aof_last_write_status`"),
+            (&[("connected_slaves", "")], "`connected_slaves`"),
             (&[("maxmemory", "1048576"), ("maxmemory_policy", "allkeys-lfu")], "allkeys-lfu"),
         ] {
             let audit = Server::durable(changes).audit(Setting::default());
@@ -194,6 +240,16 @@ mod tests {
             assert_eq!(audit.level, level, "{connected} {known} {demanded}");
             assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{audit:?}");
         }
+    }
+
+    #[test]
+    fn replicas_are_not_promised_to_cover_resharding() {
+        let server = Server::durable(&[("cluster_enabled", "1"), ("connected_slaves", "1")]);
+        let audit = server.audit(Setting { is_node: true, demanded: 1, ..Setting::default() });
+        assert!(
+            audit.findings.iter().any(|finding| finding.text.contains("failover during resharding")),
+            "{audit:?}"
+        );
     }
 
     #[test]

@@ -6,6 +6,9 @@ use redis::{RedisError, Value};
 
 use super::link::Link;
 
+/// Marks fields that came from `HELLO`. No field of `INFO` can have a colon in its name.
+const FROM_HELLO: &str = ":hello";
+
 /// The fields of `INFO`.
 #[derive(Debug)]
 pub(super) struct Server(HashMap<String, String>);
@@ -36,7 +39,8 @@ impl Server {
         let field = |name: &str| said.get(name).map_or("", String::as_str);
         let role = if field("role") == "replica" { "slave" } else { "master" };
         let cluster = if field("mode") == "cluster" { "1" } else { "0" };
-        let fields = [("server_mode", field("mode")), ("role", role), ("cluster_enabled", cluster)];
+        let fields =
+            [("server_mode", field("mode")), ("role", role), ("cluster_enabled", cluster), (FROM_HELLO, "1")];
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
 
@@ -46,6 +50,10 @@ impl Server {
 
     pub(super) fn is_on(&self, name: &str) -> bool {
         !matches!(self.field(name), "" | "0")
+    }
+
+    pub(super) fn is_from_hello(&self) -> bool {
+        self.is_on(FROM_HELLO)
     }
 
     pub(super) fn is_cluster(&self) -> bool {

@@ -245,7 +245,7 @@ impl Store for RedisStore {
         if self.0.is_split().await? || leases.len() < 2 || !leases.iter().all(has_script) {
             return release_one_by_one(self, leases, keep).await;
         }
-        answers::released_all(&self.release_all(leases, keep).await?)
+        answers::released_all(&self.release_all(leases, keep).await?, leases.len())
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -264,7 +264,8 @@ impl Store for RedisStore {
         };
         Ok(match answers::count(&self.0.run(key, &FORCE, fill).await?.value)? {
             0 => Forced::Changed,
-            _ => Forced::Released,
+            1 => Forced::Released,
+            _ => return Err(answers::unexpected()),
         })
     }
 
