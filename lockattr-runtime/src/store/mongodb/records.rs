@@ -51,6 +51,10 @@ impl Records for (&MongoDbStore, Urgency) {
         after: &Entry,
         news: Option<&News>,
     ) -> Result<Replaced, StoreError> {
+        // Without a document the read had no server time, and a lease based on it would have expired in 1970.
+        if seen.at.wall.is_zero() {
+            return Ok(Replaced::Overtaken);
+        }
         let (store, urgency) = *self;
         let (filter, mut update) = (still(key, &seen.record), replace(after, seen.at));
         if after.expires.is_some() && matches!(news, Some(News::Freed(_))) {

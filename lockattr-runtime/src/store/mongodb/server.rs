@@ -16,13 +16,19 @@ pub(super) struct Server {
     pub(super) options: Option<Document>,
     /// The fields with a TTL index.
     pub(super) expiring: Option<Vec<String>>,
+    /// The commands whose response had an unknown shape.
+    pub(super) unreadable: Vec<&'static str>,
     /// The names of the hosts. They give away some services that are not MongoDB.
     pub(super) hosts: Vec<String>,
 }
 
 /// Services that claim to be MongoDB, and the ends of their hosts' names.
-const OTHERS: [(&str, &str); 2] =
-    [(".docdb.amazonaws.com", "Amazon DocumentDB"), (".mongo.cosmos.azure.com", "Azure Cosmos DB")];
+const OTHERS: [(&str, &str); 4] = [
+    (".docdb.amazonaws.com", "Amazon DocumentDB"),
+    (".mongo.cosmos.azure.com", "Azure Cosmos DB"),
+    (".docdb-elastic.amazonaws.com", "Amazon DocumentDB"),
+    (".mongocluster.cosmos.azure.com", "Azure Cosmos DB"),
+];
 
 /// Asks the server, and skips questions that the user has no right to ask.
 pub(super) async fn ask(collection: &Collection<Document>, hosts: &[String]) -> Result<Server, Error> {
@@ -33,15 +39,13 @@ pub(super) async fn ask(collection: &Collection<Document>, hosts: &[String]) -> 
     let name = collection.name();
     let is_it = doc! {"name": name};
     let found = allowed(own.run_command(doc! {"listCollections": 1, "filter": is_it}).await)?;
-    let options = found.map(|found| {
-        let first = first_batch(&found).next().and_then(|collection| collection.get_document("options").ok());
-        first.cloned().unwrap_or_default()
-    });
-    let expiring = match own.run_command(doc! {"listIndexes": name}).await {
+    let mut server = Server { hello, build, hosts: hosts.to_vec(), ..Server::default() };
+    server.options = found.map(|found| server.read("listCollections", options(&found)));
+    server.expiring = match own.run_command(doc! {"listIndexes": name}).await {
         Err(error) if failure::is_absent(&error) => Some(Vec::new()),
-        answer => allowed(answer)?.map(|found| expiring(&found)),
+        answer => allowed(answer)?.map(|found| server.read("listIndexes", expiring(&found))),
     };
-    Ok(Server { hello, build, options, expiring, hosts: hosts.to_vec() })
+    Ok(server)
 }
 
 /// `None` if the user may not ask this, or the server does not know the command.
@@ -54,18 +58,30 @@ fn allowed(answer: Result<Document, Error>) -> Result<Option<Document>, Error> {
 }
 
 /// One batch is enough: it holds more indexes than a collection can have.
-fn first_batch(answer: &Document) -> impl Iterator<Item = &Document> {
+fn first_batch(answer: &Document) -> Option<Vec<&Document>> {
     let batch = answer.get_document("cursor").and_then(|cursor| cursor.get_array("firstBatch"));
-    batch.into_iter().flatten().filter_map(Bson::as_document)
+    batch.ok()?.iter().map(Bson::as_document).collect()
 }
 
-fn expiring(answer: &Document) -> Vec<String> {
-    let indexes = first_batch(answer).filter(|index| index.contains_key("expireAfterSeconds"));
-    let field = |index: &Document| index.get_document("key").ok()?.keys().next().cloned();
-    indexes.filter_map(field).collect()
+fn options(answer: &Document) -> Option<Document> {
+    match first_batch(answer)?.first() {
+        Some(collection) => collection.get_document("options").ok().cloned(),
+        None => Some(Document::new()),
+    }
+}
+
+fn expiring(answer: &Document) -> Option<Vec<String>> {
+    let indexes = first_batch(answer)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
+    indexes.map(|index| index.get_document("key").ok()?.keys().next().cloned()).collect()
 }
 
 impl Server {
+    /// The decoded response to `command`. Records it if there is none.
+    fn read<T: Default>(&mut self, command: &'static str, decoded: Option<T>) -> T {
+        self.unreadable.extend(decoded.is_none().then_some(command));
+        decoded.unwrap_or_default()
+    }
+
     pub(super) fn audit(&self) -> Audit {
         let mut findings = Vec::new();
         let mut note = |level, text: String| findings.push(Finding::new(level, text));
@@ -78,27 +94,39 @@ impl Server {
                 ),
             );
         }
-        match &self.expiring {
-            None => note(
-                Level::P2,
-                "the user has no right to `listIndexes`, so the store cannot see whether the collection has a TTL \
-                 index"
-                    .to_owned(),
-            ),
-            Some(fields) => {
-                for field in fields {
-                    note(
-                        Level::None,
-                        format!(
-                            "the TTL index on `{field}` removes held locks, or the last token of a key; drop it, \
-                             because lockattr removes old records itself"
-                        ),
-                    );
-                }
+        for command in &self.unreadable {
+            let text = format!(
+                "the response to `{command}` has an unknown format, so the collection may remove held locks; check that it \
+                 is not capped and has no TTL index"
+            );
+            note(Level::None, text);
+        }
+        // The documented minimum permissions do not include these commands, so they leave the level as it is.
+        for (is_forbidden, command, question) in [
+            (self.build.is_none(), "buildInfo", "the server is MongoDB itself"),
+            (self.options.is_none(), "listCollections", "the collection is capped or has a collation"),
+            (self.expiring.is_none(), "listIndexes", "the collection has a TTL index"),
+        ] {
+            if is_forbidden {
+                note(
+                    Level::P2,
+                    format!(
+                        "not checked whether {question}: `{command}` is forbidden or unsupported; allow it"
+                    ),
+                );
             }
         }
+        for field in self.expiring.iter().flatten() {
+            note(
+                Level::None,
+                format!(
+                    "the TTL index on `{field}` removes held locks, or the last token of a key; drop it, \
+                     because lockattr removes old records itself"
+                ),
+            );
+        }
         let options = self.options.clone().unwrap_or_default();
-        if options.get_bool("capped").unwrap_or_default() {
+        if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
             note(
                 Level::None,
                 "the collection is capped: when it is full, it removes held locks; give the store a collection of \
@@ -150,6 +178,10 @@ impl Server {
         // MongoDB names the commit from which it was built, or says that it was built from an archive. Other servers
         // have an extra field with their own version.
         let build = self.build.as_ref()?;
+        // FerretDB reports a commit too.
+        if build.keys().any(|name| name.starts_with("ferretdb")) {
+            return Some("FerretDB".to_owned());
+        }
         let is_commit = |text: &str| text.len() == 40 && text.bytes().any(|byte| byte != b'0');
         if build.get_str("gitVersion").is_ok_and(|text| is_commit(text) || text == "nogitversion") {
             return None;
@@ -175,6 +207,7 @@ mod tests {
             build: Some(doc! {"version": "8.0.4", "gitVersion": "bc35ab4305d9920d9d0491c1c9ef9b72383d31f9"}),
             options: Some(Document::new()),
             expiring: Some(Vec::new()),
+            unreadable: Vec::new(),
             hosts: vec!["db.internal:27017".to_owned()],
         }
     }
@@ -187,6 +220,16 @@ mod tests {
         assert_eq!(packaged.audit().level, Level::P2, "conda-forge builds it so");
         let alone = Server { hello: doc! {"isWritablePrimary": true}, ..server() };
         assert_eq!((alone.audit().level, alone.audit().findings.len()), (Level::P2, 2));
+    }
+
+    #[test]
+    fn a_response_of_an_unknown_shape_is_not_safe() {
+        for response in [doc! {"ok": 1}, doc! {"cursor": {"firstBatch": [{"expireAfterSeconds": 1}]}}] {
+            let mut server = server();
+            server.read("listCollections", options(&response));
+            server.read("listIndexes", expiring(&response));
+            assert_eq!((server.audit().level, server.unreadable.len()), (Level::None, 2), "{response}");
+        }
     }
 
     #[test]
@@ -212,6 +255,10 @@ mod tests {
             (built(doc! {"gitVersion": "0".repeat(40), "fooVersion": "1"}), Level::None, "`foo`"),
             (built(doc! {"version": "5.0.0"}), Level::None, "protocol"),
             (Server { expiring: None, ..server() }, Level::P2, "listIndexes"),
+            (Server { options: None, ..server() }, Level::P2, "listCollections"),
+            (Server { build: None, ..server() }, Level::P2, "buildInfo"),
+            (Server { options: Some(doc! {"capped": 1}), ..server() }, Level::None, "capped"),
+            (built(doc! {"gitVersion": "a".repeat(40), "ferretdb": {}}), Level::None, "FerretDB"),
         ] {
             let audit = server.audit();
             assert_eq!(audit.level, level, "{audit:?}");
