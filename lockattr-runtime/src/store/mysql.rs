@@ -3,6 +3,7 @@
 //! Invariant: one statement makes the whole change of a verb, in a transaction of its own. The other statements of
 //! its message only read, or create a free record, which means the same as no record.
 
+mod audit;
 mod failure;
 mod options;
 mod pin;
@@ -21,7 +22,7 @@ use super::StoreError;
 use super::sql::{Connections, Failed, Row, Table, Urgency};
 use super::step::{Force, Reopen};
 use super::swap::{self, Records as _};
-use super::traits::{Audit, Feature, Finding, Level, Store};
+use super::traits::{Audit, Feature, Store};
 use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
@@ -237,45 +238,10 @@ impl Store for MySqlStore {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        let rows = self.run(Urgency::InLine, statements::AUDIT.to_owned()).await?;
-        let replicas = done(&rows, "replicas")?;
-        let settings = &rows[..rows.len() - 1];
-        let is = |name: &str, value: &str| -> Result<bool, StoreError> {
-            for row in settings {
-                if row.try_get::<&str, _>(0).map_err(unreadable)? == name {
-                    return Ok(row.try_get::<&str, _>(1).map_err(unreadable)? == value);
-                }
-            }
-            Ok(false)
-        };
-        let mut findings = Vec::new();
-        let mut find = |found: bool, text: &str| {
-            if found {
-                findings.push(Finding::new(Level::None, text));
-            }
-        };
-        find(
-            !is("innodb_flush_log_at_trx_commit", "1")?,
-            "`innodb_flush_log_at_trx_commit` is not 1: a crash undoes the last grants; set it to 1",
-        );
-        find(
-            is("log_bin", "ON")? && !is("sync_binlog", "1")?,
-            "there is a binary log, and `sync_binlog` is not 1: a crash of the machine undoes the last grants; set \
-             it to 1",
-        );
-        let is_on = |master: &str, source: &str| Ok::<_, StoreError>(is(master, "ON")? || is(source, "ON")?);
-        let is_semi_synchronous = is_on("rpl_semi_sync_master_enabled", "rpl_semi_sync_source_enabled")?;
-        find(
-            replicas > 0 && !is_semi_synchronous,
-            "there are replicas, or a backup or change capture that reads the binary log, and replication is not \
-             semi-synchronous: a fail-over may lose the last grants",
-        );
-        find(
-            is_semi_synchronous && !is_on("Rpl_semi_sync_master_status", "Rpl_semi_sync_source_status")?,
-            "semi-synchronous replication is set, and the server has given it up because no replica confirmed in time: a \
-             fail-over may lose the last grants; bring the replicas back",
-        );
-        let level = if findings.is_empty() { Level::P2 } else { Level::None };
-        Ok(Audit::new(level, findings))
+        match self.ask(Urgency::InLine, statements::AUDIT.to_owned()).await {
+            Ok(rows) => Ok(audit::Server::read(&rows)?.audit()),
+            Err(failed) if failure::is_forbidden(&failed) => Ok(audit::forbidden()),
+            Err(failed) => Err(failure::of_request(failed, &self.0.table)),
+        }
     }
 }

@@ -233,6 +233,11 @@ async fn settings_that_lose_grants_are_found() {
     let server = Server::start(&["log-bin", "sync-binlog=1"]);
     let audit = server.store().await.audit().await.unwrap();
     assert_eq!((audit.level, audit.findings.len()), (Level::P2, 0), "{audit:?}");
+    server
+        .tell("create user ann identified by 'hunter2'; grant select, insert, update, delete on *.* to ann")
+        .await;
+    let audit = MySqlStore::connect(&server.url_as("ann", "hunter2")).await.unwrap().audit().await.unwrap();
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("`PROCESS`")), "{audit:?}");
     let server = Server::start(&["log-bin", "sync-binlog=0", "innodb-flush-log-at-trx-commit=2"]);
     let audit = server.store().await.audit().await.unwrap();
     assert_eq!(audit.level, Level::None);

@@ -70,6 +70,12 @@ pub(super) fn is_deadlock(failed: &Failed) -> bool {
     failed.database_error().is_some_and(|error| number(error) == DEADLOCK)
 }
 
+/// Whether the user may not run the statement, or the server or a proxy does not implement it.
+pub(super) fn is_forbidden(failed: &Failed) -> bool {
+    let number = failed.database_error().map_or(0, number);
+    lacks_right(number) || matches!(number, 1064 | 1109 | NO_TABLE | 1148 | 1235)
+}
+
 /// Whether another transaction has the record locked.
 pub(super) fn is_locked(failed: &Failed) -> bool {
     failed.database_error().is_some_and(|error| matches!(number(error), LOCKED | LOCK_WAIT_TIMEOUT))

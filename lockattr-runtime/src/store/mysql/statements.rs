@@ -264,4 +264,6 @@ pub(super) const AUDIT: &str = "\
 show global variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', \
 'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled'); \
 show global status where variable_name in ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status'); \
-select count(*) as replicas from information_schema.processlist where command like 'Binlog Dump%'";
+select count(*) as replicas, (select count(*) from information_schema.user_privileges where privilege_type = 'PROCESS' \
+and cast(replace(grantee, '''', '') as binary) = cast(current_user() as binary)) as sees_replicas \
+from information_schema.processlist where command like 'Binlog Dump%'";
