@@ -62,6 +62,8 @@ mod redis_server;
 mod redis_tls;
 mod self_test;
 mod shelf;
+#[cfg(all(unix, feature = "mysql", feature = "sqlite"))]
+mod sql_damage;
 #[cfg(feature = "sqlite")]
 mod sqlite_boots;
 #[cfg(all(unix, feature = "sqlite"))]

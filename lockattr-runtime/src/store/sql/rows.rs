@@ -50,6 +50,14 @@ impl Row {
             owner.transpose().map_err(damaged)
         };
         let span = |column: &str| number(column).map(|micros| duration(micros.unwrap_or_default()));
+        let key = text("lock_key")?;
+        // Read as zero, these would make a held lock look free. A row without a key has only the time.
+        let required: &[&str] = if key.is_empty() { &["at_us"] } else { &["at_us", "token", "ttl_us"] };
+        for column in required {
+            if number(column)?.is_none_or(i64::is_negative) {
+                return Err(damaged(format_args!("`{column}` is null or negative")));
+            }
+        }
         let entry = Entry {
             owner: owner("owner")?,
             last_owner: owner("last_owner")?,
@@ -68,7 +76,7 @@ impl Row {
             queue: Queue::default(),
         };
         let at = number("at_us")?.unwrap_or_default();
-        Ok(Self { key: text("lock_key")?.into(), entry, at: Reading { now: moment(at), wall: duration(at) } })
+        Ok(Self { key: key.into(), entry, at: Reading { now: moment(at), wall: duration(at) } })
     }
 
     /// Whether there is a record. If there is none, some statements still return a row with the time.

@@ -1,7 +1,7 @@
 //! What a SQLite file guarantees, and what puts that at risk.
 
 use super::file::{Connection, File, pragma};
-use super::place::{is_mounted, network};
+use super::place::{is_inspectable, is_mounted, network};
 use super::rows::{self, Here};
 use crate::store::StoreError;
 use crate::store::traits::{Audit, Finding, Level};
@@ -63,6 +63,13 @@ impl File {
                 Level::P1,
                 "processes with another boot id use the file: containers that have one of their own, whose leases end by \
                  the wall clock, or another machine, where SQLite's locks do not hold; use a store with a server",
+            ));
+        }
+        if !is_inspectable(&self.path) {
+            findings.push(Finding::new(
+                Level::P2,
+                "not checked how the file is mounted, because this system does not tell; keep it on a local file system, and \
+                 mount its whole directory into containers",
             ));
         }
         let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::None);

@@ -42,6 +42,20 @@ pub(super) fn is_mounted(_: &Path) -> bool {
     false
 }
 
+/// Whether the system answers the questions behind [`network`] and [`is_mounted`].
+#[cfg(target_os = "linux")]
+pub(super) fn is_inspectable(path: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statfs, statx};
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    statfs(path).is_ok()
+        && found.is_ok_and(|found| found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn is_inspectable(_: &Path) -> bool {
+    false
+}
+
 /// The name of the network file system that `path` lies on, if it does.
 #[cfg(target_os = "linux")]
 pub(super) fn network(path: &Path) -> Option<&'static str> {
@@ -113,5 +127,6 @@ mod tests {
     #[test]
     fn the_directory_of_this_test_is_local() {
         assert_eq!(network(Path::new("/proc")), None);
+        assert!(is_inspectable(Path::new("/proc")) && !is_inspectable(Path::new("/there/is/no/such/file")));
     }
 }

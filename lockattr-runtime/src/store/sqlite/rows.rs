@@ -209,7 +209,7 @@ fn entry(row: &SqliteRow, here: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::Er
         owner: owner(row, "owner")?,
         last_owner: owner(row, "last_owner")?,
         token: number(row, "token")?,
-        expires: row.try_get::<Option<i64>, _>("expires")?.map(|nanos| Moment::from_nanos(unsigned(nanos))),
+        expires: row.try_get::<Option<i64>, _>("expires")?.map(unsigned).transpose()?.map(Moment::from_nanos),
         ttl: duration(row, "ttl")?,
         granted: Moment::from_nanos(number(row, "granted")?),
         granted_wall: duration(row, "granted_wall")?,
@@ -261,15 +261,18 @@ fn owner(row: &SqliteRow, column: &str) -> Result<Option<Owner>, sqlx::Error> {
 }
 
 fn number(row: &SqliteRow, column: &str) -> Result<u64, sqlx::Error> {
-    row.try_get(column).map(unsigned)
+    // The driver would decode null as zero, which makes a held lock look free.
+    let number: Option<i64> = row.try_get(column)?;
+    unsigned(number.ok_or_else(|| sqlx::Error::Decode(format!("`{column}` is null").into()))?)
 }
 
 fn duration(row: &SqliteRow, column: &str) -> Result<Duration, sqlx::Error> {
     number(row, column).map(Duration::from_nanos)
 }
 
-fn unsigned(number: i64) -> u64 {
-    u64::try_from(number).unwrap_or_default()
+fn unsigned(number: i64) -> Result<u64, sqlx::Error> {
+    u64::try_from(number)
+        .map_err(|_| sqlx::Error::Decode("a lock record has a negative time or token".into()))
 }
 
 fn integer(number: u64) -> i64 {
