@@ -49,7 +49,7 @@ pub struct Locker {
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
     /// The urgent findings of `connect`. A thin pointer, since every lock request clones the locker.
-    urgent: Option<Arc<Vec<Finding>>>,
+    pub(super) urgent: Option<Arc<Vec<Finding>>>,
 }
 
 impl Locker {
