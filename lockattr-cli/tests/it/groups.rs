@@ -19,7 +19,7 @@ fn start(user: &User, options: &str, command: &str) -> (Child, i32) {
 
 #[test]
 fn sigterm_reaches_the_job_and_the_lock_outlasts_it() {
-    for command in ["timeout 100 sh job.sh; exit", "env -i timeout 100 sh job.sh; exit"] {
+    for command in ["timeout -k 100 100 sh job.sh; exit", "env -i timeout -k 100 100 sh job.sh; exit"] {
         let user = User::new();
         let (mut run, job) = start(&user, "-k k --expires 1h --kill-after 10m", command);
         send_to(&run, Signal::TERM);
@@ -35,8 +35,8 @@ fn sigterm_reaches_the_job_and_the_lock_outlasts_it() {
 #[test]
 fn the_watchdog_kills_the_job_of_a_killed_run() {
     let user = User::new();
-    let (mut run, job) = start(&user, "-k k", "timeout 100 sh job.sh; exit");
-    let (mut neighbour, other_job) = start(&User::new(), "-k k", "timeout 100 sh job.sh; exit");
+    let (mut run, job) = start(&user, "-k k", "timeout -k 100 100 sh job.sh; exit");
+    let (mut neighbour, other_job) = start(&User::new(), "-k k", "timeout -k 100 100 sh job.sh; exit");
     send_to(&run, Signal::KILL);
     run.wait().unwrap();
     eventually("the job is killed", || !runs(job));
@@ -48,7 +48,8 @@ fn the_watchdog_kills_the_job_of_a_killed_run() {
 #[test]
 fn a_lost_lock_stops_the_job() {
     let user = User::new();
-    let (mut run, job) = start(&user, "-k k --expires 6 --kill-after 0.2", "timeout 100 sh job.sh; exit");
+    let (mut run, job) =
+        start(&user, "-k k --expires 6 --kill-after 0.2", "timeout -k 100 100 sh job.sh; exit");
     let token = &user.show("k")["token"];
     assert!(user.lockattr(&format!("break k --token {token}")).output().unwrap().status.success());
     assert_eq!(code(run.wait().unwrap()), 75);
@@ -58,7 +59,7 @@ fn a_lost_lock_stops_the_job() {
 #[test]
 fn a_job_left_in_the_background_is_stopped_before_the_release() {
     let user = User::new();
-    let command = "timeout 100 sh job.sh & until [ -s job ]; do sleep 0.02; done";
+    let command = "timeout -k 100 100 sh job.sh & until [ -s job ]; do sleep 0.02; done";
     let (mut run, job) = start(&user, "-k k --kill-after 0.2", command);
     assert_eq!(code(run.wait().unwrap()), 0);
     assert!(!runs(job));
