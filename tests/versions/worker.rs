@@ -6,8 +6,8 @@ use std::error::Error;
 use std::io::Write as _;
 use std::time::Duration;
 
-use lockattr::lease::RecordState;
-use lockattr::{LockBuilder, Locker, Moment};
+use lockattr::lease::{FencingToken, RecordState};
+use lockattr::{LockBuilder, LockError, Locker, Moment};
 
 const EXPIRES: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -23,12 +23,29 @@ fn request(locker: &Locker, key: &str, way: &str, n: usize) -> Option<(LockBuild
         "several keys" | "the second of them" if n.is_multiple_of(2) => (locker.lock_many([key, &other]), 1),
         "the second of them" => (locker.lock(other), 1),
         "alone" | "several keys" => (locker.lock(key), 1),
-        "readers" if n.is_multiple_of(4) => (locker.lock(key), 1),
+        "readers" if n % 4 == 3 => (locker.lock(key), 1),
         "readers" => (locker.lock(key).read(true), usize::MAX),
         "permits" => (locker.lock(key).permits(PERMITS.try_into().ok()?), PERMITS),
         "once a window" => (locker.lock(key).once_per(WINDOW), 1),
         _ => return None,
     })
+}
+
+/// Keeps a shared lock until another process has joined it, so that a slow machine shows sharing too.
+async fn wait_for_company(
+    locker: &Locker,
+    key: &str,
+    token: FencingToken,
+    end: Moment,
+) -> Result<(), LockError> {
+    while Moment::now() < end
+        && let Some(record) = locker.inspect(key).await?
+        && record.token == token
+        && matches!(record.state, RecordState::Shared { holders, .. } if holders.len() == 1)
+    {
+        tokio::time::sleep(SECTION).await;
+    }
+    Ok(())
 }
 
 /// Prints one record of each kind, after it has written it or before it is refused by it.
@@ -89,7 +106,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut holds = Vec::new();
     loop {
         let asked = Moment::now();
-        if asked >= end {
+        if asked >= end && !holds.is_empty() {
             break;
         }
         let (request, most) = request(&locker, key, way, holds.len()).ok_or("no such way")?;
@@ -99,6 +116,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         if way == "alone" {
             tokio::task::yield_now().await;
         } else {
+            if most > 1 && holds.is_empty() {
+                wait_for_company(&locker, key, token, end).await?;
+            }
             // Long enough for others to come in, if they may.
             tokio::time::sleep(SECTION).await;
         }
