@@ -91,7 +91,8 @@ impl fmt::Debug for Etcd {
 pub struct Revision {
     /// The one in which the record was written; 0 if there is none.
     record: i64,
-    /// The lease of the mark; 0 if there is none.
+    is_marked: bool,
+    /// The lease of the marker; 0 if there is none, or if etcd did not report it.
     lease: i64,
     /// Which of its two names the mark has.
     mark: u8,
@@ -118,6 +119,7 @@ impl Etcd {
         let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &answer.op_responses()[..] else {
             return Err(unexpected());
         };
+        let is_truncated = marks.more();
         let marks: HashMap<_, _> = marks
             .kvs()
             .iter()
@@ -126,13 +128,20 @@ impl Etcd {
                 Some((key, (mark.lease(), name)))
             })
             .collect();
-        let cells = records.kvs().iter().filter_map(|record| {
-            let key = self.names.recorded(record.key())?;
+        let last_marked = marks.keys().max().copied();
+        let mut cells = Vec::new();
+        for record in records.kvs() {
+            let Some(key) = self.names.recorded(record.key()) else { continue };
+            let is_marked = marks.contains_key(key);
+            // No bytes would mean a free key. Unreadable ones are an error for this key alone.
+            let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
             let (lease, mark) = marks.get(key).copied().unwrap_or_default();
-            let revision = Revision { record: record.mod_revision(), lease, mark };
-            Some((key.to_owned(), Cell::new(record.value(), revision).marked(lease != 0)))
-        });
-        Ok(cells.collect())
+            let cell = Cell::new(bytes, Revision { record: record.mod_revision(), is_marked, lease, mark });
+            // A truncated response says nothing about the markers after its last one.
+            let is_known = !is_truncated || Some(key) <= last_marked;
+            cells.push((key.to_owned(), if is_known { cell.marked(is_marked) } else { cell }));
+        }
+        Ok(cells)
     }
 
     async fn change(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
@@ -167,7 +176,8 @@ impl Cells for Etcd {
 
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (first, end) = self.names.marks(key);
-        let marks = TxnOp::get(first, Some(GetOptions::new().with_range(end).with_keys_only()));
+        // Not keys-only: etcd 3.7 omits the lease from those reads.
+        let marks = TxnOp::get(first, Some(GetOptions::new().with_range(end)));
         let found = self.look(TxnOp::get(self.names.record(key), None), marks).await?;
         Ok(found.into_iter().next().map_or_else(|| Cell::new([], Revision::default()), |(_, cell)| cell))
     }
@@ -183,7 +193,7 @@ impl Cells for Etcd {
             None => 0,
         };
         // Waiters are told when a mark goes. So the mark gets its other name if it stays though a place is free.
-        let mark = if change.frees() && seen.lease != 0 { 1 - seen.mark } else { seen.mark };
+        let mark = if change.frees() && seen.is_marked { 1 - seen.mark } else { seen.mark };
         let (record, name) = (self.names.record(key), |mark| self.names.mark(key, mark));
         let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record);
         let mut changes = vec![if change.bytes().is_empty() {
@@ -194,7 +204,7 @@ impl Cells for Etcd {
         if lease != 0 {
             changes.push(TxnOp::put(name(mark), "", Some(PutOptions::new().with_lease(lease))));
         }
-        if seen.lease != 0 && (lease == 0 || mark != seen.mark) {
+        if seen.is_marked && (lease == 0 || mark != seen.mark) {
             changes.push(TxnOp::delete(name(seen.mark), None));
         }
         let answer =
@@ -208,7 +218,7 @@ impl Cells for Etcd {
         self.link.end(if is_done { seen.lease } else { lease });
         let revision = answer.header().ok_or_else(unexpected)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
-        Ok(is_done.then_some(Revision { record, lease, mark }))
+        Ok(is_done.then_some(Revision { record, is_marked: lease != 0, lease, mark }))
     }
 
     async fn scan(

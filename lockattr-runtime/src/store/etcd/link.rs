@@ -192,7 +192,14 @@ impl Link {
         let seconds = i64::try_from(span.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let granted =
             self.read(move |client| async move { client.lease_client().grant(seconds, None).await });
-        Ok(granted.await?.id())
+        let granted = granted.await?;
+        // Without a marker that lasts, the held key would look free.
+        if granted.id() == 0 || granted.ttl() < seconds {
+            return Err(StoreError::refused(format!(
+                "the server did not grant a lease of {seconds} s; use etcd 3.4 or later"
+            )));
+        }
+        Ok(granted.id())
     }
 
     /// Ends a lease in the background. If that fails, it ends by itself.
@@ -217,7 +224,7 @@ impl Link {
         let mut findings = Vec::new();
         if !is_safe(&version) {
             let text = format!(
-                "etcd {version} lets a former leader that was stopped end leases early, and then two may hold a lock; use \
+                "etcd {version} may let a former leader that was stopped end leases early, and then two may hold a lock; use \
                  3.4.31, 3.5.13 or later"
             );
             findings.push(Finding::new(Level::P1, text));
@@ -232,7 +239,7 @@ impl Link {
 
 fn is_safe(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
-    let [major, minor, patch, ..] = numbers[..] else { return true };
+    let [major, minor, patch, ..] = numbers[..] else { return false };
     let of_its_line = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
     of_its_line.map_or((major, minor) > (3, 5), |safe| patch >= safe.2)
 }
@@ -260,6 +267,8 @@ mod tests {
             ("3.6.0", true),
             ("3.3.9", false),
             ("4.0.0", true),
+            ("", false),
+            ("unknown", false),
         ] {
             assert_eq!(is_safe(version), is_fine, "{version}");
         }

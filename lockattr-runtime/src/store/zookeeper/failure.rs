@@ -14,6 +14,10 @@ pub(super) fn is_unknown(error: &Error) -> bool {
             | Error::Custom(_)
             | Error::Timeout
             | Error::UnexpectedError(_)
+            | Error::UnexpectedErrorCode(_)
+            // The driver also fails requests that are in flight with these two.
+            | Error::SessionExpired
+            | Error::ClientClosed
             | Error::UnmarshalError { .. }
     )
 }
