@@ -30,6 +30,7 @@
 //!         queue: yes,
 //!         any_executor: yes,
 //!         processes: "its records are in one process",
+//!         fresh_clients: yes,
 //!     }
 //! }
 //! # fn main() {}
@@ -46,6 +47,8 @@
 //!   [`Store::supports`](crate::store::Store::supports), so that no store passes by claiming less. Two rows
 //!   are not features. `any_executor` says that the store's futures run without a tokio runtime, and that a
 //!   handle outlives the runtime it was made on. `processes` says that other processes reach the storage.
+//! * The last row, `fresh_clients`, is optional, and its cases are ignored without it. It says that a lease expires
+//!   even if no client watches it. Only [`Cells`](crate::store::Cells) with neither ages nor markers lack that.
 //!
 //! A case that fails says which rule the store breaks, what it found, and what the store was asked before, with its
 //! answers.
@@ -67,6 +70,7 @@ mod duplicates;
 mod exclusion;
 mod expiry;
 mod fencing;
+mod fresh_clients;
 mod keys;
 mod locker;
 mod many;
@@ -94,6 +98,7 @@ pub use table::check as check_table;
 suite! {
     ($)
     rows: shared permits atomic_many keep once_per token_blocks token_floor watch one_step queue any_executor processes;
+    optional: fresh_clients;
 
     exclusion {
         a_free_key_is_granted;
@@ -215,6 +220,12 @@ suite! {
         a_minimum_hold_keeps_a_place needs permits;
         another_number_of_permits_is_refused needs permits;
         permits_are_never_exceeded needs permits;
+    }
+    fresh_clients {
+        a_crashed_lease_and_its_lock_delay_end needs fresh_clients;
+        a_crashed_permit_returns_while_another_is_renewed needs fresh_clients permits;
+        a_crashed_reader_expires_while_others_come_and_go needs fresh_clients shared;
+        a_minimum_hold_ends_while_other_permits_are_in_use needs permits;
     }
     retention {
         collect_spares_what_is_in_use;

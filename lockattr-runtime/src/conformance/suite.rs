@@ -4,6 +4,7 @@ macro_rules! suite {
     (
         ($d:tt)
         rows: $($row:ident)*;
+        optional: $optional:ident;
         $($theme:ident { $($case:ident $(needs $($need:ident)+)?;)* })*
     ) => {
         /// The cases, by theme. [`conformance!`](crate::conformance!) calls them.
@@ -29,6 +30,17 @@ macro_rules! suite {
                 name: $d name:ident,
                 open: $d open:expr,
                 supports: { $($row: $d $row:tt),* $d (,)? } $d (,)?
+            ) => {
+                $crate::conformance! {
+                    name: $d name,
+                    open: $d open,
+                    supports: { $($row: $d $row,)* $optional: "`supports` has no row for this" }
+                }
+            };
+            (
+                name: $d name:ident,
+                open: $d open:expr,
+                supports: { $($row: $d $row:tt,)* $optional: $d $optional:tt $d (,)? } $d (,)?
             ) => {
                 mod $d name {
                     #[allow(unused_imports)]

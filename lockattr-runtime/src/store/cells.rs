@@ -9,6 +9,7 @@ mod records;
 mod store;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
+mod timer;
 
 use std::fmt;
 use std::future::Future;

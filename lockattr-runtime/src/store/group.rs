@@ -6,6 +6,7 @@
 //!
 //! Invariant: as in `step.rs`, a step depends only on the record, the request and one reading of the clocks.
 
+pub(super) mod aging;
 mod text;
 
 use std::sync::Arc;
@@ -247,19 +248,6 @@ pub(super) fn is_group(holder: &Holder) -> bool {
 pub(super) fn is_kept(entry: &Entry) -> bool {
     text::read(&entry.holder.label)
         .is_some_and(|group| entry.owner == Some(group.owner) && group.holders().next().is_none())
-}
-
-/// Ends minimum holds that would keep their places longer than anybody holds one, if there are holders. Returns whether
-/// that changed the record.
-pub(super) fn end_holds(entry: &mut Entry, at: Reading) -> bool {
-    let Some(mut group) = Group::of(entry, at.now) else { return false };
-    let last = group.holders().map(|member| member.expires).max();
-    if last.is_none() || last >= entry.expires {
-        return false;
-    }
-    group.members.retain(|member| member.owner.is_some());
-    group.save(entry, at);
-    true
 }
 
 /// Whether a minimum hold keeps one of its places.

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -38,6 +39,8 @@ pub(super) struct Sight {
     /// Its clock began before the write, and not with the first look at it. So it also says how long an owner may
     /// believe in its lease.
     pub(super) is_ours: bool,
+    /// Whether this process had not seen the record before.
+    pub(super) is_first: bool,
 }
 
 /// A write of this process.
@@ -58,11 +61,12 @@ struct Known<V> {
     last: Option<(Entry, V)>,
     /// Whether somebody else has written the key after this process, the last time that it looked.
     is_contended: bool,
+    timer_checked: Option<Moment>,
 }
 
 impl<V> Default for Known<V> {
     fn default() -> Self {
-        Self { sight: None, tries: Vec::new(), last: None, is_contended: false }
+        Self { sight: None, tries: Vec::new(), last: None, is_contended: false, timer_checked: None }
     }
 }
 
@@ -102,10 +106,15 @@ impl<V: Clone> Memory<V> {
         self.with(key, |known| {
             let stamp = written.stamp;
             let ours = known.tries.iter().find(|one| one.stamp == stamp);
-            let first = Sight { stamp, clock: Clock { at: written.at, since: moment }, is_ours: false };
+            let first = Sight {
+                stamp,
+                clock: Clock { at: written.at, since: moment },
+                is_ours: false,
+                is_first: true,
+            };
             let sight = match (ours, known.sight) {
-                (Some(ours), _) => Sight { clock: ours.clock, is_ours: true, ..first },
-                (None, Some(sight)) if sight.stamp == stamp => sight,
+                (Some(ours), _) => Sight { clock: ours.clock, is_ours: true, is_first: false, ..first },
+                (None, Some(sight)) if sight.stamp == stamp => Sight { is_first: false, ..sight },
                 _ => first,
             };
             if known.last.is_some() {
@@ -122,12 +131,24 @@ impl<V: Clone> Memory<V> {
     }
 
     /// The record's time is later than this process could know: it goes on from there.
-    pub(super) fn is_later(&self, key: &str, clock: Clock) {
+    pub(super) fn is_later(&self, key: &str, stamp: Uuid, clock: Clock) {
         self.with(key, |known| {
-            if let Some(sight) = &mut known.sight {
+            // Another thread may have seen a newer record meanwhile.
+            if let Some(sight) = known.sight.as_mut().filter(|sight| sight.stamp == stamp) {
                 sight.clock = clock;
             }
         });
+    }
+
+    /// Returns `true` at most once per `interval` for a key.
+    pub(super) fn claim_timer_check(&self, key: &str, now: Moment, interval: Duration) -> bool {
+        self.with(key, |known| {
+            let is_due = known.timer_checked.is_none_or(|last| now.since(last) >= interval);
+            if is_due {
+                known.timer_checked = Some(now);
+            }
+            is_due
+        })
     }
 
     /// To be called before the write is sent.
@@ -138,7 +159,8 @@ impl<V: Clone> Memory<V> {
     pub(super) fn done(&self, key: &str, write: Try, record: Entry, version: V) {
         self.with(key, |known| {
             known.tries.retain(|one| one.replaces == write.stamp);
-            known.sight = Some(Sight { stamp: write.stamp, clock: write.clock, is_ours: true });
+            known.sight =
+                Some(Sight { stamp: write.stamp, clock: write.clock, is_ours: true, is_first: false });
             known.last = Some((record, version));
         });
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: time passes for a record only while its bytes stand unchanged, as the store or this process has measured it.
 //! So a lease ends no earlier than its owner believes, whatever the machines' times of day are. Those may end a minimum hold,
-//! in which nobody believes.
+//! and the lock delay of a lease that the server has already ended.
 
 use std::time::Duration;
 
@@ -10,21 +10,26 @@ use uuid::Uuid;
 
 use super::format::{self, Written};
 use super::memory::{Clock, Memory, Try};
-use super::{Cell, Cells, Change};
+use super::{Cell, Cells, Change, timer};
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::StoreError;
 use crate::store::clock::{self, Reading};
 use crate::store::entry::Entry;
-use crate::store::group;
+use crate::store::group::{self, aging};
 use crate::store::step::{self, Acquire, MOST_AHEAD, News, Release, Relies, Renew, Request};
 use crate::store::swap::{Lines, Records, Replaced, Seen, Taken};
 use crate::time::Moment;
+
+/// How long a marker may outlast a minimum hold by the wall clock. With less clock skew than this, the server ends the hold.
+const MARKER_GRACE: Duration = Duration::from_secs(5);
+/// Keeps wall clocks that are decades off from overflowing a record's time.
+const MAX_OVERDUE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// What all clones of a store share.
 pub(super) struct Shared<C: Cells> {
     pub(super) cells: C,
     pub(super) clock: clock::Clock,
-    memory: Memory<C::Version>,
+    pub(super) memory: Memory<C::Version>,
     lines: Lines,
 }
 
@@ -32,19 +37,34 @@ pub(super) struct Shared<C: Cells> {
 #[derive(Clone, Debug)]
 pub(super) struct Version<V> {
     of: V,
-    stamp: Uuid,
+    pub(super) stamp: Uuid,
+    /// The record's time at its last write.
+    pub(super) written_at: Moment,
     /// This process's time of the reading.
     moment: Moment,
     /// Whether the record's time began with its write. Otherwise it began when this process first saw it, which is right
     /// for those who wait for its end, and too late for its owner.
-    is_timed: bool,
+    pub(super) is_timed: bool,
     /// Whether the record was read without the minimum holds that are over. What is stored still has them.
     is_shorter: bool,
+}
+
+impl<V: Clone> Version<V> {
+    /// The same version, for a record's time that was measured at `moment`.
+    pub(super) fn read_at(&self, moment: Moment) -> Self {
+        Self { moment, ..self.clone() }
+    }
 }
 
 impl<C: Cells> Shared<C> {
     pub(super) fn new(cells: C, clock: clock::Clock) -> Self {
         Self { cells, clock, memory: Memory::default(), lines: Lines::default() }
+    }
+
+    /// Reads a record, and writes nothing.
+    pub(super) async fn peek(&self, key: &str) -> Result<Seen<Version<C::Version>>, StoreError> {
+        let cell = self.cells.read(key).await?;
+        self.seen(key, cell)
     }
 
     /// The record in `cell`, which was read before this call.
@@ -57,19 +77,18 @@ impl<C: Cells> Shared<C> {
         let written = format::read(&bytes)?;
         let read = self.clock.read();
         let sight = self.memory.see(key, &written, read.now);
-        let clock = Clock {
-            at: later(&written, sight.clock.read(read.now), read.wall, age, is_marked),
-            since: read.now,
-        };
-        if clock.at > sight.clock.read(read.now) {
-            self.memory.is_later(key, clock);
+        let watched = sight.clock.read(read.now);
+        let aged = written.at + age.unwrap_or_default();
+        let ended = ended(&written, read.wall, age, is_marked, sight.is_first);
+        let now = watched.max(aged).max(ended.unwrap_or_default());
+        let Written { stamp, at: written_at, mut record } = written;
+        if now > watched {
+            self.memory.is_later(key, stamp, Clock { at: now, since: read.now });
         }
-        let Written { stamp, mut record, .. } = written;
-        let at = Reading { now: clock.at, wall: wall(read.wall, &record) };
-        // As in `later`. Holders beside them keep all of their time.
-        let is_shorter =
-            is_over_by_day(&record, read.wall, age, is_marked) && group::end_holds(&mut record, at);
-        let version = Version { of: version, stamp, moment: read.now, is_timed: sight.is_ours, is_shorter };
+        let at = Reading { now, wall: wall(read.wall, &record) };
+        let is_shorter = aging::end_holds(&mut record, Reading { now, ..read });
+        let version =
+            Version { of: version, stamp, written_at, moment: read.now, is_timed: sight.is_ours, is_shorter };
         Ok(Seen { record, version, at })
     }
 
@@ -84,8 +103,14 @@ impl<C: Cells> Shared<C> {
             return self.seen(key, cell);
         }
         let read = self.clock.read();
-        let version =
-            Version { of: cell.version, stamp, moment: read.now, is_timed: false, is_shorter: false };
+        let version = Version {
+            of: cell.version,
+            stamp,
+            written_at: at,
+            moment: read.now,
+            is_timed: false,
+            is_shorter: false,
+        };
         Ok(Seen { at: Reading { now: at, wall: wall(read.wall, &record) }, record, version })
     }
 
@@ -94,8 +119,14 @@ impl<C: Cells> Shared<C> {
         let (record, of, sight) = self.memory.recall(key)?;
         let read = self.clock.read();
         let at = Reading { now: sight.clock.read(read.now), wall: wall(read.wall, &record) };
-        let version =
-            Version { of, stamp: sight.stamp(), moment: read.now, is_timed: true, is_shorter: false };
+        let version = Version {
+            of,
+            stamp: sight.stamp(),
+            written_at: sight.clock.at,
+            moment: read.now,
+            is_timed: true,
+            is_shorter: false,
+        };
         Some(Seen { record, version, at })
     }
 
@@ -123,29 +154,26 @@ impl<C: Cells> Shared<C> {
     }
 }
 
-/// The record's time by the longest that is known to have passed since its write.
-fn later(
+/// The record's time if all its leases and minimum holds are known to have ended.
+fn ended(
     written: &Written,
-    seen: Moment,
     wall: Duration,
     age: Option<Duration>,
     is_marked: Option<bool>,
-) -> Moment {
-    let aged = age.map_or(seen, |age| written.at + age);
+    is_first_sight: bool,
+) -> Option<Moment> {
     let record = &written.record;
-    let is_over = match is_marked {
-        // The server removes a mark when its time is over.
-        Some(is_there) => !is_there,
-        // Nobody believes in a minimum hold, so the time of day may end it for those who have not seen it for so long.
-        None => is_over_by_day(record, wall, age, is_marked) && is_kept(record),
-    };
-    let over = record.expires.filter(|_| is_over).unwrap_or(seen);
-    seen.max(aged).max(over)
-}
-
-/// Whether the time of day says that the record is over, and nothing better can say it to those who have just seen it.
-fn is_over_by_day(record: &Entry, wall: Duration, age: Option<Duration>, is_marked: Option<bool>) -> bool {
-    age.is_none() && is_marked.is_none() && record.idle_since <= wall
+    let end = record.expires?.max(written.at);
+    // A store's own clock is better than this machine's.
+    let overdue = wall.checked_sub(record.idle_since).filter(|_| age.is_none());
+    match is_marked {
+        // The server does not say when it removed the marker, and a lock delay must not restart in each new process.
+        Some(false) if is_first_sight => Some(end + overdue.unwrap_or_default().min(MAX_OVERDUE)),
+        Some(false) => Some(end),
+        // A marker may last much too long: etcd restarts all leases at each election.
+        Some(true) => (overdue? >= MARKER_GRACE && is_kept(record)).then_some(end),
+        None => (overdue.is_some() && is_kept(record)).then_some(end),
+    }
 }
 
 /// Whether nothing but minimum holds keep the key.
@@ -168,8 +196,8 @@ impl<C: Cells> Records for &Shared<C> {
     }
 
     async fn read(&self, key: &str) -> Result<Seen<Self::Version>, StoreError> {
-        let cell = self.cells.read(key).await?;
-        self.seen(key, cell)
+        let seen = self.peek(key).await?;
+        Ok(self.catch_up(key, seen).await)
     }
 
     async fn replace(
@@ -184,7 +212,8 @@ impl<C: Cells> Records for &Shared<C> {
             // A key that was never granted: it has a record only so that a late request finds another version.
             record.idle_since = seen.at.wall;
         }
-        let (stamp, clock) = (Uuid::new_v4(), Clock { at: seen.at.now, since: seen.version.moment });
+        let (stamp, at) = timer::stamp(seen, after);
+        let clock = Clock { at, since: seen.version.moment };
         let write = Try { stamp, replaces: seen.version.stamp, clock };
         let written = Written { stamp, at: clock.at, record };
         let bytes = format::write(&written);
@@ -214,7 +243,8 @@ impl<C: Cells> Records for &Shared<C> {
             // With its next mark the key of a dead holder is free in time. A live one goes on with what is written.
             _ if seen.version.is_shorter => true,
             Relies::Record => false,
-            Relies::Time => !seen.version.is_timed,
+            // A group's timer may have counted more time than its record shows.
+            Relies::Time => !seen.version.is_timed || aging::holders(&seen.record, seen.at.now).is_some(),
             Relies::Silence => self.memory.may_change(key, seen.version.stamp),
         }
     }

@@ -13,7 +13,7 @@ use crate::lease::{
 use crate::store::StoreError;
 use crate::store::clock::Clock;
 use crate::store::step::{Force, Reopen};
-use crate::store::swap::{self, Records as _};
+use crate::store::swap;
 use crate::store::traits::{Audit, Feature, Store, TtlRange, Watch};
 
 /// How many records one request reads.
@@ -32,8 +32,11 @@ const PAGE: usize = 1000;
 /// ```
 ///
 /// A key that is free takes two requests, and one if this process was the last to use it; a renewal and a release take
-/// one. A lease does not depend on any machine's time of day. The first token of a key, minimum holds, the windows of
-/// `once_per` and [`collect`](Store::collect) use it, so the machines' clocks should differ by seconds at most.
+/// one. A lease does not depend on any machine's time of day. The first token of a key, minimum holds, the `lock_delay`
+/// after a crash that this process did not witness, the windows of `once_per` and [`collect`](Store::collect) use it, so the
+/// machines' clocks should differ by seconds at most.
+///
+/// A key that several processes hold at once gets a second cell, `KEY:timer:HASH`, which times its crashed holders.
 ///
 /// Clones share what this process has seen of the keys. So use one store in a process, and clones of it.
 pub struct CellStore<C: Cells> {
@@ -113,7 +116,7 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let seen = (&*self.shared).read(key).await?;
+        let seen = self.shared.peek(key).await?;
         // A key that was asked for and never granted has no token.
         Ok((seen.record.token > 0).then(|| seen.record.shown(key.into(), seen.at.now)))
     }

@@ -1,6 +1,7 @@
 //! Locks on bytes, with processes whose clocks have nothing in common.
 
 mod bytes;
+mod fresh_clients;
 mod shelf;
 
 use std::num::NonZeroU32;
@@ -19,7 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(10);
 
 /// Real time, in seconds.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 struct Time(Arc<AtomicU64>);
 
 impl Time {
@@ -221,15 +222,16 @@ async fn a_minimum_hold_ends_for_everybody() {
     take(&store, &held).await;
     assert_eq!(store.release(&left, Some(SECOND * 60)).await.unwrap(), Released::Released);
     // This machine's time of day is 100 seconds ahead.
-    assert_eq!(remaining(&time.process(&shelf, 5, 100), &lease()).await, TTL);
+    let is_whole_ttl = |left: Duration| left.abs_diff(TTL) < Duration::from_micros(1);
+    assert!(is_whole_ttl(remaining(&time.process(&shelf, 5, 100), &lease()).await));
     // From now on the mark is there for the holder alone.
-    assert_eq!(shelf.mark(), Some(TTL));
+    assert!(shelf.mark().is_some_and(is_whole_ttl));
     time.pass(9);
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Renewed { remaining: TTL });
     time.pass(100);
-    let requests = shelf.requests();
-    assert_eq!(remaining(&time.process(&shelf, 5, 0), &lease()).await, TTL);
-    assert_eq!(shelf.requests() - requests, 1);
+    let before = shelf.get("k");
+    assert!(is_whole_ttl(remaining(&time.process(&shelf, 5, 0), &lease()).await));
+    assert_eq!(shelf.get("k"), before);
     take(&time.process(&shelf, 5, 0), &permit()).await;
 }
 

@@ -2,16 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::Time;
 use crate::store::{Audit, Cell, Cells, Change, Level, StoreError};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shelf(Arc<Mutex<State>>);
 
+/// How a server shows that time has passed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Timing {
+    Markers,
+    /// Two seconds too short, as from timestamps in whole seconds.
+    CoarseAges,
+}
+
 #[derive(Debug, Default)]
 struct State {
+    timing: Option<(Timing, Time)>,
+    /// When each key was written, and how long its marker lasts.
+    writes: BTreeMap<String, (u64, Option<Duration>)>,
     cells: BTreeMap<String, (u64, Vec<u8>)>,
     /// The last version given out.
     version: u64,
@@ -40,6 +53,13 @@ impl State {
     fn cell(&self, key: &str) -> Cell<u64> {
         let (version, bytes) = self.cells.get(key).cloned().unwrap_or_default();
         let mut cell = Cell::new(bytes, version);
+        if let Some(((timing, time), (written, marker))) = self.timing.as_ref().zip(self.writes.get(key)) {
+            let age = Duration::from_secs(time.0.load(Ordering::Relaxed) - written);
+            return match timing {
+                Timing::Markers => cell.marked(marker.is_some_and(|lasts| age < lasts)),
+                Timing::CoarseAges => cell.aged(age.saturating_sub(Duration::from_secs(2))),
+            };
+        }
         if let Some(age) = self.age {
             cell = cell.aged(age);
         }
@@ -48,6 +68,10 @@ impl State {
 }
 
 impl Shelf {
+    pub(super) fn timed(timing: Timing, time: &Time) -> Self {
+        Self(Arc::new(Mutex::new(State { timing: Some((timing, time.clone())), ..State::default() })))
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no test has panicked in it")
     }
@@ -81,6 +105,10 @@ impl Shelf {
         self.state().mark
     }
 
+    pub(super) fn get(&self, key: &str) -> Vec<u8> {
+        self.state().cell(key).bytes
+    }
+
     pub(super) fn put(&self, key: &str, bytes: &[u8]) {
         self.state().cells.insert(key.to_owned(), (u64::MAX, bytes.to_vec()));
     }
@@ -107,7 +135,11 @@ impl Cells for Shelf {
             return Err(StoreError::unknown("the answer is late"));
         }
         state.mark = change.mark();
-        Ok(state.replace(key, *seen, change.bytes()))
+        let version = state.replace(key, *seen, change.bytes());
+        if let Some((_, time)) = state.timing.clone().filter(|_| version.is_some()) {
+            state.writes.insert(key.to_owned(), (time.0.load(Ordering::Relaxed), change.mark()));
+        }
+        Ok(version)
     }
 
     async fn scan(
