@@ -4,6 +4,7 @@
 //! since. So a member that lags behind, or a leader that has been replaced, gives no lock away.
 
 mod failure;
+mod heartbeat;
 mod list;
 mod listen;
 mod marks;
@@ -50,7 +51,8 @@ use crate::process::Process;
 ///
 /// Leases of about the same length share a session. So a store has at most twelve with the usual limits, the one that
 /// listens for its waiters included, and keeps none of them once their leases are over. Each is a connection, and a server
-/// takes 60 from one address unless its `maxClientCnxns` says otherwise.
+/// takes 60 from one address unless its `maxClientCnxns` says otherwise. A session is replaced after 400 kB of marker paths,
+/// and when the leader has not answered its heartbeats for half a tick.
 ///
 /// Its connections live on a background thread, so that no lease is lost while the application's runtime is blocked.
 /// Waiters are notified, when a lock is released as well as when its holder has crashed.

@@ -12,7 +12,7 @@ use super::failure::{Conflict, conflict, of};
 use super::list::Rest;
 use super::marks::Marks;
 use super::names::Names;
-use super::sessions::Sessions;
+use super::sessions::{Marker, Sessions};
 use crate::store::StoreError;
 use crate::store::cells::Cell;
 
@@ -167,7 +167,9 @@ impl Nodes {
         // Nobody holds a key for longer than a session can last. This is the end of a minimum hold.
         let is_long = write.mark.is_some_and(|span| span > self.sessions.ttl_range().max);
         let span = write.mark.filter(|_| !is_long);
-        let client = self.sessions.client(span).await?;
+        let marker =
+            span.map(|span| Marker { span, path_bytes: self.names.mark(key).len(), session: seen.mark });
+        let client = self.sessions.client(marker).await?;
         let mark = write.mark.map(|_| if is_long { NO_SESSION } else { client.session_id().0 });
         for _ in 0..ROUNDS {
             let mut changes = self.changes(&client, key, &seen, write, mark).map_err(|error| of(&error))?;

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use zookeeper_client::{Client, Connector, Error, SessionState};
 
 use super::failure::{is_unknown, of};
+use super::heartbeat::Monitored;
 use crate::store::StoreError;
 use crate::store::traits::TtlRange;
 use crate::time::Moment;
@@ -35,6 +36,9 @@ const CHANGE: Duration = Duration::from_millis(700);
 const ROUNDS: usize = 3;
 /// How many sessions are remembered: several times as many as are open at once.
 const KNOWN: usize = 64;
+/// How many bytes of paths a session may create markers for. ZooKeeper closes a session in one transaction that lists them
+/// all. If that exceeds `jute.maxbuffer`, 1 MB by default, the servers fail and cannot restart (ZOOKEEPER-4306).
+const MAX_PATH_BYTES: usize = 400_000;
 
 pub(super) struct Sessions {
     connector: Connector,
@@ -52,40 +56,43 @@ struct Open {
     /// The latest that have begun, those that were given up among them: where a server starts anew, their marks stay for
     /// as long again.
     known: VecDeque<i64>,
-    /// When this process was last seen to run.
-    ran: Moment,
 }
+
+/// A marker that is about to be written.
+#[derive(Clone, Copy)]
+pub(super) struct Marker {
+    pub(super) span: Duration,
+    pub(super) path_bytes: usize,
+    /// The session that it belongs to now.
+    pub(super) session: Option<i64>,
+}
+
+type Slot = Arc<OnceCell<Arc<Monitored>>>;
 
 struct Session {
     lasts: Duration,
-    client: Arc<OnceCell<Client>>,
+    client: Slot,
     used: Moment,
+    /// Of all markers that it was given. Deleted ones still count, so that this is an upper bound whatever responses are lost.
+    path_bytes: usize,
 }
 
 impl Session {
     /// `None` if it has not begun.
     fn state(&self) -> Option<SessionState> {
-        self.client.get().map(Client::state)
+        self.client.get().map(|monitored| monitored.client.state())
     }
 
     fn is_connected(&self) -> bool {
         self.state() == Some(SessionState::SyncConnected)
     }
 
-    /// After twice its time no lease has a mark there.
+    /// Whether it gets no more markers. Those it has move to another session when they are renewed.
     fn is_over(&self, now: Moment) -> bool {
-        now.since(self.used) > self.lasts * 2 || self.state().is_some_and(SessionState::is_terminated)
-    }
-}
-
-impl Open {
-    /// Gives up what is over, and everything if this process stood still for longer than `most`. ZooKeeper has not heard of
-    /// those sessions meanwhile, and may end them before it learns of the next request.
-    fn look(&mut self, most: Duration) {
-        let now = Moment::now();
-        let stood_still = now.since(self.ran) > most;
-        self.sessions.retain(|session| !stood_still && !session.is_over(now));
-        self.ran = now;
+        now.since(self.used) > self.lasts * 2
+            || self.path_bytes >= MAX_PATH_BYTES
+            || self.state().is_some_and(SessionState::is_terminated)
+            || self.client.get().is_some_and(|monitored| monitored.is_stale(now))
     }
 }
 
@@ -94,13 +101,12 @@ fn lock(open: &Mutex<Open>) -> MutexGuard<'_, Open> {
     open.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Looks often enough to tell a pause of the process from a time without requests. It runs where the driver's tasks do, which
-/// keep the sessions alive.
-async fn look_often(open: Weak<Mutex<Open>>, most: Duration) {
+/// Disconnects the sessions that are over, even while there are no requests.
+async fn prune(open: Weak<Mutex<Open>>, interval: Duration) {
     while let Some(open) = open.upgrade() {
-        lock(&open).look(most);
+        lock(&open).sessions.retain(|session| !session.is_over(Moment::now()));
         drop(open);
-        sleep(most / 2).await;
+        sleep(interval).await;
     }
 }
 
@@ -111,17 +117,14 @@ impl Sessions {
         let mut sessions = Self { connector, hosts, shortest: USUAL, longest: USUAL, open };
         let first = sessions.connect(USUAL, true).await?;
         sessions.shortest = first.session_timeout();
+        sessions.know(&first);
+        let first = Monitored::start(first, sessions.longest_pause());
         // It is closed at once.
         sessions.longest = sessions.connect(ENDLESS, false).await?.session_timeout();
         let used = Moment::now();
-        sessions.know(&first);
         let client = Arc::new(OnceCell::new_with(Some(first)));
-        let first = Session { lasts: sessions.shortest, client, used };
-        let mut open = sessions.open();
-        open.sessions.push(first);
-        open.ran = used;
-        drop(open);
-        tokio::spawn(look_often(Arc::downgrade(&sessions.open), sessions.longest_pause()));
+        sessions.open().sessions.push(Session { lasts: sessions.shortest, client, used, path_bytes: 0 });
+        tokio::spawn(prune(Arc::downgrade(&sessions.open), sessions.longest_pause()));
         Ok(sessions)
     }
 
@@ -173,7 +176,7 @@ impl Sessions {
     }
 
     /// Begins a session that lasts as long as its leases need it.
-    async fn begin(&self, lasts: Duration) -> Result<Client, StoreError> {
+    async fn begin(&self, lasts: Duration) -> Result<Arc<Monitored>, StoreError> {
         let client = self.connect(lasts, true).await?;
         if client.session_timeout() < lasts {
             return Err(StoreError::refused(
@@ -182,7 +185,7 @@ impl Sessions {
             ));
         }
         self.know(&client);
-        Ok(client)
+        Ok(Monitored::start(client, self.longest_pause()))
     }
 
     fn know(&self, client: &Client) {
@@ -209,13 +212,12 @@ impl Sessions {
         self.open().known.contains(&session)
     }
 
-    /// A session with a member. It outlasts leases of `span`, if that is given.
-    pub(super) async fn client(&self, span: Option<Duration>) -> Result<Client, StoreError> {
-        let wanted = span.map_or(self.shortest, |span| self.length(span));
+    /// A session with a member. It outlasts `marker` and has room for it, if that is given.
+    pub(super) async fn client(&self, marker: Option<Marker>) -> Result<Client, StoreError> {
         for _ in 0..2 {
-            let (client, lasts) = self.slot(wanted, span.is_none());
+            let (client, lasts) = self.slot(marker);
             let client = timeout(CONNECT, client.get_or_try_init(|| self.begin(lasts))).await;
-            let client = client.map_err(|_| self.silent())??;
+            let client = &client.map_err(|_| self.silent())??.client;
             if timeout(CHANGE, connected(client)).await.is_ok() {
                 return Ok(client.clone());
             }
@@ -225,26 +227,33 @@ impl Sessions {
         Err(self.silent())
     }
 
-    /// A session of this length, or any that works.
-    fn slot(&self, wanted: Duration, any: bool) -> (Arc<OnceCell<Client>>, Duration) {
+    /// A session of the length that `marker` needs, or without one any that works.
+    fn slot(&self, marker: Option<Marker>) -> (Slot, Duration) {
+        let wanted = marker.map_or(self.shortest, |marker| self.length(marker.span));
+        // The transaction has four bytes of length before each path.
+        let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
         let mut open = self.open();
-        open.look(self.longest_pause());
-        let used = open.ran;
-        let fits = |session: &&mut Session| session.lasts == wanted || any && session.is_connected();
+        let Open { sessions, known } = &mut *open;
+        let used = Moment::now();
+        sessions.retain(|session| !session.is_over(used));
+        let fits =
+            |session: &&mut Session| session.lasts == wanted || marker.is_none() && session.is_connected();
         let order = |session: &&mut Session| (!session.is_connected(), session.lasts);
-        let Open { sessions, known, .. } = &mut *open;
         if let Some(session) = sessions.iter_mut().filter(fits).min_by_key(order) {
             session.used = used;
-            if let Some(client) = session.client.get() {
+            let id = session.client.get().map(|monitored| monitored.client.session_id().0);
+            if id.is_none() || id != marker.and_then(|marker| marker.session) {
+                session.path_bytes += path_bytes;
+            }
+            if let Some(id) = id {
                 // To the front, so that those that are forgotten are out of use.
-                let id = client.session_id().0;
                 known.retain(|other| *other != id);
                 known.push_front(id);
             }
             return (Arc::clone(&session.client), session.lasts);
         }
         let client = Arc::default();
-        open.sessions.push(Session { lasts: wanted, client: Arc::clone(&client), used });
+        sessions.push(Session { lasts: wanted, client: Arc::clone(&client), used, path_bytes });
         (client, wanted)
     }
 

@@ -78,6 +78,10 @@ fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&length.to_be_bytes()[..], message].concat())
 }
 
+fn marker(span: Duration) -> Marker {
+    Marker { span, path_bytes: 40, session: None }
+}
+
 async fn sessions(member: &Member) -> Sessions {
     Sessions::new(Client::connector(), member.address.clone()).await.unwrap()
 }
@@ -86,7 +90,7 @@ async fn sessions(member: &Member) -> Sessions {
 async fn a_session_in_use_is_known_however_many_begin_after_it() {
     let member = Member::start();
     let sessions = sessions(&member).await;
-    let session = async || sessions.client(Some(MINUTE)).await.unwrap().session_id().0;
+    let session = async || sessions.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let used = session().await;
     for _ in 0..KNOWN / 2 {
         sessions.begin(MINUTE).await.unwrap();
@@ -103,8 +107,8 @@ async fn a_member_that_allows_only_shorter_sessions_gets_no_marks() {
     let member = Member::start();
     let sessions = sessions(&member).await;
     member.longest.store(SHORTEST * 2, Ordering::Relaxed);
-    assert!(sessions.client(Some(MINUTE / 2)).await.is_ok());
-    let error = sessions.client(Some(MINUTE * 3)).await.unwrap_err();
+    assert!(sessions.client(Some(marker(MINUTE / 2))).await.is_ok());
+    let error = sessions.client(Some(marker(MINUTE * 3))).await.unwrap_err();
     let why = error.source().unwrap().to_string();
     assert!(why.contains("`maxSessionTimeout`") && !error.is_unknown(), "{why}");
 }
@@ -113,22 +117,33 @@ async fn a_member_that_allows_only_shorter_sessions_gets_no_marks() {
 async fn sessions_from_before_a_pause_of_the_process_get_no_more_marks() {
     let member = Member::start();
     let sessions = sessions(&member).await;
-    let session = async || sessions.client(Some(MINUTE)).await.unwrap().session_id().0;
+    let session = async || sessions.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let before = session().await;
     assert!(session().await == before && sessions.has(before));
-    {
-        let mut open = sessions.open();
-        open.ran = open.ran - sessions.margin();
-    }
+    let resumed = Moment::now() + sessions.margin();
+    sessions.open().sessions.retain(|session| !session.is_over(resumed));
     assert_ne!(session().await, before);
     assert!(sessions.has(before), "nobody else removes the marks that it has");
+}
+
+#[tokio::test]
+async fn only_new_markers_fill_a_session() {
+    let member = Member::start();
+    let sessions = sessions(&member).await;
+    let write = async |session| {
+        let marker = Marker { span: MINUTE, path_bytes: MAX_PATH_BYTES / 2, session };
+        sessions.client(Some(marker)).await.unwrap().session_id().0
+    };
+    let first = write(None).await;
+    assert_eq!([write(Some(first)).await, write(Some(first)).await, write(None).await], [first; 3]);
+    assert_ne!(write(None).await, first);
 }
 
 #[tokio::test]
 async fn a_session_that_finds_no_member_again_is_replaced() {
     let member = Member::start();
     let sessions = sessions(&member).await;
-    for span in [None, Some(MINUTE)] {
+    for span in [None, Some(marker(MINUTE))] {
         let before = sessions.client(span).await.unwrap();
         let mut states = before.state_watcher();
         member.hang_up();
