@@ -2,6 +2,8 @@
 //!
 //! Invariant: no part of a URL is repeated anywhere, since any may be the password.
 
+pub(super) mod queues;
+
 use std::future::Future;
 
 use super::StoreError;
@@ -66,16 +68,21 @@ fn with_port(host: &str, port: &str) -> Option<String> {
     (port.parse::<u16>().is_ok() && (is_address || is_name)).then(|| format!("{name}:{port}"))
 }
 
-/// Has the keeper do `work`, which goes on to its end even if the caller has stopped waiting.
-pub(super) async fn run<T: Send + 'static>(
-    opened_in: &Process,
-    work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-) -> Result<T, StoreError> {
+fn check_process(opened_in: &Process) -> Result<(), StoreError> {
     if opened_in.is_forked() {
         return Err(StoreError::refused(
             "this process was forked after the store was opened; open it again in the child",
         ));
     }
+    Ok(())
+}
+
+/// Has the keeper do `work`, which goes on to its end even if the caller has stopped waiting.
+pub(super) async fn run<T: Send + 'static>(
+    opened_in: &Process,
+    work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+) -> Result<T, StoreError> {
+    check_process(opened_in)?;
     let keeper = Keeper::get().map_err(StoreError::refused)?;
     let lost = |_| StoreError::unknown("the thread that talks to the store has ended");
     keeper.spawn(Box::pin(work)).await.map_err(lost)?

@@ -21,6 +21,7 @@ pub use self::options::ZooKeeperOptions;
 use super::StoreError;
 use super::cells::{Cell, CellStore, Cells, Change};
 use super::cluster;
+use super::cluster::queues::Queues;
 use super::listener::Listener;
 use super::traits::{Audit, Finding, Level, TtlRange, Watch};
 use crate::error::LockError;
@@ -81,6 +82,7 @@ pub struct ZooKeeper {
     nodes: Arc<Nodes>,
     listener: Listener,
     process: Process,
+    queues: Queues,
 }
 
 impl fmt::Debug for ZooKeeper {
@@ -103,7 +105,7 @@ impl Cells for ZooKeeper {
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (nodes, key) = (Arc::clone(&self.nodes), key.to_owned());
         let read = async move { nodes.read(&key).await.map(|(bytes, revision)| cell(bytes, revision)) };
-        cluster::run(&self.process, read).await
+        self.queues.run(&self.process, false, read).await
     }
 
     async fn replace(
@@ -114,7 +116,9 @@ impl Cells for ZooKeeper {
     ) -> Result<Option<Revision>, StoreError> {
         let (nodes, key, seen) = (Arc::clone(&self.nodes), key.to_owned(), *seen);
         let write = Write { bytes: change.bytes().to_vec(), mark: change.mark(), frees: change.frees() };
-        cluster::run(&self.process, async move { nodes.replace(&key, seen, &write).await }).await
+        self.queues
+            .run(&self.process, change.frees(), async move { nodes.replace(&key, seen, &write).await })
+            .await
     }
 
     async fn scan(
@@ -124,7 +128,9 @@ impl Cells for ZooKeeper {
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let (nodes, prefix, after) = (Arc::clone(&self.nodes), prefix.to_owned(), after.map(str::to_owned));
-        cluster::run(&self.process, async move { nodes.scan(&prefix, after.as_deref(), limit).await }).await
+        self.queues
+            .run(&self.process, false, async move { nodes.scan(&prefix, after.as_deref(), limit).await })
+            .await
     }
 
     fn watch(&self) -> Option<Watch> {
@@ -137,7 +143,7 @@ impl Cells for ZooKeeper {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let nodes = Arc::clone(&self.nodes);
-        let members = cluster::run(&self.process, async move { nodes.members().await }).await?;
+        let members = self.queues.run(&self.process, false, async move { nodes.members().await }).await?;
         let mut findings = Vec::new();
         if members.is_some_and(|members| members < 3) {
             findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));

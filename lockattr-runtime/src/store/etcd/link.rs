@@ -1,14 +1,15 @@
 //! The way to the members of a cluster.
 //!
-//! Invariant: everything that the driver does runs on the keeper, and goes on to its end even if its caller has stopped
-//! waiting. No request waits for ever, and none that changes something is sent twice, unless etcd has refused it.
+//! Invariant: everything that the driver does runs on the keeper, and a request that was sent goes on to its end even if its
+//! caller has gone. No request waits for ever, and none that changes something is sent twice, unless etcd has
+//! refused it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error};
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::failure::{Meaning, is_outdated, meaning, of_request, text};
@@ -16,12 +17,15 @@ use crate::keeper::Keeper;
 use crate::process::Process;
 use crate::store::StoreError;
 use crate::store::cluster;
+use crate::store::cluster::queues::{self, Queues};
 use crate::store::traits::{Audit, Finding, Level};
 
 /// How long an answer may take. It is more than the core's own five seconds.
 const ANSWER: Duration = Duration::from_secs(8);
 /// After this time without an answer, later requests go to the next member, and so does a reading.
 const SLOW: Duration = Duration::from_millis(400);
+/// How many unused leases are revoked at a time. Any others expire by themselves.
+const MAX_REVOCATIONS: usize = 1_024;
 /// The first releases that do not let a former leader end leases, see etcd's issue 15247.
 const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
@@ -31,6 +35,8 @@ pub(super) struct Link {
     /// The member that is asked.
     current: AtomicUsize,
     process: Process,
+    queues: Queues,
+    revocations: Arc<Semaphore>,
 }
 
 struct Member {
@@ -71,19 +77,25 @@ impl Link {
     /// Connects nothing yet.
     pub(super) fn new(addresses: Vec<String>, settings: ConnectOptions) -> Self {
         let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
-        Self { members, settings, current: AtomicUsize::new(0), process: Process::this() }
+        Self::of_members(members, settings)
+    }
+
+    fn of_members(members: Vec<Member>, settings: ConnectOptions) -> Self {
+        Self {
+            members,
+            settings,
+            current: AtomicUsize::new(0),
+            process: Process::this(),
+            queues: Queues::default(),
+            revocations: Arc::new(Semaphore::new(MAX_REVOCATIONS)),
+        }
     }
 
     /// Uses a client of the application, which knows its members itself.
     pub(super) fn of_client(client: Client) -> Self {
         let client = OnceCell::new_with(Some(Arc::new(client)));
         let member = Member::new("the client's members".to_owned(), client);
-        Self {
-            members: vec![member],
-            settings: ConnectOptions::new(),
-            current: AtomicUsize::new(0),
-            process: Process::this(),
-        }
+        Self::of_members(vec![member], ConnectOptions::new())
     }
 
     pub(super) fn hosts(&self) -> String {
@@ -126,6 +138,7 @@ impl Link {
         let asked = async move {
             let (mut why, members) = (String::new(), this.members.len());
             for round in 0..2 * members {
+                queues::check_caller()?;
                 let (member, asked) = (this.current(), Instant::now());
                 // If none has answered, one that can be reached gets its time.
                 let patience = if round < members { SLOW } else { ANSWER };
@@ -147,12 +160,13 @@ impl Link {
             }
             Err(StoreError::refused(why))
         };
-        cluster::run(&self.process, asked).await
+        self.queues.run(&self.process, false, asked).await
     }
 
     /// Sends a request that may be done once at most.
     pub(super) async fn write<T, W>(
         self: &Arc<Self>,
+        is_release: bool,
         request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
     ) -> Result<T, StoreError>
     where
@@ -169,11 +183,15 @@ impl Link {
                 let why = why.unwrap_or_else(|_| format!("no answer within {SLOW:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
+            queues::check_caller()?;
             let mut answer = Box::pin(this.members[member].ask(client, &request));
             let answer = if let Ok(answer) = timeout(SLOW, &mut answer).await {
                 answer
             } else {
                 this.leave(member);
+                if this.members.len() > 1 {
+                    queues::yield_slot();
+                }
                 let silent = |_| StoreError::unknown(format!("etcd did not answer within {ANSWER:?}"));
                 timeout(ANSWER, answer).await.map_err(silent)?
             };
@@ -184,7 +202,7 @@ impl Link {
                 of_request(&error)
             })
         };
-        cluster::run(&self.process, asked).await
+        self.queues.run(&self.process, is_release, asked).await
     }
 
     /// A lease that lasts for at least `span`, without a key yet.
@@ -205,8 +223,10 @@ impl Link {
     /// Ends a lease in the background. If that fails, it ends by itself.
     pub(super) fn end(self: &Arc<Self>, lease: i64) {
         let Some(keeper) = Keeper::get().ok().filter(|_| lease != 0) else { return };
+        let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
         let this = Arc::clone(self);
         keeper.spawn(async move {
+            let _slot = slot;
             if let Ok(client) = this.client(this.current()).await {
                 timeout(ANSWER, client.lease_client().revoke(lease)).await.ok();
             }

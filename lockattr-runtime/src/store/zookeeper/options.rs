@@ -14,6 +14,7 @@ use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step};
 use crate::process::Process;
 use crate::store::StoreError;
+use crate::store::cluster::queues::Queues;
 use crate::store::cluster::{self, Address};
 use crate::store::listener::Listener;
 use crate::store::parameters::unknown;
@@ -95,6 +96,7 @@ impl ZooKeeperOptions {
                 nodes: Arc::new(nodes),
                 listener: Listener::default(),
                 process,
+                queues: Queues::default(),
             })),
             Err(source) => Err(LockError::of_store(&place, Step::Connect, "zookeeper", source)),
         }

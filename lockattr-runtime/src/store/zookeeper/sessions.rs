@@ -19,6 +19,7 @@ use zookeeper_client::{Client, Connector, Error, SessionState};
 use super::failure::{is_unknown, of};
 use super::heartbeat::Monitored;
 use crate::store::StoreError;
+use crate::store::cluster::queues;
 use crate::store::traits::TtlRange;
 use crate::time::Moment;
 
@@ -219,6 +220,7 @@ impl Sessions {
             let client = timeout(CONNECT, client.get_or_try_init(|| self.begin(lasts))).await;
             let client = &client.map_err(|_| self.silent())??.client;
             if timeout(CHANGE, connected(client)).await.is_ok() {
+                queues::check_caller()?;
                 return Ok(client.clone());
             }
             // The driver waits longer each time before it looks for a member again. A new session does not.
