@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
@@ -92,4 +93,25 @@ pub(super) async fn a_fail_over_lets_nobody_in(
     while let Some(ended) = tasks.join_next().await {
         ended.unwrap();
     }
+}
+
+/// Callers give up while the server is stalled. `reads` counts the reads of a key that have reached it.
+pub(super) async fn abandoned_requests_are_not_sent(
+    server: &Server,
+    store: &impl Store,
+    reads: impl Fn() -> usize,
+) {
+    const CALLERS: usize = 2_000;
+    let before = reads();
+    server.pause().unwrap();
+    let mut requests: Vec<_> = (0..CALLERS).map(|_| Box::pin(store.inspect("job"))).collect();
+    for request in &mut requests {
+        let _ = request.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    }
+    drop(requests);
+    server.resume().unwrap();
+    // This one queues behind all that are left.
+    store.inspect("job").await.unwrap();
+    let sent = reads() - before;
+    assert!(sent < CALLERS / 2, "{sent} of {CALLERS} were sent");
 }

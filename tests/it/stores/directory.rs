@@ -154,5 +154,6 @@ lockattr::conformance! {
         queue: "waiters ask again",
         any_executor: "tokio has the threads that may block",
         processes: yes,
+        fresh_clients: yes,
     }
 }

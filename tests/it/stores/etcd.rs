@@ -58,6 +58,7 @@ lockattr::conformance! {
         queue: "waiters are told that the key is free",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 

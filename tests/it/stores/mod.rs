@@ -10,6 +10,10 @@ mod common;
 mod directory;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
+#[cfg(all(unix, feature = "etcd"))]
+mod etcd_faults;
+#[cfg(all(unix, feature = "etcd"))]
+mod etcd_proxy;
 mod model;
 #[cfg(all(unix, feature = "mongodb"))]
 mod mongodb_access;
@@ -72,6 +76,8 @@ mod sqlite_files;
 mod waiters;
 #[cfg(all(unix, feature = "zookeeper"))]
 mod zookeeper;
+#[cfg(all(unix, feature = "zookeeper"))]
+mod zookeeper_sessions;
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex};
@@ -96,6 +102,7 @@ lockattr::conformance! {
         queue: yes,
         any_executor: yes,
         processes: "its records are in the memory of one process",
+        fresh_clients: yes,
     }
 }
 
@@ -118,6 +125,7 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: "its records are in the memory of one process",
+        fresh_clients: yes,
     }
 }
 
@@ -142,6 +150,7 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 
@@ -162,6 +171,7 @@ lockattr::conformance! {
         queue: yes,
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 
@@ -182,6 +192,7 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 
@@ -202,6 +213,7 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 
@@ -222,6 +234,7 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 
@@ -242,5 +255,6 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }

@@ -64,6 +64,7 @@ lockattr::conformance! {
         queue: "a node does not know who listens on the others",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 

@@ -43,6 +43,7 @@ lockattr::conformance! {
         queue: "no replica could have a lock that a release hands on",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 

@@ -47,6 +47,7 @@ lockattr::conformance! {
         queue: "waiters are told that the key is free",
         any_executor: yes,
         processes: yes,
+        fresh_clients: yes,
     }
 }
 
@@ -171,6 +172,14 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
 fn received(server: &Server) -> usize {
     let answer = describe(server.place.address()).unwrap();
     answer.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn abandoned_requests_are_not_sent() {
+    let server = Server::start(ZooKeeper::alone()).unwrap();
+    // Reading a key takes four requests.
+    clusters::abandoned_requests_are_not_sent(&server, &store(&server.url()).await, || received(&server) / 4)
+        .await;
 }
 
 #[tokio::test]
