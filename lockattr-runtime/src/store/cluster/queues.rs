@@ -144,14 +144,14 @@ mod tests {
     #[tokio::test]
     async fn only_a_release_is_sent_after_its_caller_has_gone() {
         for is_release in [false, true] {
-            let ((connect, connected), (send, sent)) = (oneshot::channel(), oneshot::channel());
+            let ((connect, connected), (server, received)) = (oneshot::channel(), oneshot::channel());
             let work = async move {
                 connected.await.ok();
-                check_caller().map(|()| send.send(()))
+                check_caller().map(|()| server.send(()))
             };
             drop(start(Queues::default().run(&Process::this(), is_release, work)));
             connect.send(()).ok();
-            assert_eq!(sent.await.is_ok(), is_release);
+            assert_eq!(received.await.is_ok(), is_release);
         }
     }
 }

@@ -17,11 +17,11 @@ fn servers() -> [(Time, Shelf); 2] {
 }
 
 fn permit(permits: u32) -> Lease {
-    Lease { mode: Mode::Permits(NonZeroU32::new(permits).unwrap()), ..lease() }
+    Lease { mode: Mode::Permits(NonZeroU32::new(permits).expect("not zero")), ..lease() }
 }
 
 async fn is_granted(store: &CellStore<Shelf>, lease: &Lease) -> bool {
-    matches!(store.acquire(lease).await.unwrap(), Acquired::Granted { .. })
+    matches!(store.acquire(lease).await.expect("the store answers"), Acquired::Granted { .. })
 }
 
 #[tokio::test]
