@@ -145,6 +145,18 @@ impl Term {
         late
     }
 
+    /// Brings the first renewal forward. `shorten` maps the time from the request to that renewal.
+    pub(crate) fn renew_early(&mut self, shorten: impl FnOnce(Duration) -> Duration) {
+        if self.terms.renews {
+            self.renew_at = self.entered + shorten(self.entered.until(self.renew_at));
+        }
+    }
+
+    /// Whether the last renewal failed.
+    pub(crate) fn is_retrying(&self) -> bool {
+        self.failures > 0
+    }
+
     /// A renewal failed. That is not a loss: it is tried again until the deadline.
     pub(crate) fn renewal_failed(&mut self, now: Moment, random: u64) {
         let most = self.span / 12;

@@ -1,5 +1,6 @@
 //! Taking a lock that the store has to grant: ask, see what the answer means, and wait to ask again.
 
+mod admission;
 mod attempt;
 mod end;
 mod line;
@@ -76,7 +77,11 @@ impl Locker {
             if let Some(offered) = acquisition.offered(sent) {
                 break offered;
             }
-            let Some((answer, tokens)) = acquisition.ask(sent).await else { continue };
+            let Some((mut answer, tokens)) = acquisition.ask(sent).await else { continue };
+            if tokens.len() > 1 && acquisition.is_near_capacity() {
+                // Boxed, so that the futures of requests for one key stay small.
+                answer = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(answer);
+            }
             let now = shared.env.now();
             match acquisition.judge(answer, sent, now)? {
                 Next::Enter(term) => {
@@ -158,6 +163,11 @@ impl<'a> Acquisition<'a> {
 
     /// Sends one request and returns its answer. `None` if the store's queue has granted the key before that.
     async fn ask(&mut self, sent: Moment) -> Option<(Answer, Vec<FencingToken>)> {
+        if let Some(rejected) = self.reject_if_overloaded(sent) {
+            self.ticket.as_ref().inspect(|ticket| ticket.asks(sent));
+            self.tell_line(rejected);
+            return Some((rejected, Vec::new()));
+        }
         let shared = &self.locker.shared;
         let lease = self.lease_to_ask_for();
         let lease = self.lease.insert(lease);
@@ -177,13 +187,21 @@ impl<'a> Acquisition<'a> {
                 None => request.await,
             }
         };
+        let has_timed_out = said.0.is_none();
         let (answer, tokens) = self.answers.note(shared, lease.leases(), sent, said);
         lease.hears(answer, self.answers.was_refused(answer), sent, stays);
+        if has_timed_out {
+            self.explain_timeout(shared.env.now());
+        }
+        self.tell_line(answer);
+        Some((answer, tokens))
+    }
+
+    fn tell_line(&self, answer: Answer) {
         if let Some(ticket) = &self.ticket {
             let (seen, blocked_by) = self.answers.to_tell(answer);
             ticket.line.tell(seen, blocked_by);
         }
-        Some((answer, tokens))
     }
 
     /// The lease of the last attempt, or a new one if more tokens are needed. While the store may hold something for the
@@ -225,11 +243,17 @@ impl<'a> Acquisition<'a> {
 
     /// The lease that the store has granted with these `tokens`. `None` if its queue had granted it before, and it goes
     /// back already.
-    fn keep(&mut self, term: Term, tokens: Vec<FencingToken>, now: Moment) -> Option<(OwnedLease, Grant)> {
+    fn keep(
+        &mut self,
+        mut term: Term,
+        tokens: Vec<FencingToken>,
+        now: Moment,
+    ) -> Option<(OwnedLease, Grant)> {
         let Some(lease) = self.lease.take().filter(|lease| lease.keep().is_ok()) else {
             self.takes_turns = false;
             return None;
         };
+        self.spread_first_renewal(&mut term);
         let relay = Relay::of(lease.leases(), &tokens, now);
         Some((lease, Grant { tokens, term, relay }))
     }

@@ -5,13 +5,18 @@
 //! that is offered to a task and not taken in time goes back. Nothing here sends a request: `upkeep.rs` does what is
 //! due.
 
+mod totals;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use self::totals::Totals;
+use super::flow::Rate;
 use crate::error::Locked;
 use crate::held::{Grant, Hold};
 use crate::lease::{Lease, Owner, Turn};
@@ -21,10 +26,13 @@ use crate::time::Moment;
 /// The next task has this long to take a lease. If it is not being polled, other processes should not have to wait
 /// for it.
 const PATIENCE: Duration = Duration::from_millis(20);
+/// A locker that holds more keys than this spreads their first renewals.
+const MANY: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Leases {
     table: Mutex<Table>,
+    are_many: AtomicBool,
     /// Notified when a lease is due earlier than any other, and when the locker is gone.
     pub(crate) earlier: Arc<Notify>,
     /// Notified when a lease is not held any more, or has left the table.
@@ -35,8 +43,7 @@ struct Table {
     of: BTreeMap<Owner, Entry>,
     /// How many were given back.
     settled: u64,
-    /// How many are held.
-    held: usize,
+    held: Totals,
     /// The keys that go back, each with its owner.
     going_back: BTreeSet<(Arc<str>, Owner)>,
     /// When to look at which lease, at the latest.
@@ -147,6 +154,7 @@ impl Leases {
     pub(crate) fn hold(&self, hold: &Arc<Hold>, at: Moment) {
         let mut table = self.table();
         table.put(hold.owner(), Stage::Held(Arc::clone(hold)));
+        self.are_many.store(table.held.keys > MANY, Ordering::Relaxed);
         self.plan(&mut table, hold.owner(), at);
     }
 
@@ -225,7 +233,18 @@ impl Leases {
     /// How many leases are held, and how many others there are.
     pub(crate) fn count(&self) -> (usize, usize) {
         let table = self.table();
-        (table.held, table.of.len() - table.held)
+        (table.held.locks, table.of.len() - table.held.locks)
+    }
+
+    /// How many keys are held, and the rate at which they need renewals.
+    pub(crate) fn load(&self) -> (usize, Rate) {
+        let table = self.table();
+        (table.held.keys, table.held.demand)
+    }
+
+    /// Whether many keys were held after the latest acquisition.
+    pub(crate) fn are_many(&self) -> bool {
+        self.are_many.load(Ordering::Relaxed)
     }
 
     /// What has to be done at `now`, and when to look again.
@@ -288,19 +307,19 @@ impl Leases {
 impl Table {
     fn put(&mut self, owner: Owner, stage: Stage) {
         if let Some(entry) = self.of.get_mut(&owner) {
-            self.held -= usize::from(entry.hold().is_some());
+            self.held.remove(entry);
             for key in entry.keys_going_back() {
                 self.going_back.remove(&key);
             }
             entry.stage = stage;
-            self.held += usize::from(entry.hold().is_some());
+            self.held.add(entry);
             self.going_back.extend(entry.keys_going_back());
         }
     }
 
     fn remove(&mut self, owner: Owner) -> bool {
         let Some(gone) = self.of.remove(&owner) else { return false };
-        self.held -= usize::from(gone.hold().is_some());
+        self.held.remove(&gone);
         for key in gone.keys_going_back() {
             self.going_back.remove(&key);
         }
@@ -329,7 +348,7 @@ impl Default for Table {
         Self {
             of: BTreeMap::new(),
             settled: 0,
-            held: 0,
+            held: Totals::default(),
             going_back: BTreeSet::new(),
             due: BTreeSet::new(),
             asleep_until: Moment::NEVER,

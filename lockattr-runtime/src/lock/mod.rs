@@ -4,6 +4,7 @@
 //! circle, so a file can be read without those that build on it. `tests/it/layers.rs` holds that.
 
 // Decisions and lists, without I/O.
+mod flow;
 mod leases;
 mod others;
 mod queue;
@@ -15,6 +16,7 @@ mod hand_over;
 mod hints;
 mod owned;
 mod shared;
+mod throttle;
 mod upkeep;
 
 // From a request to a guard.

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::flow::Renewals;
 use super::leases::Leases;
 use super::others::Others;
 use super::queue::WaitQueue;
+use super::throttle::Throttle;
 use crate::env::Env;
 use crate::lease::Holder;
 use crate::observe::Waiting;
@@ -29,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) host: Arc<Holder>,
     pub(crate) queue: WaitQueue,
     pub(crate) leases: Leases,
+    pub(crate) renewals: Renewals,
+    pub(crate) throttle: Throttle,
     pub(crate) others: Others,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
@@ -51,6 +55,8 @@ impl Shared {
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
             queue: WaitQueue::default(),
             leases: Leases::default(),
+            renewals: Renewals::default(),
+            throttle: Throttle::default(),
             others: Others::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),

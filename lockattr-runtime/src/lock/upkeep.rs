@@ -12,12 +12,13 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use super::flow::{self, Load, Slot};
 use super::leases::{Due, Offer};
 use super::owned::OwnedLease;
 use super::shared::{RELEASE_TIMEOUT, Shared, either, until};
 use crate::error::{LockError, Locked, LossCause};
 use crate::held::Hold;
-use crate::lease::{Mode, Renewed};
+use crate::lease::{Lease, Mode, Renewed};
 use crate::observe;
 use crate::store::{Feature, StoreError};
 use crate::term::{self, Standing};
@@ -68,9 +69,8 @@ fn give_back(shared: &Arc<Shared>, locked: &Locked, offer: Offer) {
 
 /// Does what is due for one hold, once.
 async fn attend(shared: Arc<Shared>, hold: Arc<Hold>) {
-    let now = shared.env.now();
-    if hold.step(|term| term.due(now)) == term::Due::Renew {
-        renew(&shared, &hold, now).await;
+    if let Some((slot, now)) = wait_for_slot(&shared, &hold).await {
+        renew(&shared, &hold, slot, now).await;
         if hold.state.may_be_late(now, hold.leases[0].ttl) {
             shared.env.spawn(Box::pin(look_for_others(Arc::clone(&shared), Arc::clone(&hold))));
         }
@@ -81,6 +81,27 @@ async fn attend(shared: Arc<Shared>, hold: Arc<Hold>) {
     if hold.standing() == Standing::Held {
         look_at_body(&shared, &hold);
     }
+}
+
+/// Waits until a renewal may be sent, and returns the time. `None` if none is due, or no longer.
+async fn wait_for_slot<'a>(shared: &'a Shared, hold: &Hold) -> Option<(Slot<'a>, Moment)> {
+    let due = || Some(shared.env.now()).filter(|now| hold.step(|term| term.due(*now)) == term::Due::Renew);
+    let mut now = due()?;
+    let (deadline, timeout, is_retry) =
+        hold.step(|term| (term.stop_at(), term.renewal_timeout(now), term.is_retrying()));
+    let lane = if is_retry { &shared.renewals.retries } else { &shared.renewals.first };
+    let (keys, demand) = (hold.leases.len() as u64, flow::demand(&hold.leases));
+    let mut slot = lane.enter(&shared.env, Load { keys, demand, deadline, timeout });
+    let patience = (timeout / 2).max(Duration::from_millis(10));
+    while let Some(ready) = slot.ready.clone() {
+        let pause = shared.env.sleep_until(deadline.min(now + patience));
+        either(either(pin!(hold.is_over()), pause), pin!(ready.notified())).await;
+        now = due()?;
+        if slot.try_start(patience) {
+            break;
+        }
+    }
+    Some((slot, now))
 }
 
 /// If a renewal ends by a panic, of the store or of whoever is told, or with its runtime, the lock counts as lost.
@@ -94,27 +115,38 @@ impl Drop for Alarm<'_> {
     }
 }
 
-async fn renew(shared: &Shared, hold: &Hold, sent: Moment) {
+async fn renew(shared: &Shared, hold: &Hold, slot: Slot<'_>, sent: Moment) {
     let _renewing = hold.renewing.lock().await;
     if hold.last_standing() != Standing::Held {
         return;
     }
     let mut alarm = Alarm(Some(hold));
-    let timeout = shared.env.sleep_until(sent + hold.step(|term| term.renewal_timeout(sent)));
-    let answer = until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, hold))).await;
+    let limit = hold.step(|term| term.renewal_timeout(sent));
+    let timeout = shared.env.sleep_until(sent + limit);
+    let answer = until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, &hold.leases))).await;
     let (now, random) = (shared.env.now(), shared.env.random());
+    if now.since(sent) > limit / 2 {
+        // Long enough for the retries and the next regular renewal.
+        shared.throttle.engage(now + limit * 6);
+    }
     match answer {
         Some(Ok(Some(remaining))) => {
+            slot.succeeded(sent, now);
             let late = hold.step(|term| term.renewed(sent, now, remaining, random));
             observe::renewed(hold.locked(), shared.store.name(), now, late);
         }
         Some(Ok(None)) => hold.lose(LossCause::NotOurs),
         Some(Err(error)) => {
+            // Stores report their own timeouts this way.
+            if error.is_unknown() {
+                slot.timed_out();
+            }
             hold.step(|term| term.renewal_failed(now, random));
             observe::renewal_failed(hold.locked(), shared.store.name(), now, Some(&error));
         }
         None if hold.last_standing() != Standing::Held => {}
         None => {
+            slot.timed_out();
             hold.step(|term| term.renewal_failed(now, random));
             shared.store.reach().silent(now.since(sent));
             observe::renewal_failed(hold.locked(), shared.store.name(), now, None);
@@ -127,8 +159,8 @@ async fn renew(shared: &Shared, hold: &Hold, sent: Moment) {
 ///
 /// They are renewed at the same time. One after the other, the last lease could run out while we wait for the
 /// answers about the others.
-async fn renew_all(shared: &Shared, hold: &Hold) -> Result<Option<Duration>, StoreError> {
-    let mut renewals: Vec<_> = hold.leases.iter().map(|lease| shared.store.renew(lease)).collect();
+pub(super) async fn renew_all(shared: &Shared, leases: &[Lease]) -> Result<Option<Duration>, StoreError> {
+    let mut renewals: Vec<_> = leases.iter().map(|lease| shared.store.renew(lease)).collect();
     let mut shortest = Duration::MAX;
     poll_fn(|cx| {
         let mut next = 0;

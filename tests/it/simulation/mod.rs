@@ -10,6 +10,7 @@ mod ledger;
 mod nemesis;
 mod one_by_one;
 mod op;
+mod overload;
 mod run;
 mod scene;
 mod shares;

@@ -23,13 +23,14 @@ pub(super) async fn send(
     limit: Duration,
 ) -> (Said, bool) {
     let [lease] = leases else {
-        return (shared.within(limit, shared.store.acquire_many(leases)).await, false);
+        let request = shared.throttle.apply(&shared.env, limit, shared.store.acquire_many(leases));
+        return (shared.within(limit, request).await, false);
     };
     let request = match waiting {
         Some(waiting) => shared.store.join(lease, waiting),
         None => shared.store.acquire(lease),
     };
-    let said = shared.within(limit, request).await;
+    let said = shared.within(limit, shared.throttle.apply(&shared.env, limit, request)).await;
     let is_queued = matches!(said, Some(Ok(Acquired::Taken { queued: true, .. })));
     (said.map(|answer| answer.map(AcquiredMany::from)), is_queued)
 }

@@ -12,9 +12,8 @@ use crate::error::{LossCause, MAY_BE_USED};
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::leases::Leases;
 use crate::lock::retry::full_jitter;
-use crate::lock::shared::RELEASE_TIMEOUT;
+use crate::lock::shared::{RELEASE_TIMEOUT, Shared};
 use crate::observe;
-use crate::store::erased::ErasedStore;
 use crate::store::{Feature, StoreError};
 use crate::term::Standing;
 
@@ -38,7 +37,7 @@ impl OwnedLease {
         let answer = {
             let unused: Option<Box<[Lease]>> =
                 self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
-            let work = pin!(send(&*self.shared.store, unused.as_deref().unwrap_or(&self.leases), keep));
+            let work = pin!(send(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
             self.shared.within(RELEASE_TIMEOUT, work).await
         };
         let no_answer = || Err(StoreError::unknown(format!("no answer within {RELEASE_TIMEOUT:?}")));
@@ -130,17 +129,14 @@ impl OwnedLease {
 }
 
 /// Releases all of `leases`, in one request if there is one lease. Returns the worst of the store's answers.
-async fn send(
-    store: &dyn ErasedStore,
-    leases: &[Lease],
-    keep: Option<Duration>,
-) -> Result<Released, StoreError> {
+async fn send(shared: &Shared, leases: &[Lease], keep: Option<Duration>) -> Result<Released, StoreError> {
+    let Shared { store, env, throttle, .. } = shared;
     let [lease] = leases else {
-        let answers = store.release_many(leases, keep).await?;
+        let answers = throttle.apply(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
         let worst = [Released::NotHeld, Released::AlreadyReleased];
         return Ok(worst.into_iter().find(|bad| answers.contains(bad)).unwrap_or(Released::Released));
     };
-    store.release(lease, keep).await
+    throttle.apply(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
 }
 
 /// Takes a lease out of the table when it is dropped, also by a panic in the store. A shutdown would wait for it.

@@ -1,0 +1,97 @@
+//! Admission control: no new lock is acquired while the held ones need all the renewals that the store can serve.
+//!
+//! Invariant: a rejection is a failed attempt. A caller that waits retries it, and it is never reported as busy.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use super::Acquisition;
+use crate::lock::flow::{Load, Rate};
+use crate::lock::retry::{Answer, drawn};
+use crate::lock::upkeep;
+use crate::store::StoreError;
+use crate::term::Term;
+use crate::time::Moment;
+
+const REMEDY: &str = "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
+
+fn is_near(demand: Rate, capacity: Rate) -> bool {
+    demand >= capacity / 3 * 2
+}
+
+impl Acquisition<'_> {
+    /// Fails the attempt if the locker is overloaded.
+    pub(super) fn reject_if_overloaded(&mut self, now: Moment) -> Option<Answer> {
+        self.answers.failure = Some(Arc::new(StoreError::refused(self.overload(now)?)));
+        Some(Answer::Failed { undone: false })
+    }
+
+    /// Whether renewals are queued, and the store has not shown that it can serve many more.
+    pub(super) fn is_near_capacity(&self) -> bool {
+        let shared = &self.locker.shared;
+        let throughput = shared.renewals.first.throughput_if_queued();
+        throughput.is_some_and(|throughput| is_near(shared.leases.load().1, throughput))
+    }
+
+    /// Renews a grant of several keys behind the held locks, and fails the attempt if that is not possible in time. Such
+    /// grants can arrive faster than any measurement, so this admits them at the pace at which they can be renewed.
+    pub(super) async fn reject_unless_renewable(&mut self) -> Option<Answer> {
+        let (shared, leases) = (&self.locker.shared, self.lease.as_ref()?.leases());
+        let (deadline, timeout) =
+            (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
+        let renewal = async {
+            let load = Load { keys: leases.len() as u64, demand: 0, deadline, timeout };
+            let mut slot = shared.renewals.first.enter(&shared.env, load);
+            while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_start(timeout)) {
+                ready.notified().await;
+            }
+            let sent = shared.env.now();
+            upkeep::renew_all(shared, leases).await.inspect(|_| slot.succeeded(sent, shared.env.now()))
+        };
+        let response = shared.within(timeout, pin!(renewal)).await;
+        let error = match (response, self.overload(shared.env.now())) {
+            (Some(Err(error)), _) => error,
+            (_, Some(overload)) => StoreError::refused(overload),
+            (Some(Ok(Some(_))), None) => return None,
+            (Some(Ok(None)) | None, None) => StoreError::refused(format!(
+                "the keys could not be renewed in time, so the locker is probably overloaded; {REMEDY}"
+            )),
+        };
+        self.answers.failure = Some(Arc::new(error));
+        Some(Answer::Failed { undone: true })
+    }
+
+    /// Names the overload, if there is one, as the reason why an attempt has timed out.
+    pub(super) fn explain_timeout(&mut self, now: Moment) {
+        if let Some(overload) = self.overload(now) {
+            self.answers.failure = Some(Arc::new(StoreError::unknown(overload)));
+        }
+    }
+
+    fn overload(&self, now: Moment) -> Option<String> {
+        let shared = &self.locker.shared;
+        let capacity = shared.renewals.saturated_at(now)?;
+        let (keys, demand) = shared.leases.load();
+        // With capacity to spare, the backlog was left by a stall and is about to drain.
+        if !is_near(demand, capacity) {
+            return None;
+        }
+        Some(format!(
+            "the locker is overloaded: its {keys} held locks need about {} renewals per second, and the store is \
+             completing about {}; {REMEDY}",
+            demand.div_ceil(3600),
+            capacity.div_ceil(3600),
+        ))
+    }
+
+    /// If many locks are held, moves the first renewal to a random earlier time. A burst then causes its full renewal load
+    /// while it can still be stopped, instead of a whole interval later. Several keys are acquired in one request but
+    /// renewed in one each, so their load has to show that much sooner.
+    pub(super) fn spread_first_renewal(&self, term: &mut Term) {
+        let shared = &self.locker.shared;
+        if shared.leases.are_many() {
+            let keys = u32::try_from(self.request.keys.len()).unwrap_or(u32::MAX);
+            term.renew_early(|interval| drawn(interval / keys, shared.env.random()));
+        }
+    }
+}

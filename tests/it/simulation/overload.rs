@@ -1,0 +1,230 @@
+//! More locks than a link can renew, on paused time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use lockattr::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed};
+use lockattr::store::{Audit, Feature, MemoryStore, Store, StoreError};
+use lockattr::{Guard, LockError, Locker, Moment, SimMachine};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// Locks are renewed every three seconds.
+const TTL: Duration = Duration::from_secs(9);
+
+/// A store behind a fixed number of connections, each of which serves one request per round trip.
+#[derive(Clone)]
+struct Link {
+    store: MemoryStore,
+    connections: Arc<Semaphore>,
+    round_trip_ms: Arc<AtomicU64>,
+    /// Renewals of the keys that start with `0` get no response.
+    has_dead_node: Arc<AtomicBool>,
+}
+
+impl Link {
+    async fn round_trip(&self) {
+        let connection = Arc::clone(&self.connections).acquire_owned().await.unwrap();
+        let response = sleep(Duration::from_millis(self.round_trip_ms.load(Ordering::Relaxed)));
+        // A request that was sent occupies its connection even if its caller times out.
+        let request = tokio::spawn(async move {
+            response.await;
+            drop(connection);
+        });
+        request.await.unwrap();
+    }
+}
+
+impl Store for Link {
+    fn name(&self) -> &'static str {
+        "link"
+    }
+    fn supports(&self, feature: Feature) -> bool {
+        matches!(feature, Feature::AtomicMany | Feature::OneStep)
+    }
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        self.round_trip().await;
+        self.store.acquire(lease).await
+    }
+    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+        self.round_trip().await;
+        self.store.acquire_many(leases).await
+    }
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        if self.has_dead_node.load(Ordering::Relaxed) && lease.key.starts_with('0') {
+            std::future::pending::<()>().await;
+        }
+        self.round_trip().await;
+        self.store.renew(lease).await
+    }
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        self.round_trip().await;
+        self.store.release(lease, keep).await
+    }
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        self.round_trip().await;
+        self.store.release_many(leases, keep).await
+    }
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        self.store.inspect(key).await
+    }
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        self.store.list(prefix, after, limit).await
+    }
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        self.store.force_release(key, token).await
+    }
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        self.store.collect(retention, limit).await
+    }
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        self.store.audit().await
+    }
+}
+
+/// A round trip takes 20 ms, so each connection can renew 150 keys on schedule.
+fn locker(connections: usize) -> (Locker, Link) {
+    let start = Instant::now();
+    let link = Link {
+        store: MemoryStore::with_clock(move || (Moment::from_nanos(1) + start.elapsed(), start.elapsed())),
+        connections: Arc::new(Semaphore::new(connections)),
+        round_trip_ms: Arc::new(AtomicU64::new(20)),
+        has_dead_node: Arc::default(),
+    };
+    (Locker::simulated(link.clone(), &SimMachine::new(1)), link)
+}
+
+/// Each of `tasks` tries to acquire `locks` locks of `keys` keys.
+async fn acquire(locker: &Locker, tasks: usize, locks: usize, keys: usize) -> (Vec<Guard>, Vec<LockError>) {
+    let mut all = JoinSet::new();
+    for task in 0..tasks {
+        let locker = locker.clone();
+        all.spawn(async move {
+            let mut results = Vec::new();
+            for lock in 0..locks {
+                let keys = (0..keys).map(|key| format!("{task}:{lock}:{key}"));
+                results.push(locker.lock_many(keys).expires(TTL).wait(TTL / 20).acquire().await);
+            }
+            results
+        });
+    }
+    let (mut guards, mut errors) = (Vec::new(), Vec::new());
+    for result in all.join_all().await.into_iter().flatten() {
+        match result {
+            Ok(guard) => guards.push(guard),
+            Err(error) => errors.push(error),
+        }
+    }
+    (guards, errors)
+}
+
+async fn lost(guards: &[Guard]) -> usize {
+    sleep(2 * TTL).await;
+    guards.iter().filter(|guard| !guard.is_held()).count()
+}
+
+fn is_overload(error: &LockError) -> bool {
+    matches!(error, LockError::Store { .. }) && error.to_string().contains("overloaded")
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_excess_is_rejected_and_no_lock_is_lost() {
+    for (tasks, locks, keys) in [(1, 800, 1), (16, 80, 1), (128, 15, 1), (16, 30, 8), (128, 3, 32)] {
+        let (locker, _) = locker(4);
+        let (guards, errors) = acquire(&locker, tasks, locks, keys).await;
+        let case = format!("{tasks} tasks hold {} locks of {keys} keys", guards.len());
+        assert_eq!(lost(&guards).await, 0, "{case}");
+        assert!(guards.len() * keys >= 400, "{case}");
+        assert!(errors.iter().all(|error| matches!(error, LockError::Store { .. })), "{case}");
+        assert!(errors.iter().any(is_overload), "{case}: {:?}", errors.first());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_acquisitions_costs_no_held_lock() {
+    let (locker, _) = locker(4);
+    let (mut guards, _) = acquire(&locker.clone().prefix("held:").unwrap(), 4, 50, 1).await;
+    let (more, errors) = acquire(&locker, 1_500, 2, 1).await;
+    guards.extend(more);
+    assert_eq!(lost(&guards).await, 0, "of {}", guards.len());
+    assert!(errors.iter().all(|error| matches!(error, LockError::Store { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn releasing_many_locks_costs_no_held_lock_and_ends_the_overload() {
+    let (locker, _) = locker(4);
+    let (mut guards, errors) = acquire(&locker, 16, 100, 1).await;
+    assert!(errors.iter().any(is_overload));
+    guards.truncate(200);
+    guards.push(locker.lock("waiter").wait(TTL).acquire().await.unwrap());
+    assert_eq!(lost(&guards).await, 0);
+    locker.lock("later").acquire().await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_that_the_link_can_carry_is_never_rejected() {
+    for (connections, tasks, locks) in [(4, 16, 20), (1_000, 1, 600), (1_000, 5_000, 1)] {
+        let (locker, _) = locker(connections);
+        let (guards, errors) = acquire(&locker, tasks, locks, 1).await;
+        assert!(errors.is_empty(), "{tasks} tasks: {}", errors[0]);
+        for _ in 0..100 {
+            locker.lock("more").acquire().await.unwrap().release().await.unwrap();
+        }
+        assert_eq!(lost(&guards).await, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_several_keys_each_is_admitted_if_the_link_can_carry_it() {
+    let (locker, _) = locker(1_000);
+    let (guards, errors) = acquire(&locker, 64, 8, 8).await;
+    assert!(errors.is_empty(), "{}", errors[0]);
+    assert_eq!(lost(&guards).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stall_is_not_overload() {
+    for locks in [5, 100, 300] {
+        let (locker, link) = locker(4);
+        let (guards, _) = acquire(&locker, 1, locks, 1).await;
+        let stall = link.connections.acquire_many(4).await.unwrap();
+        let error = locker.lock("during").wait(TTL / 4).acquire().await.unwrap_err();
+        assert!(!is_overload(&error), "{error}");
+        drop(stall);
+        for _ in 0..20 {
+            locker.lock("after").acquire().await.unwrap().release().await.unwrap();
+        }
+        assert_eq!(lost(&guards).await, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_slows_down_does_not_collapse() {
+    // At 100 ms, four connections complete about 320 renewals within a lease. At least half as many locks must survive.
+    for (connections, locks, round_trip_ms, most) in [(4, 30, 50, 0), (4, 30, 100, 320), (1_000, 100, 300, 0)]
+    {
+        let (locker, link) = locker(connections);
+        let (guards, _) = acquire(&locker, 16, locks, 1).await;
+        sleep(TTL).await;
+        link.round_trip_ms.store(round_trip_ms, Ordering::Relaxed);
+        let lost = lost(&guards).await;
+        assert!(lost <= most, "{lost} of {} at {round_trip_ms} ms", guards.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_node_costs_only_its_own_keys() {
+    let (locker, link) = locker(1_000);
+    let (guards, _) = acquire(&locker, 3, 1_000, 1).await;
+    link.has_dead_node.store(true, Ordering::Relaxed);
+    for _ in 0..200 {
+        locker.lock("elsewhere").acquire().await.unwrap().release().await.unwrap();
+    }
+    assert_eq!(lost(&guards).await, 1_000);
+}
