@@ -47,6 +47,11 @@ mod hints;
 mod listener;
 #[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
 mod order;
+#[cfg_attr(
+    not(any(feature = "mysql", feature = "postgres")),
+    allow(dead_code, reason = "each store uses its part")
+)]
+mod pending;
 pub(crate) mod reach;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql;

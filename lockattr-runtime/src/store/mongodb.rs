@@ -99,12 +99,13 @@ impl MongoDbStore {
             .await
     }
 
-    /// Runs one `findAndModify`, and repeats it if other callers were faster.
+    /// Runs one `findAndModify`, and repeats it if other callers were faster. A pipeline is large, so it is not built
+    /// while the request is queued.
     async fn step(
         &self,
         urgency: Urgency,
         key: &str,
-        pipeline: Vec<Document>,
+        pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
         answer: ReturnDocument,
     ) -> Result<Option<Document>, StoreError> {
         let key = key.to_owned();
@@ -114,7 +115,7 @@ impl MongoDbStore {
                 let mut round = 1;
                 loop {
                     let step = collection
-                        .find_one_and_update(doc! {"_id": &key}, pipeline.clone())
+                        .find_one_and_update(doc! {"_id": &key}, pipeline())
                         .upsert(upsert)
                         .return_document(answer.clone())
                         .max_time(MAX_TIME);

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
+use super::pending::Kind;
 use crate::lease::Owner;
 
 /// How urgent a request is, and which requests it must wait for.
@@ -22,6 +23,16 @@ pub(crate) enum Urgency {
     /// It ends what this owner holds, so it waits until no acquisition of the owner is on its way. On another
     /// connection it could overtake an acquisition whose caller has gone, and that lease would stay.
     Release(Owner),
+}
+
+impl Urgency {
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Self::First => Kind::Renewal,
+            Self::Release(_) => Kind::Release,
+            Self::InLine | Self::Acquire(_) => Kind::Other,
+        }
+    }
 }
 
 /// The acquisitions that are on their way.

@@ -31,6 +31,7 @@ pub(super) use self::url::read as read_url;
 use super::StoreError;
 use super::clock::Reading;
 use super::entry::Entry;
+use super::pending::Kind;
 use super::step::{self, Acquire, Force, News, Release, Renew, Reopen, step};
 use super::traits::{Audit, Feature, Store, Watch};
 use crate::error::LockError;
@@ -98,7 +99,11 @@ impl SqliteStore {
         SqliteOptions::new().beside(pool).await
     }
 
-    async fn on_keeper<T, W>(&self, work: impl FnOnce(Arc<Shared>) -> W + Send) -> Result<T, StoreError>
+    async fn on_keeper<T, W>(
+        &self,
+        kind: Kind,
+        work: impl FnOnce(Arc<Shared>) -> W + Send,
+    ) -> Result<T, StoreError>
     where
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
@@ -109,17 +114,19 @@ impl SqliteStore {
             ));
         }
         let keeper = Keeper::get().map_err(StoreError::refused)?;
-        keeper.spawn(work(Arc::clone(&self.0))).await.map_err(StoreError::unknown)?
+        let request = self.0.pending.spawn(&keeper, kind, work(Arc::clone(&self.0)));
+        request.map_err(StoreError::refused)?.await.map_err(StoreError::unknown)?
     }
 
     /// Runs `rule` on the records of `keys` in one transaction, after the requests before it.
     async fn step<T: Send + 'static, N: IntoIterator<Item = News>>(
         &self,
+        kind: Kind,
         keys: Vec<Arc<str>>,
         outlasts: bool,
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.on_keeper(|shared| async move {
+        self.on_keeper(kind, |shared| async move {
             let _turn = shared.in_time(shared.turns.acquire()).await?.map_err(StoreError::refused)?;
             shared.step(&keys, outlasts, rule).await
         })
@@ -147,7 +154,7 @@ impl Store for SqliteStore {
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let (lease, shared) = (lease.clone(), Arc::clone(&self.0));
         let outlasts = lease.once_per.is_some();
-        self.step(vec![Arc::clone(&lease.key)], outlasts, move |records, at| {
+        self.step(Kind::Other, vec![Arc::clone(&lease.key)], outlasts, move |records, at| {
             let done = step(&mut records[0], Acquire(&lease), at)?;
             if let Acquired::Taken { .. } = done.0 {
                 shared.refused.note(&lease);
@@ -159,7 +166,7 @@ impl Store for SqliteStore {
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(|shared| async move {
+        self.on_keeper(Kind::Renewal, |shared| async move {
             let keys = [Arc::clone(&lease.key)];
             shared.step(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at)).await
         })
@@ -168,16 +175,19 @@ impl Store for SqliteStore {
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let lease = lease.clone();
-        self.step(vec![Arc::clone(&lease.key)], keep.is_some() || lease.is_unused, move |records, at| {
-            step(&mut records[0], Release(&lease, keep), at)
-        })
+        self.step(
+            Kind::Release,
+            vec![Arc::clone(&lease.key)],
+            keep.is_some() || lease.is_unused,
+            move |records, at| step(&mut records[0], Release(&lease, keep), at),
+        )
         .await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         let (leases, shared) = (leases.to_vec(), Arc::clone(&self.0));
         let outlasts = leases.iter().any(|lease| lease.once_per.is_some());
-        self.step(keys(&leases), outlasts, move |records, at| {
+        self.step(Kind::Other, keys(&leases), outlasts, move |records, at| {
             let done = step::acquire_many(records, &leases, at)?;
             if let AcquiredMany::Taken { index, .. } = done.0 {
                 shared.refused.note(&leases[index]);
@@ -193,7 +203,7 @@ impl Store for SqliteStore {
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
         let leases = leases.to_vec();
-        self.step(keys(&leases), keep.is_some(), move |records, at| {
+        self.step(Kind::Release, keys(&leases), keep.is_some(), move |records, at| {
             step::release_many(records, &leases, keep, at)
         })
         .await
@@ -201,7 +211,7 @@ impl Store for SqliteStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.on_keeper(|shared| async move {
+        self.on_keeper(Kind::Other, |shared| async move {
             let (mut slot, mut connection) = shared.connection().await?;
             let row = rows::look(&mut connection.sqlite, &key).await?;
             let entries = row.into_entries(&shared.here())?;
@@ -214,7 +224,7 @@ impl Store for SqliteStore {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
-        self.on_keeper(|shared| async move {
+        self.on_keeper(Kind::Other, |shared| async move {
             let (mut slot, mut connection) = shared.connection().await?;
             let mut records = Vec::new();
             while records.len() < limit {
@@ -242,18 +252,21 @@ impl Store for SqliteStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.step(vec![Arc::clone(&key)], false, move |records, at| {
+        self.step(Kind::Other, vec![Arc::clone(&key)], false, move |records, at| {
             step(&mut records[0], Force(&key, token), at)
         })
         .await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.step(vec![key.into()], true, move |records, at| step(&mut records[0], Reopen(token), at)).await
+        self.step(Kind::Other, vec![key.into()], true, move |records, at| {
+            step(&mut records[0], Reopen(token), at)
+        })
+        .await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.on_keeper(|shared| async move {
+        self.on_keeper(Kind::Other, |shared| async move {
             let (mut slot, mut connection) = shared.connection().await?;
             let removed = rows::collect(&mut connection.sqlite, &shared.here(), retention, limit).await?;
             shared.put_back(&mut slot, connection)?;
@@ -271,7 +284,7 @@ impl Store for SqliteStore {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.on_keeper(|shared| async move {
+        self.on_keeper(Kind::Other, |shared| async move {
             let (mut slot, mut connection) = shared.connection().await?;
             let audit = shared.file.audit(&mut connection, &shared.here()).await?;
             shared.put_back(&mut slot, connection)?;

@@ -29,6 +29,15 @@ mod mysql_faults;
 pub(crate) mod mysql_server;
 #[cfg(all(unix, feature = "mysql"))]
 mod mysql_sessions;
+#[cfg(all(
+    unix,
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "postgres",
+    feature = "redis",
+    feature = "sqlite"
+))]
+mod overload;
 mod philosophers;
 #[cfg(all(unix, feature = "postgres"))]
 mod postgres_access;
@@ -72,6 +81,8 @@ mod sql_damage;
 mod sqlite_boots;
 #[cfg(all(unix, feature = "sqlite"))]
 mod sqlite_files;
+#[cfg(all(unix, feature = "mysql", feature = "postgres"))]
+mod stuck_commits;
 #[cfg(unix)]
 mod waiters;
 #[cfg(all(unix, feature = "zookeeper"))]

@@ -143,22 +143,11 @@ async fn steps_of_the_clock_are_bounded() {
 async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    let blocked = lease("blocked");
-    store.acquire(&blocked).await.unwrap();
-    store.release(&blocked, None).await.unwrap();
-    let mut other = server.connection().await;
-    let mut transaction = other.begin().await.unwrap();
-    // Lock this row alone. Without the condition, no new row could be inserted either.
-    transaction.execute("select 1 from lockattr_lock where lock_key = 'blocked' for update").await.unwrap();
-    // For a second, these requests use up the connections that acquisitions may have.
-    for _ in 0..3 {
-        let store = store.clone();
-        tokio::spawn(async move { store.acquire(&lease("blocked")).await });
-    }
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let slow = "create trigger slow before insert on lockattr_lock for each row set @slept = sleep(0.8)";
+    server.tell(slow).await;
     let job = lease("job");
     let given_up = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
-    assert!(given_up.is_err(), "the acquisition waits for a connection");
+    assert!(given_up.is_err(), "the acquisition is still running");
     assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
     assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
 }

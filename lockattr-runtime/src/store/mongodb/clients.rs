@@ -47,6 +47,11 @@ impl Clients {
         self.settings.hosts.iter().map(ToString::to_string).collect()
     }
 
+    /// The most connections to one server. Ten is the driver's default.
+    pub(super) fn pool_size(&self) -> usize {
+        self.settings.max_pool_size.unwrap_or(10) as usize
+    }
+
     fn made(&self) -> MutexGuard<'_, Option<Arc<Made>>> {
         self.made.lock().unwrap_or_else(PoisonError::into_inner)
     }

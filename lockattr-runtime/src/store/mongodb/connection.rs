@@ -1,7 +1,7 @@
 //! The way of a request to the server. The first one makes the client, on the keeper.
 //!
-//! Invariant: everything that the driver does for the store's own client runs on the keeper. A request goes on to
-//! its end even if its caller has stopped waiting, and no request waits for ever.
+//! Invariant: everything that the driver does for the store's own client runs on the keeper. A request that was sent
+//! goes on to its end even if its caller has stopped waiting, and no request waits for ever.
 
 use std::fmt;
 use std::future::Future;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use mongodb::bson::Document;
 use mongodb::options::{Acknowledgment, CollectionOptions, ReadPreference, SelectionCriteria, WriteConcern};
 use mongodb::{Client, Collection};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::clients::Clients;
 use super::failure;
@@ -19,6 +19,7 @@ use crate::keeper::Keeper;
 use crate::process::Process;
 use crate::store::StoreError;
 use crate::store::order::{Acquisitions, Urgency};
+use crate::store::pending::{Pending, unless_cancelled};
 use crate::store::swap::Lines;
 use crate::time::Moment;
 
@@ -36,6 +37,9 @@ pub(super) struct Connection {
     clients: Clients,
     database: String,
     collection: String,
+    pending: Pending,
+    /// Bounds the driver's own queue, in which requests cannot be cancelled.
+    all: Semaphore,
     shared: Semaphore,
     /// The same for releases: thousands of locks may be given back at once.
     ending: Semaphore,
@@ -48,6 +52,11 @@ impl Connection {
     /// Connects nothing yet. A client of the application may be connected already.
     pub(super) fn new(clients: Clients, database: String, collection: String) -> Self {
         Self {
+            // Requests that hang on a former primary must leave room for those to the new one, which has its own pool.
+            all: Semaphore::new(
+                clients.pool_size().saturating_mul(4).clamp(4 * SHARED, Semaphore::MAX_PERMITS),
+            ),
+            pending: Pending::default(),
             clients,
             database,
             collection,
@@ -117,7 +126,11 @@ impl Connection {
             answer
         };
         let lost = |_| StoreError::unknown("the thread that talks to the MongoDB server has ended");
-        keeper.spawn(answer).await.map_err(lost)?
+        self.pending
+            .spawn(&keeper, urgency.kind(), answer)
+            .map_err(StoreError::refused)?
+            .await
+            .map_err(lost)?
     }
 
     async fn answer<T, W>(
@@ -128,26 +141,15 @@ impl Connection {
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        let in_line = match urgency {
+        let _in_line = match urgency {
             Urgency::First => None,
             Urgency::Release(owner) => {
                 self.acquiring.until_ended(owner).await;
-                Some(&self.ending)
+                Some(permit(&self.ending).await?)
             }
-            Urgency::InLine | Urgency::Acquire(_) => Some(&self.shared),
+            Urgency::InLine | Urgency::Acquire(_) => Some(permit(&self.shared).await?),
         };
-        let _permit = match in_line {
-            None => None,
-            Some(line) => {
-                let mine = tokio::time::timeout(ANSWER, line.acquire()).await;
-                Some(mine.ok().and_then(Result::ok).ok_or_else(|| {
-                    StoreError::refused(
-                        "earlier requests of this process still wait for the MongoDB server: something blocks it, \
-                         or it has too many requests",
-                    )
-                })?)
-            }
-        };
+        let _permit = permit(&self.all).await?;
         let in_time = async |work: W| {
             tokio::time::timeout(ANSWER, work).await.unwrap_or_else(|_| {
                 Err(StoreError::unknown(format!("the MongoDB server did not answer within {ANSWER:?}")))
@@ -180,6 +182,16 @@ impl Connection {
             .build();
         client.database(&self.database).collection_with_options(&self.collection, options)
     }
+}
+
+async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, StoreError> {
+    let permit = unless_cancelled(tokio::time::timeout(ANSWER, semaphore.acquire())).await;
+    permit.map_err(StoreError::refused)?.ok().and_then(Result::ok).ok_or_else(|| {
+        StoreError::refused(
+            "earlier requests of this process still wait for the MongoDB server: something blocks it, or it has too \
+             many requests",
+        )
+    })
 }
 
 /// Asks again while the replica set elects a primary, after errors that `may_repeat` allows. The answer comes with whether

@@ -37,7 +37,7 @@ impl Records for (&MongoDbStore, Urgency) {
         let mut found = store.look(urgency, key, ReadConcern::majority()).await?;
         if found.is_none() && matches!(urgency, Urgency::Acquire(_)) {
             // The server returns its time only with a document, so there must be one.
-            store.step(urgency, key, make(), ReturnDocument::After).await?;
+            store.step(urgency, key, make, ReturnDocument::After).await?;
             found = store.look(urgency, key, ReadConcern::majority()).await?;
         }
         let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
@@ -75,7 +75,7 @@ impl Records for (&MongoDbStore, Urgency) {
     }
 
     async fn take(&self, lease: &Lease) -> Result<Taken<()>, StoreError> {
-        let Some((last, remaining)) = own(*self, lease, pipelines::take(lease)).await? else {
+        let Some((last, remaining)) = own(*self, lease, pipelines::take).await? else {
             // The reason for a refusal is only a hint, and may be newer than what a majority has.
             let found = self.0.look(Urgency::InLine, &lease.key, ReadConcern::local()).await?;
             let others =
@@ -88,12 +88,13 @@ impl Records for (&MongoDbStore, Urgency) {
     }
 
     async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        Ok(own(*self, lease, pipelines::prolong(lease)).await?.map(|(_, remaining)| remaining))
+        Ok(own(*self, lease, pipelines::prolong).await?.map(|(_, remaining)| remaining))
     }
 
     async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
         let (store, urgency) = *self;
-        let pipeline = pipelines::give_back(lease.owner);
+        let owner = lease.owner;
+        let pipeline = move || pipelines::give_back(owner);
         let before = store.step(urgency, &lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
         Ok(Found::read(&lease.key, &before)?.entry.owner == Some(lease.owner))
@@ -105,8 +106,10 @@ impl Records for (&MongoDbStore, Urgency) {
 async fn own(
     (store, urgency): (&MongoDbStore, Urgency),
     lease: &Lease,
-    pipeline: Vec<Document>,
+    pipeline: fn(&Lease) -> Vec<Document>,
 ) -> Result<Option<(u64, Duration)>, StoreError> {
+    let owned = lease.clone();
+    let pipeline = move || pipeline(&owned);
     let document = store.step(urgency, &lease.key, pipeline, ReturnDocument::After).await?;
     let found = document.map(|document| Found::read(&lease.key, &document)).transpose()?;
     let own = found.filter(|found| found.entry.owner == Some(lease.owner));

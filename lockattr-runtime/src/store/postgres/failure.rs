@@ -58,6 +58,10 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
 impl Server for Postgres {
     const PRODUCT: &'static str = "PostgreSQL";
     const GREETING: Option<&'static str> = None;
+    // The server truncates the text, so the store's statements are recognised by how they begin.
+    const STUCK_COMMITS: &'static str = "\
+        select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
+        and query like 'set transaction isolation level read committed; set local lock_timeout%'";
 
     fn of_connecting(error: &sqlx::Error) -> String {
         of_connecting(error)

@@ -1,7 +1,7 @@
 //! Sends one request to each of several nodes, all at once, and waits for a limited time.
 //!
 //! Invariant: a request that takes or gives back a lease is never dropped on its way. If its caller stops
-//! waiting, the keeper goes on with it.
+//! waiting, the keeper goes on with it. A node may cancel an acquisition that it has not sent yet.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -13,6 +13,7 @@ use crate::env::Env;
 use crate::lease::Lease;
 use crate::store::StoreError;
 use crate::store::erased::{Boxed, ErasedStore};
+use crate::store::pending;
 use crate::time::Moment;
 
 pub(super) type Node = Arc<dyn ErasedStore>;
@@ -99,7 +100,7 @@ impl<T: Send + 'static> Drop for Round<T> {
 }
 
 async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
-    let answer = flight.request.await;
+    let answer = if undo.is_some() { pending::abandoned(flight.request).await } else { flight.request.await };
     if let Some((lease, if_it)) = undo
         && if_it(&answer)
         && let Err(error) = flight.node.release(&lease, None).await

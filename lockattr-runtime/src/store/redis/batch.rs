@@ -22,6 +22,8 @@ const FEW: usize = 32;
 const MOST: usize = 32;
 /// How many messages may be under way while there are too few requests to fill the next one.
 const MESSAGES: usize = 2;
+/// The most messages in flight. Further requests stay in the queue, where they can still be cancelled.
+const MAX_MESSAGES: usize = 256;
 
 /// The requests that wait to be sent over one connection.
 #[derive(Default)]
@@ -40,6 +42,29 @@ struct Request {
     command: Cmd,
     /// Gets nothing if the request has to be sent alone.
     answer: oneshot::Sender<Result<Option<Value>, RedisError>>,
+}
+
+impl Request {
+    fn is_wanted(&self) -> bool {
+        self.part == "release" || !self.answer.is_closed()
+    }
+}
+
+impl Queue {
+    /// Removes cancelled requests before it grows, so that retries do not pile up while the server stalls.
+    fn push(&mut self, request: Request) {
+        if self.waiting.len() == self.waiting.capacity() {
+            self.waiting.retain(Request::is_wanted);
+            self.waiting.reserve(self.waiting.len());
+        }
+        self.waiting.push_back(request);
+    }
+
+    fn next_batch(&mut self) -> Vec<Request> {
+        let mut batch = Vec::with_capacity(self.waiting.len().min(MOST));
+        batch.extend(std::iter::from_fn(|| self.waiting.pop_front()).filter(Request::is_wanted).take(MOST));
+        batch
+    }
 }
 
 impl Batches {
@@ -68,8 +93,9 @@ pub(super) async fn ask(
     let (answer, answered) = oneshot::channel();
     let is_sender_due = {
         let mut queue = link.batches.queue();
-        queue.waiting.push_back(Request { part, command, answer });
-        let is_due = queue.senders < MESSAGES || queue.waiting.len().is_multiple_of(MOST);
+        queue.push(Request { part, command, answer });
+        let is_due = queue.senders < MESSAGES
+            || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MOST);
         queue.senders += usize::from(is_due);
         is_due
     };
@@ -85,12 +111,12 @@ async fn send_waiting(link: Arc<Link>) {
     loop {
         let mut requests: Vec<_> = {
             let mut queue = link.batches.queue();
-            let size = queue.waiting.len().min(MOST);
-            if size == 0 {
+            let batch = queue.next_batch();
+            if batch.is_empty() {
                 queue.senders -= 1;
                 return;
             }
-            queue.waiting.drain(..size).collect()
+            batch
         };
         // Releases come last: they write even if memory is full, and after that Redis would let new locks do so, too.
         requests.sort_by_key(|request| request.part == "release");

@@ -1,6 +1,6 @@
 //! The store's own few connections. Their I/O runs on the keeper.
 //!
-//! Invariant: a request ends even if its caller has gone, and no request waits for ever. One that takes too long
+//! Invariant: a request that was sent ends even if its caller has gone, and no request waits for ever. One that takes too long
 //! loses its connection.
 
 use std::fmt;
@@ -14,12 +14,14 @@ use sqlx::{AssertSqlSafe, Connection as _, Database, Executor};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::commits::Commits;
 use super::login::{Login, Options};
 use super::open::{InUse, NotOpen, Open};
 use crate::keeper::Keeper;
 use crate::process::Process;
 use crate::store::StoreError;
 use crate::store::order::{Acquisitions, Urgency};
+use crate::store::pending::{self, Pending, unless_cancelled};
 use crate::store::swap::Lines;
 
 /// The most connections that a store uses. As many more may exist that have stopped answering.
@@ -39,6 +41,8 @@ pub(in crate::store) trait Server: Database + Sized {
     const PRODUCT: &'static str;
     /// The first statements on a new connection.
     const GREETING: Option<&'static str>;
+    /// Returns a row for each session whose commit has been waiting for five seconds or more.
+    const STUCK_COMMITS: &'static str;
 
     /// Whether the connection can be used although the server refused the last part of the greeting.
     fn is_greeted(refusal: &dyn DatabaseError) -> bool;
@@ -76,6 +80,8 @@ pub(in crate::store) struct Connections<DB: Server> {
     silent: Semaphore,
     pub(in crate::store) groups: Lines,
     acquiring: Acquisitions,
+    pending: Pending,
+    commits: Commits,
     process: Process,
 }
 
@@ -94,6 +100,8 @@ where
             silent: Semaphore::new(MOST),
             groups: Lines::default(),
             acquiring: Acquisitions::default(),
+            pending: Pending::default(),
+            commits: Commits::default(),
             process: Process::this(),
         }
     }
@@ -126,10 +134,11 @@ where
             drop(acquiring);
             answer
         };
-        match keeper.spawn(answer).await {
-            Ok(answer) => answer,
-            Err(_) => Err(Failed::Silent),
-        }
+        let answer = self
+            .pending
+            .spawn(&keeper, urgency.kind(), answer)
+            .map_err(|why| Failed::Before(why.to_owned()))?;
+        answer.await.unwrap_or(Err(Failed::Silent))
     }
 
     async fn answer(&self, urgency: Urgency, text: String) -> Result<Vec<DB::Row>, Failed> {
@@ -141,10 +150,9 @@ where
             }
             Urgency::InLine | Urgency::Acquire(_) => Some(permit(&self.shared).await?),
         };
-        let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
         let permits = (permit(&self.all).await?, in_line);
         let is_sent = AtomicBool::new(false);
-        let mut request = pin!(self.request(is_urgent, text, &is_sent));
+        let mut request = pin!(self.request(urgency, text, &is_sent));
         if let Ok(answer) = timeout(SILENCE, &mut request).await {
             return answer;
         }
@@ -165,17 +173,30 @@ where
 
     async fn request(
         &self,
-        is_urgent: bool,
+        urgency: Urgency,
         text: String,
         is_sent: &AtomicBool,
     ) -> Result<Vec<DB::Row>, Failed> {
+        let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
         let mut connection = self.connection(is_urgent).await.map_err(Failed::Before)?;
         is_sent.store(true, Ordering::Relaxed);
-        let rows = (&mut *connection).fetch_all(sqlx::raw_sql(AssertSqlSafe(text)));
+        let rows = async {
+            // Operators can still inspect locks while commits are stuck.
+            if urgency != Urgency::InLine && self.commits.are_stuck::<DB>(&mut connection).await? {
+                return Ok(None);
+            }
+            (&mut *connection).fetch_all(sqlx::raw_sql(AssertSqlSafe(text))).await.map(Some)
+        };
         match timeout(ANSWER_TIMEOUT, rows).await {
             Ok(Ok(rows)) => {
                 connection.give_back();
-                Ok(rows)
+                rows.ok_or_else(|| {
+                    Failed::Before(format!(
+                        "earlier commits are stuck on the {} server, probably waiting for a synchronous standby; \
+                         restore the standby or remove it from the server's configuration",
+                        DB::PRODUCT
+                    ))
+                })
             }
             Ok(Err(error)) => {
                 match error.as_database_error() {
@@ -186,6 +207,7 @@ where
                 Err(Failed::Said(error))
             }
             Err(_) => {
+                self.commits.timed_out();
                 self.open.clear();
                 Err(Failed::Silent)
             }
@@ -202,6 +224,10 @@ where
             }
             let options = self.login.options().await?;
             let error = match timeout(CONNECT_TIMEOUT, Self::connect(&options)).await {
+                Ok(Ok(connection)) if pending::is_cancelled() => {
+                    self.open.add(connection).give_back();
+                    return Err(pending::CANCELLED.to_owned());
+                }
                 Ok(Ok(connection)) => return Ok(self.open.add(connection)),
                 Ok(Err(error)) => error,
                 Err(_) => {
@@ -220,6 +246,10 @@ where
                 _ => return Err(why),
             }
             match timeout_at(end, self.open.next(is_urgent)).await {
+                Ok(Ok(connection)) if pending::is_cancelled() => {
+                    connection.give_back();
+                    return Err(pending::CANCELLED.to_owned());
+                }
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(NotOpen::Closed)) => {}
                 Ok(Err(NotOpen::None)) | Err(_) => return Err(why),
@@ -240,7 +270,8 @@ where
 }
 
 async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, Failed> {
-    match timeout(ANSWER_TIMEOUT, semaphore.acquire()).await {
+    let permit = unless_cancelled(timeout(ANSWER_TIMEOUT, semaphore.acquire())).await;
+    match permit.map_err(|why| Failed::Before(why.to_owned()))? {
         Ok(Ok(permit)) => Ok(permit),
         Ok(Err(_)) => Err(Failed::Before("the store is closed".to_owned())),
         Err(_) => Err(Failed::Before(

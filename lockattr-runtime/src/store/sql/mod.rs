@@ -7,6 +7,7 @@
 //!
 //! Invariant: a user's text appears in a statement only as hexadecimal digits.
 
+mod commits;
 mod connections;
 mod login;
 mod open;

@@ -17,6 +17,7 @@ use crate::keeper::Keeper;
 use crate::process::Process;
 use crate::store::clock::Clock;
 use crate::store::listener::Listener;
+use crate::store::pending::Pending;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
@@ -162,6 +163,7 @@ impl SqliteOptions {
             patience,
             process: Process::this(),
             connection: Mutex::new(Some(connection)),
+            pending: Pending::default(),
             turns: Semaphore::new(TURNS),
             refused: Refused::default(),
             listener: Listener::default(),

@@ -13,6 +13,7 @@ use sqlx::{Connection as _, Executor as _, Row as _};
 use super::file::Identity;
 use super::{SqliteStore, rows};
 use crate::lease::Lease;
+use crate::store::pending::Kind;
 use crate::store::{Pins, StoreError};
 
 /// How long the file must stay locked to count as kept. Other requests have it locked for a moment each.
@@ -42,7 +43,7 @@ impl Pins for SqliteStore {
     /// On a connection of its own: that of the store may be waiting for the transaction, with a renewal.
     async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let leases = leases.to_vec();
-        self.on_keeper(|shared| async move {
+        self.on_keeper(Kind::Renewal, |shared| async move {
             let mut sqlite = shared.file.connect(PATIENCE).await.map_err(explained)?;
             let mut is_kept = match sqlite.execute("begin immediate").await {
                 Ok(_) => false,

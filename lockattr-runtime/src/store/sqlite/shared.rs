@@ -22,6 +22,7 @@ use crate::store::clock::{Clock, Reading};
 use crate::store::entry::Entry;
 use crate::store::group;
 use crate::store::listener::Listener;
+use crate::store::pending::{Pending, unless_cancelled};
 use crate::store::step::News;
 
 /// The least time that a request waits for earlier requests of its process. They use the database one after
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     pub(super) patience: Duration,
     pub(super) process: Process,
     pub(super) connection: Mutex<Option<Connection>>,
+    pub(super) pending: Pending,
     pub(super) turns: Semaphore,
     pub(super) refused: Refused,
     pub(super) listener: Listener,
@@ -146,7 +148,8 @@ impl Shared {
 
     /// Waits for the earlier requests of this process.
     pub(super) async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Result<T, StoreError> {
-        tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn).await.map_err(|_| {
+        let turn = unless_cancelled(tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn)).await;
+        turn.map_err(StoreError::refused)?.map_err(|_| {
             StoreError::refused(
                 "earlier requests of this process still wait for the database: something keeps it locked, or it \
                  gets too many requests",

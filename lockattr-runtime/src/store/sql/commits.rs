@@ -1,0 +1,47 @@
+//! Stops writes while earlier ones are stuck in their commit.
+//!
+//! A session that waits for a synchronous replica stays on the server after its client has disconnected. Each retry would
+//! leave another one, until the server has no connections left for anybody. Only the server can tell that from a failover,
+//! after which new connections are needed, so it is asked: after a timeout, and before a store's first write, because
+//! short-lived processes leave such sessions too.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use sqlx::Executor;
+
+use super::Server;
+
+/// No write is sent while this many sessions are stuck.
+const MAX_STUCK: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Commits {
+    are_completing: AtomicBool,
+}
+
+impl Commits {
+    /// Makes the next write check the server first.
+    pub(super) fn timed_out(&self) {
+        self.are_completing.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) async fn are_stuck<DB: Server>(
+        &self,
+        connection: &mut DB::Connection,
+    ) -> Result<bool, sqlx::Error>
+    where
+        for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
+    {
+        if self.are_completing.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let stuck = match connection.fetch_all(sqlx::raw_sql(DB::STUCK_COMMITS)).await {
+            Ok(sessions) => sessions.len(),
+            // Locks do not depend on the permission to list sessions.
+            Err(sqlx::Error::Database(_)) => 0,
+            Err(error) => return Err(error),
+        };
+        self.are_completing.store(stuck == 0, Ordering::Relaxed);
+        Ok(stuck >= MAX_STUCK)
+    }
+}

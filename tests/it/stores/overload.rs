@@ -1,0 +1,201 @@
+//! Real servers behind a slow link, and requests that are cancelled while a server stalls.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::task::{Context, Waker};
+use std::thread;
+use std::time::Duration;
+
+use lockattr::lease::RecordState;
+use lockattr::store::{QuorumOptions, SqliteOptions, Store};
+use lockattr::{LockError, Locker};
+use sqlx::{Connection as _, Executor as _};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::common::{TTL, eventually, lease, take};
+use super::{mongodb_server, mysql_server, postgres_server, redis_server};
+
+const EXPIRES: Duration = Duration::from_secs(8);
+
+/// Returns `url` through a proxy that forwards at most `chunk` bytes of requests per connection every 50 ms.
+fn slowed(url: &str, server: SocketAddr, chunk: usize) -> String {
+    let forward = move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(server)?;
+        let (mut responses, mut back) = (server.try_clone()?, client.try_clone()?);
+        server.set_nodelay(true)?;
+        back.set_nodelay(true)?;
+        thread::spawn(move || io::copy(&mut responses, &mut back));
+        let mut buffer = vec![0; chunk];
+        while let Ok(length @ 1..) = client.read(&mut buffer) {
+            thread::sleep(Duration::from_millis(50));
+            server.write_all(&buffer[..length])?;
+        }
+        server.shutdown(Shutdown::Both)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = url.replace(&server.to_string(), &listener.local_addr().unwrap().to_string());
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || forward(client));
+        }
+    });
+    url
+}
+
+async fn overload_costs_no_held_lock(url: &str) {
+    let locker = Locker::connect(url).await.unwrap();
+    let mut tasks = JoinSet::new();
+    for task in 0..8 {
+        let locker = locker.clone();
+        tasks.spawn(async move {
+            let mut guards = Vec::new();
+            for n in 0..u32::MAX {
+                let lock = locker.lock(format!("{task}:{n}")).expires(EXPIRES);
+                match lock.acquire().await {
+                    Ok(guard) => guards.push(guard),
+                    Err(error @ LockError::Store { .. }) if error.to_string().contains("overloaded") => break,
+                    // An acquisition may also time out behind renewals.
+                    Err(error) => assert!(error.is_retryable() && !error.is_busy(), "{error}"),
+                }
+            }
+            guards
+        });
+    }
+    let results = timeout(TTL, tasks.join_all()).await.expect("no acquisition was rejected");
+    sleep(EXPIRES).await;
+    let guards: Vec<_> = results.into_iter().flatten().collect();
+    assert!(guards.len() > 16, "only {} locks were admitted", guards.len());
+    assert_eq!(guards.iter().filter(|guard| !guard.is_held()).count(), 0, "lost of {}", guards.len());
+}
+
+#[tokio::test]
+async fn postgres_rejects_the_excess() {
+    let server = postgres_server::Server::start(&["fsync=off"]);
+    server.store().await;
+    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16)).await;
+}
+
+#[tokio::test]
+async fn mysql_rejects_the_excess() {
+    let server = mysql_server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
+    server.store().await;
+    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16)).await;
+}
+
+#[tokio::test]
+async fn mongodb_rejects_the_excess() {
+    let server = mongodb_server::Server::start();
+    // Creates the collection.
+    take(&server.store().await, &lease("first")).await;
+    let url = format!("{}&maxPoolSize=4", server.url());
+    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16)).await;
+}
+
+#[tokio::test]
+async fn redis_rejects_the_excess() {
+    let server = redis_server::Server::start_with_port(&[]);
+    // Loads the scripts, which would otherwise take up the link for seconds.
+    let store = server.store().await;
+    let warm_up = (0..500).map(|n| {
+        let (store, lease) = (store.clone(), lease(&n.to_string()));
+        async move {
+            take(&store, &lease).await;
+            store.renew(&lease).await.unwrap();
+        }
+    });
+    warm_up.collect::<JoinSet<_>>().join_all().await;
+    store.renew(&lease("alone")).await.unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
+    overload_costs_no_held_lock(&slowed(&format!("redis://{address}"), address, 1 << 10)).await;
+}
+
+/// Starts `count` acquisitions and a release while the server stalls, and cancels them all.
+async fn only_the_release_outlives_its_caller(
+    store: &impl Store,
+    count: usize,
+    mut stall: impl AsyncFnMut(bool),
+) {
+    let held = lease("held");
+    take(store, &held).await;
+    // Redis needs the caller to load a script that it does not know yet.
+    store.release(&lease("other"), None).await.unwrap();
+    stall(true).await;
+    let leases: Vec<_> = (0..count).map(|n| lease(&format!("gone:{n}"))).collect();
+    let mut acquisitions: Vec<_> = leases.iter().map(|lease| Box::pin(store.acquire(lease))).collect();
+    let mut release = Box::pin(store.release(&held, None));
+    tokio::task::unconstrained(async {
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(acquisitions.iter_mut().all(|request| request.as_mut().poll(&mut context).is_pending()));
+        assert!(release.as_mut().poll(&mut context).is_pending());
+    })
+    .await;
+    drop((acquisitions, release));
+    stall(false).await;
+    eventually(async || store.acquire(&lease("last")).await).await;
+    let released = async {
+        while store.inspect("held").await.unwrap().is_some_and(|record| record.state != RecordState::Free) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TTL / 3, released).await.expect("the release was not sent");
+    let (mut sent, sample) = (0, 50);
+    for lease in leases.iter().step_by(count / sample) {
+        sent += usize::from(store.inspect(&lease.key).await.unwrap().is_some());
+    }
+    assert!(sent < sample / 2, "{sent} of {sample} cancelled acquisitions were sent");
+}
+
+fn pausing(server: &crate::servers::Server) -> impl AsyncFnMut(bool) {
+    async |stalls| if stalls { server.pause() } else { server.resume() }.unwrap()
+}
+
+#[tokio::test]
+async fn postgres_drops_cancelled_requests() {
+    let server = postgres_server::Server::start(&["fsync=off"]);
+    only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
+}
+
+#[tokio::test]
+async fn mysql_drops_cancelled_requests() {
+    let server = mysql_server::Server::start(&[]);
+    only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
+}
+
+#[tokio::test]
+async fn mongodb_drops_cancelled_requests() {
+    let server = mongodb_server::Server::start();
+    only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
+}
+
+#[tokio::test]
+async fn redis_drops_cancelled_requests() {
+    let server = redis_server::Server::start(&[]);
+    let stall = async |stalls| if stalls { server.pause() } else { server.resume() };
+    only_the_release_outlives_its_caller(&server.store().await, 20_000, stall).await;
+}
+
+#[tokio::test]
+async fn sqlite_and_a_quorum_drop_cancelled_requests() {
+    for nodes in [1, 3] {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut stores, mut writers) = (Vec::new(), Vec::new());
+        for node in 0..nodes {
+            let path = directory.path().join(format!("{node}.db"));
+            stores.push(SqliteOptions::new().busy_timeout(TTL).open(&path).await.unwrap());
+            writers.push(sqlx::SqliteConnection::connect(path.to_str().unwrap()).await.unwrap());
+        }
+        let stall = async |stalls| {
+            for writer in &mut writers {
+                writer.execute(if stalls { "begin immediate" } else { "rollback" }).await.unwrap();
+            }
+        };
+        if let [store] = &stores[..] {
+            only_the_release_outlives_its_caller(store, 200, stall).await;
+        } else {
+            let quorum =
+                stores.into_iter().fold(QuorumOptions::new().node_timeout(TTL), QuorumOptions::store);
+            only_the_release_outlives_its_caller(&quorum.open().unwrap(), 200, stall).await;
+        }
+    }
+}

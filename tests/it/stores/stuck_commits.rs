@@ -1,0 +1,66 @@
+//! SQL servers whose synchronous standby is away.
+
+use lockattr::store::{MySqlStore, PostgresStore, Store};
+use tokio::task::JoinSet;
+
+use super::common::{eventually, lease, take, why};
+use super::{mysql_server, postgres_server};
+
+/// `fresh` stands for a process that starts during the outage.
+async fn no_further_session_is_left_waiting<S: Store + Clone>(
+    [store, fresh]: [S; 2],
+    set_standby_away: impl AsyncFn(bool),
+    waiting: impl AsyncFn() -> usize,
+) {
+    take(&store, &lease("before")).await;
+    set_standby_away(true).await;
+    let requests = (0..6).map(|n| {
+        let store = store.clone();
+        async move { store.acquire(&lease(&format!("stuck:{n}"))).await.unwrap_err() }
+    });
+    requests.collect::<JoinSet<_>>().join_all().await;
+    assert_eq!(waiting().await, 6);
+    for store in [&store, &fresh] {
+        let error = store.acquire(&lease("more")).await.unwrap_err();
+        assert_eq!(waiting().await, 6);
+        assert!(!error.is_unknown() && why(&error).contains("synchronous standby"), "{error:?}");
+        store.inspect("before").await.unwrap().unwrap();
+    }
+    set_standby_away(false).await;
+    eventually(async || store.acquire(&lease("after")).await).await;
+}
+
+#[tokio::test]
+async fn postgres_sessions_are_bounded() {
+    let server = postgres_server::Server::start(&[
+        "fsync=off", "synchronous_standby_names=away", "synchronous_commit=local",
+    ]);
+    let stores = [server.store().await, PostgresStore::connect(&server.url()).await.unwrap()];
+    // A trigger takes effect at once, unlike a reload of the configuration.
+    let set_away = async |is_away| {
+        let statements = if is_away {
+            "create function sync() returns trigger language plpgsql as \
+             $$ begin perform set_config('synchronous_commit', 'on', true); return new; end $$; \
+             create trigger sync before insert on lockattr_lock for each row execute function sync()"
+        } else {
+            "select pg_terminate_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'; \
+             drop trigger sync on lockattr_lock"
+        };
+        server.tell(statements).await;
+    };
+    let waiting =
+        async || server.tell("select 1 from pg_stat_activity where wait_event = 'SyncRep'").await.len();
+    no_further_session_is_left_waiting(stores, set_away, waiting).await;
+}
+
+#[tokio::test]
+async fn mariadb_sessions_are_bounded() {
+    let server = mysql_server::Server::start(&["log-bin=binlog", "rpl-semi-sync-master-timeout=3600000"]);
+    let stores = [server.store().await, MySqlStore::connect(&server.url()).await.unwrap()];
+    let set_away = async |is_away| {
+        server.tell(&format!("set global rpl_semi_sync_master_enabled = {is_away}")).await;
+    };
+    let sessions =
+        "select 1 from information_schema.processlist where command = 'Query' and id <> connection_id()";
+    no_further_session_is_left_waiting(stores, set_away, async || server.tell(sessions).await.len()).await;
+}
