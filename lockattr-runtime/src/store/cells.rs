@@ -5,6 +5,7 @@
 
 mod format;
 mod memory;
+pub(super) mod purpose;
 mod records;
 mod store;
 #[cfg(all(test, feature = "testing"))]

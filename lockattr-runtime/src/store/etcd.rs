@@ -144,12 +144,12 @@ impl Etcd {
         Ok(cells)
     }
 
-    async fn change(&self, txn: Txn, is_release: bool) -> Result<TxnResponse, StoreError> {
+    async fn change(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
         let write = move |client: Arc<etcd_client::Client>| {
             let txn = txn.clone();
             async move { client.kv_client().txn(txn).await }
         };
-        self.link.write(is_release, write).await
+        self.link.write(write).await
     }
 
     /// Sends a change that no record can allow, since etcd checks the rights before it compares. Only a reading looks for a
@@ -159,7 +159,7 @@ impl Etcd {
         let (record, mark) = (self.names.record("check"), self.names.mark("check", 0));
         let never = Compare::mod_revision(record.clone(), CompareOp::Less, 0);
         let changes = [TxnOp::put(record, "", None), TxnOp::put(mark, "", None)];
-        self.change(Txn::new().when([never]).and_then(changes), false).await.map(drop)
+        self.change(Txn::new().when([never]).and_then(changes)).await.map(drop)
     }
 }
 
@@ -207,10 +207,8 @@ impl Cells for Etcd {
         if seen.is_marked && (lease == 0 || mark != seen.mark) {
             changes.push(TxnOp::delete(name(seen.mark), None));
         }
-        let answer = self
-            .change(Txn::new().when([is_seen]).and_then(changes), change.frees())
-            .await
-            .inspect_err(|error| {
+        let answer =
+            self.change(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
                 if !error.is_unknown() {
                     self.link.end(lease);
                 }

@@ -105,7 +105,7 @@ impl Cells for ZooKeeper {
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (nodes, key) = (Arc::clone(&self.nodes), key.to_owned());
         let read = async move { nodes.read(&key).await.map(|(bytes, revision)| cell(bytes, revision)) };
-        self.queues.run(&self.process, false, read).await
+        self.queues.run(&self.process, read).await
     }
 
     async fn replace(
@@ -116,9 +116,7 @@ impl Cells for ZooKeeper {
     ) -> Result<Option<Revision>, StoreError> {
         let (nodes, key, seen) = (Arc::clone(&self.nodes), key.to_owned(), *seen);
         let write = Write { bytes: change.bytes().to_vec(), mark: change.mark(), frees: change.frees() };
-        self.queues
-            .run(&self.process, change.frees(), async move { nodes.replace(&key, seen, &write).await })
-            .await
+        self.queues.run(&self.process, async move { nodes.replace(&key, seen, &write).await }).await
     }
 
     async fn scan(
@@ -129,7 +127,7 @@ impl Cells for ZooKeeper {
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let (nodes, prefix, after) = (Arc::clone(&self.nodes), prefix.to_owned(), after.map(str::to_owned));
         self.queues
-            .run(&self.process, false, async move { nodes.scan(&prefix, after.as_deref(), limit).await })
+            .run(&self.process, async move { nodes.scan(&prefix, after.as_deref(), limit).await })
             .await
     }
 
@@ -143,7 +141,7 @@ impl Cells for ZooKeeper {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let nodes = Arc::clone(&self.nodes);
-        let members = self.queues.run(&self.process, false, async move { nodes.members().await }).await?;
+        let members = self.queues.run(&self.process, async move { nodes.members().await }).await?;
         let mut findings = Vec::new();
         if members.is_some_and(|members| members < 3) {
             findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));

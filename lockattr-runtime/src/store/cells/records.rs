@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::format::{self, Written};
 use super::memory::{Clock, Memory, Try};
+use super::purpose::Purpose;
 use super::{Cell, Cells, Change, timer};
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::StoreError;
@@ -220,7 +221,7 @@ impl<C: Cells> Records for &Shared<C> {
         let mark = after.expires.map(|end| seen.at.now.until(end)).filter(|left| !left.is_zero());
         let change = Change { bytes: &bytes, mark, frees: matches!(news, Some(News::Freed(_))) };
         self.memory.begin(key, write);
-        match self.cells.replace(key, &seen.version.of, change).await {
+        match Purpose::Write.scope(self.cells.replace(key, &seen.version.of, change)).await {
             Ok(Some(version)) => {
                 self.memory.done(key, write, written.record, version);
                 Ok(Replaced::Done)

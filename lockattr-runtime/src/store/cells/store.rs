@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::Cells;
+use super::purpose::Purpose;
 use super::records::Shared;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
@@ -108,11 +109,11 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        swap::renew(&&*self.shared, lease).await
+        Purpose::Renewal.scope(swap::renew(&&*self.shared, lease)).await
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        swap::release(&&*self.shared, lease, keep).await
+        Purpose::Release.scope(swap::release(&&*self.shared, lease, keep)).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {

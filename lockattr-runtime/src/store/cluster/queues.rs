@@ -11,12 +11,13 @@ use std::task::Poll;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::keeper;
 use crate::process::Process;
 use crate::store::StoreError;
+use crate::store::cells::purpose::Purpose;
 
-/// How many requests of one queue the driver has at a time. It cannot take them back.
-const MAX_IN_FLIGHT: usize = 256;
+/// How many requests of one queue the driver has at a time. It cannot take them back, and renewals wait behind them.
+const MAX_IN_FLIGHT: usize = 64;
+const MAX_RENEWALS_IN_FLIGHT: usize = 256;
 /// How many requests one queue holds, including those in flight.
 const MAX_PENDING: usize = 16_384;
 
@@ -36,22 +37,28 @@ struct Queue {
     in_flight: Arc<Semaphore>,
 }
 
-impl Default for Queue {
-    fn default() -> Self {
+impl Queue {
+    fn new(in_flight: usize) -> Self {
         Self {
             pending: Arc::new(Semaphore::new(MAX_PENDING)),
-            in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
+            in_flight: Arc::new(Semaphore::new(in_flight)),
         }
     }
 }
 
 /// Separate queues, so that a burst of acquisitions or releases delays no renewal.
-#[derive(Default)]
 pub(in crate::store) struct Queues {
-    application: Queue,
-    /// The keeper's own requests, which are mostly renewals.
-    background: Queue,
+    renewals: Queue,
     releases: Queue,
+    writes: Queue,
+    reads: Queue,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        let [releases, writes, reads] = [MAX_IN_FLIGHT; 3].map(Queue::new);
+        Self { renewals: Queue::new(MAX_RENEWALS_IN_FLIGHT), releases, writes, reads }
+    }
 }
 
 impl Queues {
@@ -59,15 +66,16 @@ impl Queues {
     pub(in crate::store) async fn run<T: Send + 'static>(
         &self,
         opened_in: &Process,
-        is_release: bool,
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
         // Before the semaphores, whose locks a fork may have left taken.
         super::check_process(opened_in)?;
-        let queue = match (is_release, keeper::is_this_thread()) {
-            (true, _) => &self.releases,
-            (false, true) => &self.background,
-            (false, false) => &self.application,
+        let purpose = Purpose::current();
+        let queue = match purpose {
+            Purpose::Renewal => &self.renewals,
+            Purpose::Release => &self.releases,
+            Purpose::Write => &self.writes,
+            Purpose::Read => &self.reads,
         };
         let pending = Arc::clone(&queue.pending).try_acquire_owned().map_err(|_| {
             StoreError::refused(format!(
@@ -85,7 +93,7 @@ impl Queues {
                 Poll::Pending => caller.poll_closed(cx).map(|()| None),
             });
             let slot = Cell::new(Some(slot.await.ok_or_else(abandoned)?));
-            let request = InFlight { caller: (!is_release).then_some(caller), slot };
+            let request = InFlight { caller: (purpose != Purpose::Release).then_some(caller), slot };
             REQUEST
                 .scope(request, async {
                     check_caller()?;
@@ -120,7 +128,6 @@ mod tests {
     use std::task::{Context, Waker};
 
     use super::*;
-    use crate::keeper::Keeper;
 
     fn start<F: Future>(request: F) -> std::pin::Pin<Box<F>> {
         let mut request = Box::pin(request);
@@ -130,28 +137,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_refuses_the_excess_but_no_renewal_or_release() {
-        let (queues, process) = (Arc::new(Queues::default()), Process::this());
-        let stalled = |_| start(queues.run::<()>(&process, false, std::future::pending()));
+        let (queues, process) = (Queues::default(), Process::this());
+        let stalled = |_| start(queues.run::<()>(&process, std::future::pending()));
         let _stalled: Vec<_> = (0..MAX_PENDING).map(stalled).collect();
-        let error = queues.run(&process, false, async { Ok(()) }).await.unwrap_err();
+        let error = queues.run(&process, async { Ok(()) }).await.unwrap_err();
         assert!(!error.is_unknown() && error.source().unwrap().to_string().contains("overloaded"));
-        queues.run(&process, true, async { Ok(()) }).await.unwrap();
-        let queues = Arc::clone(&queues);
-        let renewal = async move { queues.run(&Process::this(), false, async { Ok(()) }).await };
-        Keeper::get().unwrap().spawn(renewal).await.unwrap().unwrap();
+        for purpose in [Purpose::Renewal, Purpose::Release, Purpose::Write] {
+            purpose.scope(queues.run(&process, async { Ok(()) })).await.unwrap();
+        }
     }
 
     #[tokio::test]
     async fn only_a_release_is_sent_after_its_caller_has_gone() {
-        for is_release in [false, true] {
+        for purpose in [Purpose::Write, Purpose::Renewal, Purpose::Release] {
             let ((connect, connected), (server, received)) = (oneshot::channel(), oneshot::channel());
             let work = async move {
                 connected.await.ok();
                 check_caller().map(|()| server.send(()))
             };
-            drop(start(Queues::default().run(&Process::this(), is_release, work)));
+            drop(start(purpose.scope(Queues::default().run(&Process::this(), work))));
             connect.send(()).ok();
-            assert_eq!(received.await.is_ok(), is_release);
+            assert_eq!(received.await.is_ok(), purpose == Purpose::Release);
         }
     }
 }

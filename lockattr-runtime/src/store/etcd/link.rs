@@ -160,13 +160,12 @@ impl Link {
             }
             Err(StoreError::refused(why))
         };
-        self.queues.run(&self.process, false, asked).await
+        self.queues.run(&self.process, asked).await
     }
 
     /// Sends a request that may be done once at most.
     pub(super) async fn write<T, W>(
         self: &Arc<Self>,
-        is_release: bool,
         request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
     ) -> Result<T, StoreError>
     where
@@ -202,7 +201,7 @@ impl Link {
                 of_request(&error)
             })
         };
-        self.queues.run(&self.process, is_release, asked).await
+        self.queues.run(&self.process, asked).await
     }
 
     /// A lease that lasts for at least `span`, without a key yet.
