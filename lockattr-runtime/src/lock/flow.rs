@@ -19,7 +19,7 @@ use crate::lease::Lease;
 use crate::time::Moment;
 
 /// The smallest window, in keys. A locker that holds no more than this never queues a renewal.
-const MIN_WINDOW: u64 = 16;
+pub(crate) const MIN_WINDOW: u64 = 16;
 /// Added latency that is taken for noise rather than for queueing in the store.
 const JITTER: Duration = Duration::from_millis(25);
 /// Renewals are behind when draining the queue takes more than this fraction of their interval.
@@ -88,6 +88,7 @@ struct State {
     /// The lowest latency since the window was last at its minimum.
     base_latency: Duration,
     keys_completed: u64,
+    last_response: Moment,
     /// The best throughput in each of the latest round trips, newest first.
     throughput: [Rate; ROUNDS],
     round_started: Moment,
@@ -210,6 +211,12 @@ impl Slot<'_> {
         !state.queue.contains_key(&place)
     }
 
+    /// Whether responses are still arriving for requests from about the time when this one was `sent`.
+    pub(crate) fn is_advancing(&self, sent: Moment, now: Moment) -> bool {
+        let (state, timeout) = (self.lane.state(), self.load.timeout);
+        now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
+    }
+
     /// Records the successful response to the request that was sent at `sent`.
     pub(crate) fn succeeded(mut self, sent: Moment, now: Moment) {
         self.has_succeeded = true;
@@ -220,6 +227,7 @@ impl Slot<'_> {
             state.keys_in_flight -= keys;
         }
         state.resize(self.load, now.since(sent));
+        state.last_response = now;
         state.keys_completed += self.load.keys;
         if sent >= state.round_started {
             state.throughput.rotate_right(1);

@@ -122,8 +122,10 @@ async fn renew(shared: &Shared, hold: &Hold, slot: Slot<'_>, sent: Moment) {
     }
     let mut alarm = Alarm(Some(hold));
     let limit = hold.step(|term| term.renewal_timeout(sent));
-    let timeout = shared.env.sleep_until(sent + limit);
-    let answer = until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, &hold.leases))).await;
+    let answer = {
+        let timeout = pin!(time_out(shared, hold, &slot, sent, limit));
+        until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, &hold.leases))).await
+    };
     let (now, random) = (shared.env.now(), shared.env.random());
     if now.since(sent) > limit / 2 {
         // Long enough for the retries and the next regular renewal.
@@ -153,6 +155,23 @@ async fn renew(shared: &Shared, hold: &Hold, slot: Slot<'_>, sent: Moment) {
         }
     }
     alarm.0 = None;
+}
+
+/// Ends when a renewal has to be retried. On a very slow link even the smallest window takes longer than `limit`. Retrying
+/// would then waste every response, so a renewal keeps its place while those ahead of it complete.
+async fn time_out(shared: &Shared, hold: &Hold, slot: &Slot<'_>, sent: Moment, limit: Duration) {
+    let (deadline, is_retry) = hold.step(|term| (term.stop_at(), term.is_retrying()));
+    let is_crowded = || shared.leases.load().0 as u64 > flow::MIN_WINDOW;
+    // A retry may be behind the abandoned attempts of other locks, whose responses nobody sees.
+    let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
+    loop {
+        shared.env.sleep_until(at.min(deadline)).await;
+        let now = shared.env.now();
+        if now >= deadline || !is_crowded() || !slot.is_advancing(sent, now) {
+            return;
+        }
+        at = now + limit / 2;
+    }
 }
 
 /// Renews all leases. Returns the shortest time that any of them lasts, or `None` if one is lost.

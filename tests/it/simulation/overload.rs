@@ -207,7 +207,8 @@ async fn a_stall_is_not_overload() {
 #[tokio::test(start_paused = true)]
 async fn a_link_that_slows_down_does_not_collapse() {
     // At 100 ms, four connections complete about 320 renewals within a lease. At least half as many locks must survive.
-    for (connections, locks, round_trip_ms, most) in [(4, 30, 50, 0), (4, 30, 100, 320), (1_000, 100, 300, 0)]
+    for (connections, locks, round_trip_ms, most) in
+        [(4, 30, 50, 0), (4, 3, 420, 12), (4, 30, 100, 320), (1_000, 100, 300, 0)]
     {
         let (locker, link) = locker(connections);
         let (guards, _) = acquire(&locker, 16, locks, 1).await;

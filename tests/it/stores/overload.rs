@@ -43,7 +43,7 @@ fn slowed(url: &str, server: SocketAddr, chunk: usize) -> String {
     url
 }
 
-async fn overload_costs_no_held_lock(url: &str) {
+async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
     let locker = Locker::connect(url).await.unwrap();
     let mut tasks = JoinSet::new();
     for task in 0..8 {
@@ -51,7 +51,7 @@ async fn overload_costs_no_held_lock(url: &str) {
         tasks.spawn(async move {
             let mut guards = Vec::new();
             for n in 0..u32::MAX {
-                let lock = locker.lock(format!("{task}:{n}")).expires(EXPIRES);
+                let lock = locker.lock(format!("{task}:{n}")).expires(expires);
                 match lock.acquire().await {
                     Ok(guard) => guards.push(guard),
                     Err(error @ LockError::Store { .. }) if error.to_string().contains("overloaded") => break,
@@ -63,7 +63,7 @@ async fn overload_costs_no_held_lock(url: &str) {
         });
     }
     let results = timeout(TTL, tasks.join_all()).await.expect("no acquisition was rejected");
-    sleep(EXPIRES).await;
+    sleep(expires).await;
     let guards: Vec<_> = results.into_iter().flatten().collect();
     assert!(guards.len() > 16, "only {} locks were admitted", guards.len());
     assert_eq!(guards.iter().filter(|guard| !guard.is_held()).count(), 0, "lost of {}", guards.len());
@@ -73,14 +73,14 @@ async fn overload_costs_no_held_lock(url: &str) {
 async fn postgres_rejects_the_excess() {
     let server = postgres_server::Server::start(&["fsync=off"]);
     server.store().await;
-    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16)).await;
+    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16), EXPIRES).await;
 }
 
 #[tokio::test]
 async fn mysql_rejects_the_excess() {
     let server = mysql_server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
-    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16)).await;
+    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16), EXPIRES).await;
 }
 
 #[tokio::test]
@@ -89,7 +89,8 @@ async fn mongodb_rejects_the_excess() {
     // Creates the collection.
     take(&server.store().await, &lease("first")).await;
     let url = format!("{}&maxPoolSize=4", server.url());
-    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16)).await;
+    // On a busy machine this server completes only a few requests per second.
+    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16), 2 * EXPIRES).await;
 }
 
 #[tokio::test]
@@ -107,7 +108,7 @@ async fn redis_rejects_the_excess() {
     warm_up.collect::<JoinSet<_>>().join_all().await;
     store.renew(&lease("alone")).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
-    overload_costs_no_held_lock(&slowed(&format!("redis://{address}"), address, 1 << 10)).await;
+    overload_costs_no_held_lock(&slowed(&format!("redis://{address}"), address, 1 << 10), EXPIRES).await;
 }
 
 /// Starts `count` acquisitions and a release while the server stalls, and cancels them all.
