@@ -59,10 +59,11 @@ impl Job {
     }
 
     pub(super) fn has_exited(&mut self) -> bool {
-        match self.scan() {
+        // A process that forks and exits during one scan hides its child from that scan.
+        (0..2).all(|_| match self.scan() {
             Some(()) => self.members.is_empty(),
             None => self.group.is_collected(),
-        }
+        })
     }
 
     /// Updates the members, by reading a file for each process of the machine. `None` if `/proc` cannot tell.

@@ -81,7 +81,10 @@ pub(crate) fn watch() -> ExitCode {
             continue;
         };
         if is_alone || until(*at).is_zero() {
-            let _ = job.send(Signal::KILL);
+            // Twice, since a process may change its group during a scan.
+            for _ in 0..2 {
+                let _ = job.send(Signal::KILL);
+            }
             return ExitCode::SUCCESS;
         }
     }
