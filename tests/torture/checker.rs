@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::Failure;
 use crate::history::Outcome;
+use crate::nemesis::Nemesis;
 use crate::register::Effects;
 use crate::rows::{Row, Rule};
 use crate::share::Share;
@@ -24,7 +25,7 @@ pub(crate) struct Report {
     pub(crate) row: Row,
     pub(crate) grants: usize,
     /// How many grants shared their key with others at the time.
-    together: usize,
+    pub(crate) together: usize,
     pub(crate) effects: Effects,
     /// Calls that ended as lost.
     pub(crate) losses: usize,
@@ -35,9 +36,32 @@ pub(crate) struct Report {
     pub(crate) stopped_after: Vec<Duration>,
     /// How often each rule was broken, with the first few findings.
     pub(crate) broken: BTreeMap<Rule, (usize, Vec<String>)>,
+    /// Why the run could not be completed, such as a server that did not start.
+    pub(crate) error: Option<String>,
+    /// The longest stall of the machine during the last seed, which is the one that failed if any did.
+    pub(crate) stall: Duration,
+    /// Whether the run failed during a stall, so that the next report is its rerun.
+    pub(crate) was_rerun: bool,
 }
 
 impl Report {
+    pub(crate) fn new(row: Row) -> Self {
+        Self {
+            row,
+            grants: 0,
+            together: 0,
+            effects: Effects::default(),
+            losses: 0,
+            longest_orphan: Duration::ZERO,
+            takeovers: Vec::new(),
+            stopped_after: Vec::new(),
+            broken: BTreeMap::new(),
+            error: None,
+            stall: Duration::ZERO,
+            was_rerun: false,
+        }
+    }
+
     fn add(&mut self, rule: Rule, text: impl FnOnce() -> String) {
         let (count, shown) = self.broken.entry(rule).or_default();
         *count += 1;
@@ -52,6 +76,7 @@ impl Report {
 
     /// Adds the results of another run of the same row.
     pub(crate) fn merge(&mut self, other: Self) {
+        (self.error, self.stall) = (other.error, other.stall);
         self.grants += other.grants;
         self.together += other.together;
         self.effects.add(other.effects);
@@ -66,9 +91,13 @@ impl Report {
         }
     }
 
-    /// The rules that the run had to break, but did not.
-    pub(crate) fn missing(&self) -> Vec<Rule> {
-        self.row.must().iter().copied().filter(|rule| self.count(*rule) == 0).collect()
+    /// What the run had to show, but did not: rules that must break, and a takeover after a kill.
+    pub(crate) fn missing(&self) -> Vec<String> {
+        let rules =
+            self.row.must().iter().filter(|rule| self.count(**rule) == 0).map(|rule| format!("{rule:?}"));
+        let lacks_takeover =
+            self.row.nemesis == Nemesis::Kill && !self.row.is_broken() && self.takeovers.is_empty();
+        rules.chain(lacks_takeover.then(|| "a takeover".to_owned())).collect()
     }
 
     /// Whether all faults of the run can also appear when the whole machine stands still for a moment.
@@ -80,7 +109,7 @@ impl Report {
     /// The faults of the run: rules that should hold but were broken, and signs that it tested too little.
     pub(crate) fn failed(&self) -> Vec<String> {
         let allowed = |rule: &Rule| self.row.may().contains(rule) || self.row.must().contains(rule);
-        let mut failed = Vec::new();
+        let mut failed = Vec::from_iter(self.error.clone());
         for (rule, (count, shown)) in self.broken.iter().filter(|(rule, _)| !allowed(rule)) {
             failed.push(format!("{rule:?}, {count} times:\n    {}", shown.join("\n    ")));
         }
@@ -98,17 +127,7 @@ impl Report {
 
 pub(crate) fn judge(row: Row, directory: &Path, effects: Effects, ttl: Duration) -> Result<Report, Failure> {
     let story = Story::read(directory)?;
-    let mut report = Report {
-        row,
-        grants: story.grants.len(),
-        together: 0,
-        effects,
-        losses: 0,
-        longest_orphan: Duration::ZERO,
-        takeovers: Vec::new(),
-        stopped_after: Vec::new(),
-        broken: BTreeMap::new(),
-    };
+    let mut report = Report { grants: story.grants.len(), effects, ..Report::new(row) };
     registers(&mut report);
     story.overlaps(&mut report);
     story.tokens(&mut report);

@@ -2,13 +2,14 @@
 //! they believed and what they did.
 //!
 //! ```text
-//! cargo test --test torture                                              # most rows, for a short time
-//! cargo test --test torture -- --store sqlite --nemesis pause --seconds 25 --seed 7
+//! cargo test --all-features --test torture                 # each store and each kind of fault at least once
+//! cargo test --all-features --test torture -- --all yes    # the full matrix
+//! cargo test --all-features --test torture -- --store sqlite --nemesis pause --seconds 25 --seed 7
 //! ```
 //!
 //! The program fails if a promise is broken, and also if a run that has to break one shows nothing. A failed run
 //! keeps its histories, and prints where they are. The seed decides all choices, but not how the machine carries them
-//! out.
+//! out. A failed row is rerun only after a measured stall of the machine, with the same seed, and the tables show both.
 //!
 //! To add a store, say in `ground` what has to be started for it, and add its rows in `rows`.
 
@@ -38,6 +39,7 @@ mod run;
 #[path = "../servers/mod.rs"]
 mod servers;
 mod share;
+mod stall;
 mod stores;
 mod table;
 mod ways;

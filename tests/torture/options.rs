@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use crate::Failure;
 use crate::checker::Report;
@@ -11,14 +12,18 @@ use crate::history::now;
 use crate::nemesis::Nemesis;
 use crate::rows::{self, Row};
 use crate::run::run;
-use crate::table;
+use crate::{stall, table};
 
-const USAGE: &str = "--store NAME  --nemesis NAME  --shared yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
+const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
 /// How many seeds are tried before a run that has to break something counts as one that does not.
 const TRIES: u64 = 8;
+/// The shortest stall that can explain a timing failure: a quarter of the shortest lease.
+const STALL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(crate) struct Options {
+    /// Whether to run the full matrix if no other option selects rows.
+    all: bool,
     store: Option<String>,
     nemesis: Option<Nemesis>,
     /// Whether to run rows with shared keys, or those without. `None` runs both.
@@ -41,6 +46,7 @@ impl Options {
                 return Err(format!("{} needs a value; {USAGE}", pair[0]).into());
             };
             match name.as_str() {
+                "--all" => options.all = value == "yes",
                 "--store" => options.store = Some(value.clone()),
                 "--nemesis" => {
                     options.nemesis =
@@ -70,9 +76,9 @@ impl Options {
     /// Runs the selected rows, prints the table, and returns whether every row did what it must.
     pub(crate) fn run(&self) -> Result<bool, Failure> {
         let has_a_choice = self.store.is_some() || self.nemesis.is_some();
-        let is_short = self.seconds.is_none() && self.write.is_none() && !has_a_choice;
-        let wants = |row: &Row| self.wants(row) && !(is_short && row.is_for_long_runs());
-        let rows: Vec<Row> = rows::all().into_iter().filter(wants).collect();
+        let is_short = !self.all && self.seconds.is_none() && self.write.is_none() && !has_a_choice;
+        let mut rows = if is_short { rows::sample()? } else { rows::all() };
+        rows.retain(|row| self.wants(row));
         if rows.is_empty() {
             return Err("no row matches the options".into());
         }
@@ -88,9 +94,9 @@ impl Options {
                 scope.spawn(|| {
                     while let Some(&place) = order.get(next.fetch_add(1, Ordering::Relaxed)) {
                         let row = rows[place];
-                        let ended = self.one(row, self.seed);
+                        let ended = self.one(row);
                         if let Ok(mut done) = done.lock() {
-                            done.push((place, row, ended));
+                            done.push((place, ended));
                         }
                     }
                 });
@@ -99,20 +105,13 @@ impl Options {
         let mut done = done.into_inner().map_err(|_| "a row's thread panicked")?;
         done.sort_by_key(|(place, ..)| *place);
         let (mut reports, mut fine) = (Vec::new(), true);
-        for (_, row, mut ended) in done {
-            let trouble = match &ended {
-                Ok((report, _)) if report.may_be_chance() => report.failed().join("; "),
-                Ok(_) => String::new(),
-                // Servers did not come up in time, or did not agree on a primary.
-                Err(error) => error.to_string(),
-            };
-            // If something only came too late in a short run, the row is run once more, alone, and only the second run
-            // counts. This is for machines that do other things as well, where a lease may end while no client gets to run.
-            if self.seconds.is_none() && !trouble.is_empty() {
-                eprintln!("{row}, once more after: {trouble}");
-                ended = self.one(row, self.seed + TRIES);
+        for (_, (mut report, mut seconds)) in done {
+            if !report.failed().is_empty() && report.may_be_chance() && report.stall >= STALL {
+                eprintln!("{}: rerun after a stall of {:?}", report.row, report.stall);
+                let rerun = self.one(report.row);
+                reports.push((Report { was_rerun: true, ..report }, seconds));
+                (report, seconds) = rerun;
             }
-            let (report, seconds) = ended.map_err(|error| format!("{row}: {error}"))?;
             fine &= report.failed().is_empty() && report.missing().is_empty();
             reports.push((report, seconds));
         }
@@ -128,20 +127,27 @@ impl Options {
         Ok(fine)
     }
 
-    /// Runs one row, and repeats it with other seeds until it shows what it has to show.
-    fn one(&self, row: Row, first: u64) -> Result<(Report, u64), Failure> {
-        let seconds = self.seconds.unwrap_or(row.seconds);
-        let mut report = run(row, first, seconds, self.keep)?;
+    /// Runs one row, and extends it with further seeds until it shows what it has to show. All of these runs count.
+    fn one(&self, row: Row) -> (Report, u64) {
+        let (first, seconds) = (self.seed, self.seconds.unwrap_or(row.seconds));
+        let run = |seed: u64| {
+            let (report, stall) = stall::longest_during(|| run(row, seed, seconds, self.keep));
+            let mut report =
+                report.unwrap_or_else(|error| Report { error: Some(error.to_string()), ..Report::new(row) });
+            report.stall = stall;
+            report
+        };
+        let mut report = run(first);
         let mut all = seconds;
         for seed in 1..TRIES {
             if report.missing().is_empty() || !report.failed().is_empty() {
                 break;
             }
-            report.merge(run(row, first + seed, seconds, self.keep)?);
+            report.merge(run(first + seed));
             all += seconds;
         }
         let outcome = if report.failed().is_empty() && report.missing().is_empty() { "ok" } else { "FAILED" };
         eprintln!("{row}, seed {first}: {outcome}, {} grants", report.grants);
-        Ok((report, all))
+        (report, all)
     }
 }

@@ -105,18 +105,6 @@ impl Row {
         matches!(self.kind, Kind::Broken(_))
     }
 
-    /// Whether a short run of all rows leaves it out, since on most stores it shows nothing that others do not: what happens is
-    /// above the store, or hardly differs.
-    pub(crate) fn is_for_long_runs(self) -> bool {
-        use Kind::{Etcd, Mongodb, Mysql, Postgres, ZooKeeper};
-        use Nemesis::{Busy, Calm, Delay, Force, Fork, HalfOpen, NoRuntime, Panic, Reset};
-        matches!(self.kind, Etcd | Mongodb | Mysql | Postgres | ZooKeeper)
-            && matches!(
-                self.nemesis,
-                Busy | Calm | Delay | Force | Fork | HalfOpen | NoRuntime | Panic | Reset
-            )
-    }
-
     /// The lease of every lock. A shorter one would be lost when a loaded machine stands still for a moment. If no
     /// client dies it is longer, so that a lease that was not released can be told from one that has expired.
     pub(crate) fn ttl(self) -> Duration {
@@ -232,6 +220,29 @@ const OF_SHARED_KEYS: [(Kind, Nemesis, u64); 6] = [
     (Kind::Mysql, Nemesis::ReplyLost, 6),
     (Kind::Mongodb, Nemesis::Kill, 8),
 ];
+
+/// The rows of the default run, by their names.
+const SAMPLE: [&str; 24] = [
+    "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
+    "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
+    "redis calm", "postgres reply-lost", "postgres clock-forward", "postgres force", "mysql late",
+    "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
+    "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
+];
+
+/// Each store and each kind of fault at least once, and the broken stores that test the checker.
+pub(crate) fn sample() -> Result<Vec<Row>, String> {
+    let (sample, rest): (Vec<Row>, Vec<Row>) =
+        all().into_iter().partition(|row| row.is_broken() || SAMPLE.contains(&row.to_string().as_str()));
+    let is_covered = |row: &Row| {
+        sample.iter().any(|other| other.kind == row.kind)
+            && sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
+    };
+    match rest.iter().find(|row| !is_covered(row)) {
+        Some(row) => Err(format!("`SAMPLE` lacks the store or the fault of `{row}`")),
+        None => Ok(sample),
+    }
+}
 
 /// All rows.
 pub(crate) fn all() -> Vec<Row> {

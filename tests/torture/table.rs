@@ -64,12 +64,13 @@ fn by_disturbance(rows: &[(Report, u64)]) -> String {
     for (nemesis, name, shares) in kinds.into_iter().flatten() {
         let of = |store: &String| {
             let is_it = |row: Row| (row.nemesis, row.shares) == (nemesis, shares) && row.store() == *store;
-            rows.iter().map(|(report, _)| report).find(|report| is_it(report.row))
+            let runs = rows.iter().map(|(report, _)| report).filter(|report| is_it(report.row));
+            runs.map(short).reduce(|first, rerun| format!("{first} in a stall; rerun: {rerun}"))
         };
         if stores.iter().any(|store| of(store).is_some()) {
             let says = format!("{}{}", nemesis.says(), if shares { "; keys are shared" } else { "" });
             let mut cells = vec![format!("`{name}`"), says];
-            cells.extend(stores.iter().map(|store| of(store).map_or_else(String::new, short)));
+            cells.extend(stores.iter().map(|store| of(store).unwrap_or_default()));
             text += &line(&cells);
         }
     }
@@ -99,7 +100,7 @@ fn short(report: &Report) -> String {
         report.grants,
         broken(report.count(Rule::Overlap), "twice"),
         broken(report.count(Rule::LostUpdate), "lost"),
-        if report.failed().is_empty() { "" } else { ", **FAILED**" },
+        if report.failed().is_empty() && report.missing().is_empty() { "" } else { ", **FAILED**" },
     )
 }
 
@@ -124,11 +125,17 @@ fn cells(report: &Report, seconds: u64) -> Vec<String> {
 
 /// What came of it, in a word or two.
 fn result(report: &Report) -> String {
+    if report.was_rerun {
+        return format!(
+            "**FAILED** during a stall of {}; rerun below with the same seed",
+            millis(report.stall)
+        );
+    }
     if !report.failed().is_empty() {
         return "**FAILED**".to_owned();
     }
     if !report.missing().is_empty() {
-        return format!("**NOT SHOWN**: {:?}", report.missing());
+        return format!("**NOT SHOWN**: {}", report.missing().join(", "));
     }
     if report.row.must().is_empty() {
         return "holds".to_owned();

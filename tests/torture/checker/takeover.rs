@@ -27,16 +27,17 @@ pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
     }
     for mut grants in story.of_keys().into_values() {
         grants.sort_by_key(|grant| grant.from);
-        // If others share the key with the dead holder, it may be these others that keep the next one waiting.
-        let had_it_alone = |grant: &&&Grant| grant.held && story.share(grant) == Share::Alone;
-        for dead in grants.iter().filter(|grant| grant.left.is_none()).filter(had_it_alone) {
+        for dead in grants.iter().filter(|grant| grant.left.is_none() && grant.held) {
             let Some((killed, gone)) = story.killed.get(&dead.pid) else { continue };
-            let next = grants.iter().find(|grant| grant.from > *gone);
-            if let Some(next) = next {
-                let waited = story.calls[&next.call].asked < *killed;
-                if waited {
-                    report.takeovers.push(Duration::from_nanos(next.from - killed));
-                }
+            let was_exclusive = story.share(dead) == Share::Alone;
+            let conflicts = |grant: &Grant| was_exclusive || story.share(grant) == Share::Alone;
+            let next = grants.iter().find(|grant| grant.from > *gone && conflicts(grant));
+            if let Some(next) = next.filter(|next| story.calls[&next.call].asked < dead.until) {
+                report.takeovers.push(Duration::from_nanos(next.from - killed));
+            }
+            // If others share the key with the dead holder, it may be these others that keep the next one waiting.
+            if !was_exclusive {
+                continue;
             }
             if let Some(who) = somebody_waited_too_long(story, dead, *gone, next.map(|next| next.from), ttl) {
                 report.add(Rule::LateTakeover, || format!("{who} after {}", dead.show()));
