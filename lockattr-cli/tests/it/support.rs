@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -52,6 +52,8 @@ impl User {
         let directory = Path::new(BINARY).parent().unwrap().display();
         command.env("PATH", format!("{directory}:{}", std::env::var("PATH").unwrap()));
         command.stdin(Stdio::null());
+        // SAFETY: the function allocates nothing, and calls only the async-signal-safe `signal`.
+        unsafe { command.pre_exec(reset_signals) };
         command
     }
 
@@ -95,6 +97,17 @@ impl User {
         eventually(&format!("there is a number in {name}"), || read().is_some());
         read().unwrap()
     }
+}
+
+/// Ignored signals are inherited, as under `nohup` or in a background job, and `lockattr` keeps ignoring them.
+fn reset_signals() -> std::io::Result<()> {
+    use nix::sys::signal::{SigHandler, Signal, signal};
+
+    for ignored in Signal::iterator().filter(|signal| !matches!(signal, Signal::SIGKILL | Signal::SIGSTOP)) {
+        // SAFETY: the default disposition runs no code of this process.
+        unsafe { signal(ignored, SigHandler::SigDfl) }?;
+    }
+    Ok(())
 }
 
 /// The exit code as a shell has it.
