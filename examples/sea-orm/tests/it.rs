@@ -23,7 +23,7 @@ const PART: &str = "LOCKATTR_TEST_SEA_ORM";
 /// Runs the tests of a database in a process of its own, because all hooks of a process share one locker.
 fn in_process_of_its_own(test: &str, url: &str) {
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-    let ended = child.args(["--exact", "scenes", "--nocapture"]).env(PART, url).status().unwrap();
+    let ended = child.args(["--exact", "scenes", "--ignored", "--nocapture"]).env(PART, url).status().unwrap();
     assert!(ended.success(), "{test}: {ended}");
 }
 
@@ -45,8 +45,9 @@ fn on_postgres() {
 
 /// The tests that each of these processes runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "the entry point of the other tests' child processes"]
 async fn scenes() {
-    let Ok(url) = std::env::var(PART) else { return };
+    let url = std::env::var(PART).unwrap();
     let bank = open(&url).await.unwrap();
     account::lock_with(bank.locker.clone());
     for id in 1..=4 {

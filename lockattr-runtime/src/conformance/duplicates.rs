@@ -93,12 +93,15 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
     take(&store, &first).await;
     store.renew(&first).await.unwrap();
     store.release(&first, None).await.unwrap();
+    let sent = std::time::Instant::now();
     take(&store, &second).await;
     later().await;
     match bench.store.acquire(&rival(&second)).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert!(remaining <= second.ttl, "{remaining:?}"),
-        // A slow machine: it has run out already.
-        Acquired::Granted { .. } => {}
+        Acquired::Granted { .. } => {
+            let age = sent.elapsed();
+            assert!(age >= second.ttl * 98 / 100, "a lease of {:?} was taken over after {age:?}", second.ttl);
+        }
         other => panic!("it was never granted, nor shared: {other:?}"),
     }
 }

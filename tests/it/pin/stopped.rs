@@ -159,7 +159,11 @@ async fn deposit(directory: &Path, stop: Stop) {
 async fn play(kind: &str, stop: Stop) {
     let (directory, database) = Database::make(kind).await;
     let directory = directory.path();
-    let child = Running::start("pin::stopped::a_part", PART, directory.join(format!("{stop:?}")));
+    let child = Running::start(
+        "pin::stopped::a_process_that_has_pinned_is_not_overtaken_in_sqlite",
+        PART,
+        directory.join(format!("{stop:?}")),
+    );
     wait_for(directory, "waits").await;
     child.signal(Signal::STOP);
     // One of its threads may run for another moment, and would see the file too soon. So wait until all have stopped.
@@ -194,14 +198,6 @@ async fn play(kind: &str, stop: Stop) {
 }
 
 #[tokio::test]
-async fn a_part() {
-    let Some(part) = std::env::var_os(PART).map(PathBuf::from) else { return };
-    let name = part.file_name().unwrap().to_string_lossy();
-    let stop = STOPS.into_iter().find(|stop| format!("{stop:?}") == name).unwrap();
-    deposit(part.parent().unwrap(), stop).await;
-}
-
-#[tokio::test]
 async fn an_overtaken_process_cannot_commit_in_sqlite() {
     play("sqlite", Stop::Before).await;
     play("sqlite", Stop::Unpinned).await;
@@ -209,6 +205,11 @@ async fn an_overtaken_process_cannot_commit_in_sqlite() {
 
 #[tokio::test]
 async fn a_process_that_has_pinned_is_not_overtaken_in_sqlite() {
+    // The children of all cases enter through this test.
+    if let Some(part) = std::env::var_os(PART).map(PathBuf::from) {
+        let stop = STOPS.into_iter().find(|stop| part.ends_with(format!("{stop:?}"))).unwrap();
+        return deposit(part.parent().unwrap(), stop).await;
+    }
     play("sqlite", Stop::After).await;
 }
 
