@@ -1,6 +1,7 @@
 //! Locks that are lost while the command runs: ended by an operator, overslept, or with a store that dies.
 
 use std::fs;
+use std::io::Read as _;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
@@ -65,9 +66,10 @@ fn with_warn_the_command_runs_on_and_is_no_success() {
     let user = User::new();
     for (own, expected) in [(0, 75), (3, 3)] {
         let text = format!("started; while ! [ -e go ]; do sleep 0.01; done; exit {own}");
-        let mut running = user.hold("-k k --expires 0.5 --on-lost warn", &text);
+        let mut running = user.hold("-k k --expires 3 --on-lost warn", &text);
         break_it(&user, "--json");
-        std::thread::sleep(Duration::from_secs(1));
+        // Its first output is the notice of the loss.
+        running.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         assert!(running.try_wait().unwrap().is_none());
         fs::write(user.file("go"), "").unwrap();
         let (code, said) = end(running);

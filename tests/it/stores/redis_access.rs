@@ -323,8 +323,7 @@ async fn a_primary_that_becomes_a_replica_refuses() {
         assert!(!error.is_unknown() && why(&error).contains("replica"), "{}", why(&error));
     }
     server.tell(&["REPLICAOF", "NO", "ONE"]);
-    tokio::time::sleep(Duration::from_millis(1200)).await;
-    assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
+    assert!(matches!(common::eventually(async || store.renew(&job).await).await, Renewed::Renewed { .. }));
 }
 
 #[tokio::test]
