@@ -1,6 +1,6 @@
 //! Real servers, each with a directory of its own on the loopback interface, for tests, torture and benches.
 //!
-//! Invariant: a server ends with the process that started it, even if that process crashes.
+//! Invariant: a server ends with the process that started it, or a shared one with its test run, even after a crash.
 #![allow(dead_code, reason = "each binary that includes this module uses a part of it")]
 
 #[cfg(target_os = "linux")]
@@ -22,21 +22,19 @@ mod running;
 pub(crate) mod redis;
 #[cfg(feature = "redis")]
 pub(crate) mod sentinel;
+pub(crate) mod shared;
 pub(crate) mod zookeeper;
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
 use self::running::Running;
+pub(crate) use self::shared::free_port;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -44,8 +42,6 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Another process may take a port between its choice and its use.
 const TRIES: usize = 5;
-/// The file with the port of a shared server, for the other processes that use it.
-const PORT: &str = "port";
 
 /// A server's program, and how to use it.
 pub(crate) trait Program: Send {
@@ -155,33 +151,6 @@ impl Server {
         Err(failure.unwrap_or_else(|| "the server was not started".into()))
     }
 
-    /// The place of a server that this process and the processes that it starts share. The first of them starts the
-    /// server, which ends with it.
-    pub(crate) fn shared(name: &str, program: impl FnOnce() -> Box<dyn Program>) -> Result<Place, Failure> {
-        static STARTED: Mutex<BTreeMap<String, Place>> = Mutex::new(BTreeMap::new());
-        let mut started = STARTED.lock().map_err(|_| "an earlier start of the server panicked")?;
-        if let Some(place) = started.get(name) {
-            return Ok(place.clone());
-        }
-        let of = |pid: u32| std::env::temp_dir().join(format!("lockattr-{name}-of-{pid}"));
-        let parents = of(std::os::unix::process::parent_id());
-        let place = if let Ok(port) = fs::read_to_string(parents.join(PORT)) {
-            Place { directory: parents, port: port.parse()? }
-        } else {
-            let own = of(std::process::id());
-            fs::remove_dir_all(&own).ok();
-            fs::create_dir(&own)?;
-            let server = Self::start_boxed(program(), &own)?;
-            fs::write(own.join(PORT), server.place.port.to_string())?;
-            let place = server.place.clone();
-            // The server ends by itself with this process, so nothing has to drop it.
-            std::mem::forget(server);
-            place
-        };
-        started.insert(name.to_owned(), place.clone());
-        Ok(place)
-    }
-
     pub(crate) fn url(&self) -> String {
         self.url_at(self.place.address())
     }
@@ -191,8 +160,9 @@ impl Server {
         self.program.url(address)
     }
 
+    /// Sends SIGSTOP, and returns once the server has stopped.
     pub(crate) fn pause(&self) -> Result<(), Failure> {
-        self.running.as_ref().map_or(Ok(()), |running| running.signal(Signal::STOP))
+        self.running.as_ref().map_or(Ok(()), Running::pause)
     }
 
     pub(crate) fn resume(&self) -> Result<(), Failure> {
@@ -239,22 +209,6 @@ fn run(program: &dyn Program, place: &Place) -> Result<Running, Failure> {
             return Err(format!("the server does not answer: {error}\n{log}").into());
         }
         std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// A port that nobody uses at the moment. If another process takes it first, the server cannot start.
-///
-/// The port is below the range from which systems give ports to any process that asks for one. So a server that was
-/// killed finds its own port free again.
-pub(crate) fn free_port() -> std::io::Result<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = std::process::id().wrapping_mul(199).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = 10_000 + (next % 20_000) as u16;
-        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-            bound => return bound.map(|_| port),
-        }
     }
 }
 

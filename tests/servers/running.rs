@@ -2,19 +2,22 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use super::Failure;
+use super::{Failure, PATIENCE};
 
-/// Starts the server in the directory, and prints its process id. Then it waits for a line from the process that
-/// started it, or for the end of that process, and kills the server. It also waits until the server is gone, because
-/// a server that is started again may look for its old process. Without a line the starter is gone, so a temporary
-/// directory is deleted too.
+/// Starts the server in the directory, and prints its process id. It kills the server when it reads an empty line, when
+/// its input ends, or when the process whose id it reads has exited. In the last two cases the owner is gone, so it also
+/// deletes a temporary directory. It waits for the server's exit, because a restarted server may look for its old process.
 const KEEP: &str = r#"cd "$1" || exit 1; own=$2; shift 2; "$@" >>log 2>&1 & echo $!
-    if read -r _; then kill -9 $!; wait $!; else kill -9 $!; wait $!; if [ "$own" ]; then rm -rf "$PWD"; fi; fi"#;
+    if read -r owner && [ -z "$owner" ]; then own=; fi
+    while [ "$owner" ] && kill -0 "$owner"; do sleep 1; done
+    kill -9 $! $(cat /proc/$!/task/$!/children); wait $!; if [ "$own" ]; then rm -rf "$PWD"; fi"#;
 
 #[derive(Debug)]
 pub(crate) struct Running {
@@ -29,6 +32,10 @@ impl Running {
         let is_temporary = directory.starts_with(std::env::temp_dir());
         let mut keeper = Command::new("sh");
         keeper.args(["-c", KEEP, "sh"]).arg(directory).arg(if is_temporary { "own" } else { "" });
+        // A test that times out is killed with its process group, and the keeper has to clean up after it.
+        // A session also gets its own share of the CPU on Linux, without which MongoDB starves on a busy machine.
+        // SAFETY: `setsid` is async-signal-safe, and the closure allocates nothing.
+        unsafe { keeper.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
         keeper.arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
@@ -50,6 +57,27 @@ impl Running {
             // The process may have ended meanwhile.
             kill_process(child, signal).ok();
         }
+        Ok(())
+    }
+
+    /// SIGSTOP is asynchronous: until every thread has stopped, the server may still serve a request.
+    pub(crate) fn pause(&self) -> Result<(), Failure> {
+        let started = Instant::now();
+        while started.elapsed() < PATIENCE {
+            // Repeated, since the server may have forked meanwhile.
+            self.signal(Signal::STOP)?;
+            if is_stopped(self.pid) && descendants(self.pid).into_iter().all(is_stopped) {
+                return Ok(());
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Err("the server did not stop".into())
+    }
+
+    /// Keeps the server running until the process `owner` exits.
+    pub(crate) fn hand_over(mut self, owner: u32) -> Result<(), Failure> {
+        writeln!(self.keeper.stdin.take().ok_or("no input")?, "{owner}")?;
+        std::mem::forget(self);
         Ok(())
     }
 
@@ -83,6 +111,13 @@ impl Drop for Running {
         drop(self.keeper.stdin.take());
         self.keeper.wait().ok();
     }
+}
+
+fn is_stopped(pid: Pid) -> bool {
+    let threads =
+        fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    stats.all(|stat| stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['T', 't', 'Z', 'X'])))
 }
 
 fn descendants(pid: Pid) -> Vec<Pid> {

@@ -33,7 +33,8 @@ async fn storage(name: String) -> EtcdStore {
     };
     USERS
         .get_or_init(async || {
-            // The process that started this one may have done it.
+            let _creating = crate::servers::shared::lock("etcd-users").unwrap();
+            // Another process of this run may have done it.
             if open().await.is_err() {
                 protect(address).await;
             }

@@ -58,13 +58,14 @@ pub(crate) async fn storage(name: String) -> MongoDbStore {
     let url = shared();
     if std::env::var_os(GIVEN).is_none() {
         USER.get_or_init(async || {
+            let _creating = servers::shared::lock("mongodb-user").unwrap();
             let admin = Client::with_uri_str(&url).await.unwrap().database("admin");
             let rights = ["find", "insert", "update", "remove", "changeStream", "createIndex"];
             let any = doc! {"resource": {"db": "lockattr", "collection": ""}, "actions": rights.to_vec()};
             let role = doc! {"createRole": "locks", "privileges": [any], "roles": []};
             let user = doc! {"createUser": "locks", "pwd": "hunter2", "roles": ["locks"]};
             for command in [role, user] {
-                // The process that started this one may have done it.
+                // Another process of this run may have done it.
                 admin.run_command(command).await.ok();
             }
         })

@@ -4,9 +4,8 @@ mod faults;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
@@ -27,11 +26,10 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A storage of the suite. All share a cluster, which has one database, and whose primaries have a replica each. Where a case
 /// removes old records, which others still need, it has a cluster of its own.
 async fn storage(name: String) -> RedisStore {
-    static JOINED: Mutex<()> = Mutex::new(());
     let primaries = if name.contains("collect") { 1 } else { 3 };
     let name = if primaries == 1 { &name } else { "nodes" };
     let url = {
-        let _joining = JOINED.lock().unwrap_or_else(PoisonError::into_inner);
+        let _joining = crate::servers::shared::lock(&format!("redis-{name}")).unwrap();
         let start = |node| {
             let program = || -> Box<dyn Program> { Box::new(cluster::node().unwrap()) };
             Server::shared(&format!("redis-{name}-{node}"), program).unwrap().address()

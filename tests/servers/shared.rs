@@ -1,0 +1,76 @@
+//! What the processes of a test run share: servers and ports. Under nextest, each test is a process.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::parent_id;
+
+use super::{Failure, Place, Program, Server};
+
+/// The file with the port of a shared server. It exists once the server is ready.
+const PORT: &str = "port";
+
+impl Server {
+    /// A server that all tests of this run and their child processes share. The first of them starts it, and it exits
+    /// with the run.
+    pub(crate) fn shared(name: &str, program: impl FnOnce() -> Box<dyn Program>) -> Result<Place, Failure> {
+        let (owner, runs) = match std::env::var("NEXTEST_RUN_ID") {
+            // Shortened, because the path of a Unix socket is limited.
+            Ok(run) => (parent_id(), vec![run.chars().take(8).collect()]),
+            Err(_) => (std::process::id(), vec![std::process::id().to_string(), parent_id().to_string()]),
+        };
+        let directory = |run: &String| std::env::temp_dir().join(format!("lockattr-{name}-of-{run}"));
+        let _starting = lock(name)?;
+        for directory in runs.iter().map(directory) {
+            if let Ok(port) = fs::read_to_string(directory.join(PORT)) {
+                return Ok(Place { directory, port: port.parse()? });
+            }
+        }
+        let directory = directory(&runs[0]);
+        fs::remove_dir_all(&directory).ok();
+        fs::create_dir(&directory)?;
+        let mut server = Self::start_boxed(program(), &directory)?;
+        server.running.take().ok_or("the server has exited")?.hand_over(owner)?;
+        fs::write(directory.join(PORT), server.place.port.to_string())?;
+        Ok(server.place.clone())
+    }
+}
+
+/// A mutex across the threads and processes of this user.
+pub(crate) struct FileLock(File);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // Closing is not enough while a forked child has the file open.
+        self.0.unlock().ok();
+    }
+}
+
+pub(crate) fn lock(name: &str) -> io::Result<FileLock> {
+    let directory =
+        std::env::temp_dir().join(format!("lockattr-tests-{}", rustix::process::geteuid().as_raw()));
+    fs::create_dir_all(&directory)?;
+    let file =
+        File::options().read(true).write(true).create(true).truncate(false).open(directory.join(name))?;
+    file.lock()?;
+    Ok(FileLock(file))
+}
+
+/// An unused port. It is below the system's ephemeral range, and all tests draw from one counter, so a server that was
+/// killed finds its port free again.
+pub(crate) fn free_port() -> io::Result<u16> {
+    let counter = lock("ports")?;
+    // A new, empty file leaves this starting point, which keeps runs with separate temporary directories apart.
+    let mut bytes = std::process::id().wrapping_mul(199).to_le_bytes();
+    counter.0.read_at(&mut bytes, 0)?;
+    let mut next = u32::from_le_bytes(bytes);
+    loop {
+        next = next.wrapping_add(1);
+        let port = 10_000 + (next % 20_000) as u16;
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {}
+            bound => return bound.and(counter.0.write_all_at(&next.to_le_bytes(), 0)).map(|()| port),
+        }
+    }
+}
