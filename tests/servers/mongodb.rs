@@ -12,7 +12,7 @@ use mongodb::bson::doc;
 
 use super::{Failure, Place, Program, found};
 
-const SET: &str = "rs0";
+pub(crate) const SET: &str = "rs0";
 
 /// A replica set of one member.
 #[derive(Debug, Default)]
@@ -27,6 +27,11 @@ impl MongoDb {
     pub(crate) fn alone(arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(ToString::to_string).collect();
         Self { is_alone: true, arguments, ..Self::default() }
+    }
+
+    /// A member of a larger replica set, which the caller initiates.
+    pub(crate) fn member() -> Self {
+        Self::alone(&["--replSet", SET])
     }
 
     /// One whose clock may be set back. A member of a replica set then writes nothing until its clock has caught up.
@@ -62,6 +67,8 @@ impl Program for MongoDb {
             command.args(["--replSet", SET]);
         }
         if self.has_users {
+            // The minimum, since each test process hashes the password again, in a debug build.
+            command.args(["--setParameter", "scramSHA256IterationCount=5000"]);
             // Members of a replica set know each other by this file, even if there is only one.
             command.arg("--keyFile").arg(Self::key(place));
         }

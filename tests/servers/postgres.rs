@@ -85,8 +85,12 @@ pub(crate) fn execute(url: &str, statements: &str) -> Result<(), Failure> {
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
 }
 
-/// One of PostgreSQL's programs: from the newest version that Debian has installed, or from the path.
+/// One of PostgreSQL's programs: from the directory `LOCKATTR_TEST_POSTGRES`, or else from the newest version that
+/// Debian has installed, or from the path.
 fn program(name: &str) -> Result<PathBuf, Failure> {
+    if let Some(directory) = std::env::var_os("LOCKATTR_TEST_POSTGRES") {
+        return Ok(PathBuf::from(directory).join(name));
+    }
     let mut versions: Vec<_> =
         fs::read_dir(VERSIONS).into_iter().flatten().flatten().map(|version| version.path()).collect();
     versions.sort();

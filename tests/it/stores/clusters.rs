@@ -1,15 +1,13 @@
 //! Cases of the stores whose servers remove what a dead holder has left.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
-use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner};
 use lockattr::store::Store;
 
 use super::common::{TTL, take};
+use super::contenders::Contenders;
 use crate::servers::Server;
 
 /// Takes a key and gives it back to nobody. Meanwhile others ask, each once, and with a store that has never seen the key.
@@ -42,57 +40,21 @@ pub(super) async fn a_fail_over_lets_nobody_in(
     expires: Duration,
     move_leader: impl AsyncFn(&[Server]),
 ) {
-    let (inside, grants, is_over) =
-        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-    let mut tasks = tokio::task::JoinSet::new();
-    for _ in 0..4 {
-        let started = Instant::now();
-        let locker = loop {
-            match Locker::connect(url).await {
-                Ok(locker) => break locker,
-                // The members may have no leader yet.
-                Err(error) => assert!(started.elapsed() < TTL, "{error}"),
-            }
-        };
-        let (inside, grants, is_over) = (Arc::clone(&inside), Arc::clone(&grants), Arc::clone(&is_over));
-        tasks.spawn(async move {
-            while !is_over.load(Ordering::Relaxed) {
-                let wanted = locker.lock("job").expires(expires).wait(TTL);
-                // A cluster without a leader is a failure of the store. It is asked again.
-                let Ok(guard) = wanted.acquire().await else { continue };
-                assert!(!inside.swap(true, Ordering::SeqCst), "two hold it");
-                tokio::time::sleep(Duration::from_millis(5)).await;
-                let was_held = guard.is_held();
-                inside.store(false, Ordering::SeqCst);
-                grants.fetch_add(usize::from(was_held), Ordering::SeqCst);
-                guard.release().await.ok();
-            }
-        });
-    }
-    let goes_on = async |what: &str| {
-        let (before, started) = (grants.load(Ordering::SeqCst), Instant::now());
-        while grants.load(Ordering::SeqCst) < before + 20 {
-            assert!(started.elapsed() < TTL, "nobody gets the key {what}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    goes_on("at the start").await;
+    let contenders = Contenders::start(url, expires).await;
+    contenders.make_progress("at the start").await;
     for member in 0..members.len() {
         members[member].kill().unwrap();
-        goes_on("while a member is dead").await;
+        contenders.make_progress("while a member is dead").await;
         members[member].start_again().unwrap();
-        goes_on("after a member has come back").await;
+        contenders.make_progress("after a member has come back").await;
         members[member].pause().unwrap();
-        goes_on("while a member is stopped").await;
+        contenders.make_progress("while a member is stopped").await;
         members[member].resume().unwrap();
-        goes_on("after a member was stopped").await;
+        contenders.make_progress("after a member was stopped").await;
         move_leader(members).await;
-        goes_on("after the leader has changed").await;
+        contenders.make_progress("after the leader has changed").await;
     }
-    is_over.store(true, Ordering::Relaxed);
-    while let Some(ended) = tasks.join_next().await {
-        ended.unwrap();
-    }
+    contenders.stop().await;
 }
 
 /// Callers give up while the server is stalled. `reads` counts the reads of a key that have reached it.

@@ -2,11 +2,15 @@
 
 mod broken;
 #[cfg(unix)]
+#[allow(dead_code, reason = "which parts are used depends on the enabled stores")]
 mod certificate;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
 mod clusters;
 #[cfg(unix)]
+#[allow(dead_code, reason = "which parts are used depends on the enabled stores")]
 mod common;
+#[cfg(all(unix, any(feature = "etcd", feature = "mongodb", feature = "zookeeper")))]
+mod contenders;
 mod directory;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
@@ -21,6 +25,8 @@ mod mongodb_access;
 mod mongodb_faults;
 #[cfg(all(unix, feature = "mongodb"))]
 mod mongodb_server;
+#[cfg(all(unix, feature = "mongodb"))]
+mod mongodb_topologies;
 #[cfg(all(unix, feature = "mysql"))]
 mod mysql_access;
 #[cfg(all(unix, feature = "mysql"))]
@@ -83,7 +89,7 @@ mod sqlite_boots;
 mod sqlite_files;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod stuck_commits;
-#[cfg(unix)]
+#[cfg(all(unix, any(feature = "postgres", feature = "redis")))]
 mod waiters;
 #[cfg(all(unix, feature = "zookeeper"))]
 mod zookeeper;
