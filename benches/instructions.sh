@@ -9,7 +9,7 @@ callgrind="callgrind --callgrind-out-file=/dev/null"
 
 # counted TOOL STORE CYCLES: prints what valgrind counts in that many cycles.
 counted() {
-    cargo bench --quiet --bench stores --config "target.'cfg(all())'.runner = 'valgrind --tool=$1'" -- "$2" "$3" 2>&1 |
+    cargo bench --quiet --all-features --bench stores --config "target.'cfg(all())'.runner = 'valgrind --tool=$1'" -- "$2" "$3" 2>&1 |
         sed -n 's/,//g;s/.*Collected : //p; s/.*total heap usage: \([0-9]*\) allocs.*/\1/p'
 }
 

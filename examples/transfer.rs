@@ -1,7 +1,7 @@
 //! A bank transfer: one database transaction, under one lock on both accounts, which it cannot be committed without.
 //!
-//! `cargo run --example transfer` keeps the accounts in a SQLite file, and the locks in another beside it.
-//! `cargo run --example transfer -- postgres://user:password@host/database` keeps both in that database.
+//! `cargo run --features postgres --example transfer` keeps the accounts in a SQLite file, and the locks in another beside it.
+//! `cargo run --features postgres --example transfer -- postgres://user:password@host/database` keeps both in that database.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::{fs, path::Path, sync::Arc};

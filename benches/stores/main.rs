@@ -2,7 +2,7 @@
 //! by hand over the same driver. All ways take their rounds in turn, and the tables show medians and ratios, because
 //! times differ from machine to machine.
 //!
-//! `cargo bench --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
+//! `cargo bench --all-features --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
 //! many keys and many waiting tasks. The program starts the servers on loopback with their default durability, and
 //! ends them. `-- redis 1000` only runs that many cycles of the API, for a profiler; see `benches/instructions.sh`.
 

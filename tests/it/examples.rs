@@ -101,6 +101,7 @@ fn cron_runs_once_a_tick() {
 }
 
 /// Checks the output for a bank whose transfers excluded each other.
+#[cfg(feature = "postgres")]
 fn transfers(output: &Output) {
     let lines = succeeded("transfer", output);
     assert_eq!(
@@ -119,6 +120,7 @@ fn transfers(output: &Output) {
     );
 }
 
+#[cfg(feature = "postgres")]
 #[test]
 fn transfer_keeps_the_sum_on_sqlite() {
     transfers(&example("transfer").output().expect("the example starts"));

@@ -14,7 +14,7 @@ mod features;
 mod forked;
 mod key_encoding;
 mod layers;
-#[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "sqlite", feature = "testing"))]
+#[cfg(all(unix, feature = "sqlite", feature = "testing"))]
 mod pin;
 #[cfg(unix)]
 mod processes;

@@ -29,15 +29,17 @@ use witness::Fault;
 
 /// The number of seeds in a plain test run.
 const SEEDS: u64 = 2_000;
+/// Enough for a quick check. `ci/full.sh` runs hundreds of times as many.
+const DEFAULT_SEEDS: u64 = 200;
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is {text:?}, which is not a number")))
 }
 
-/// As many seeds as a plain run has, or the same share of those that were asked for.
+/// `plain` out of every [`SEEDS`] seeds that were asked for.
 fn seeds(plain: u64) -> Range<u64> {
-    0..plain * number("LOCKATTR_SIM_SEEDS").unwrap_or(SEEDS) / SEEDS
+    0..plain * number("LOCKATTR_SIM_SEEDS").unwrap_or(DEFAULT_SEEDS) / SEEDS
 }
 
 /// If a seed was chosen, runs it and shows its trace.
