@@ -21,9 +21,10 @@ seconds=${TORTURE_SECONDS:-120}
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
 
-# Tests of stores and processes. They mostly wait, so more run at a time than there are processors.
+# The integration tests that match these filters.
 waiting() {
-    RUST_TEST_THREADS=$((3 * $(getconf _NPROCESSORS_ONLN))) cargo test "${all[@]}" --test it -- "$@"
+    cargo build "${all[@]}" --examples
+    nextest --test it -- "$@"
 }
 
 # Four processes on one account, again and again; the example fails when a withdrawal is lost.
@@ -38,7 +39,6 @@ contention() {
 # The same tests again and again, for what shows only now and then.
 again() {
     local round
-    cargo build "${all[@]}" --examples
     for ((round = 1; round <= rounds; round++)); do
         waiting stores processes
     done
@@ -60,7 +60,7 @@ packages() { cargo publish --dry-run --locked --workspace --all-features; }
 alone() {
     local feature
     cargo clippy --locked --lib --package lockattr --package lockattr-macros --package lockattr-runtime -- --deny warnings
-    for feature in $(features); do cargo clippy --locked --lib --features "$feature" -- --deny warnings; done
+    for feature in $(features); do cargo clippy --locked --lib --package lockattr --features "$feature" -- --deny warnings; done
 }
 
 # The oldest compiler that is promised, from where it can be had without rustup too.
@@ -97,7 +97,25 @@ newer_mysql() {
     # These use what MariaDB alone has: two settings, a way to log in, a version that can be invented.
     local of_mariadb=(a_server_whose_time_nobody_may_set a_user_whom_the_driver_cannot_log_in
         an_old_snapshot_that_mariadb_keeps tidb_is_named)
-    LOCKATTR_MYSQL_SERVER=$servers/mysql-server-core/bin/mysqld waiting mysql "${of_mariadb[@]/#/--skip=}"
+    local name skipped=()
+    for name in "${of_mariadb[@]}"; do skipped+=(--skip "$name"); done
+    LOCKATTR_MYSQL_SERVER=$servers/mysql-server-core/bin/mysqld waiting mysql "${skipped[@]}"
+}
+
+newer_etcd() {
+    ci/unpack.sh etcd-server etcd
+    export LOCKATTR_TEST_ETCD=$servers/etcd-server/bin/etcd
+    "$LOCKATTR_TEST_ETCD" --version
+    waiting etcd
+    waiting --ignored etcd::a_fail_over
+}
+
+newer_postgres() {
+    # Not in the cache folder: under root the server runs as `nobody`, who may not read that.
+    XDG_CACHE_HOME=$temporary ci/server.sh postgresql
+    export LOCKATTR_TEST_POSTGRES=$temporary/lockattr/postgresql/bin
+    "$LOCKATTR_TEST_POSTGRES/postgres" --version
+    waiting postgres
 }
 
 say_what_is_missing
@@ -119,17 +137,24 @@ step "other libraries, clippy" 1800 \
     cargo clippy --locked --manifest-path benches/peers/Cargo.toml --all-targets --features redisson -- --deny warnings
 step "other libraries, tests" 1800 cargo test --locked --release --manifest-path benches/peers/Cargo.toml
 # Three servers of each, every one of them killed, stopped and replaced as the leader.
-step "fail-overs of etcd and ZooKeeper" 1800 waiting --ignored a_fail_over
+step "failover of etcd" 1800 waiting --ignored etcd::a_fail_over
+step "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
 # The command as the first process of a container, which only root may make.
 step "container" 600 waiting --ignored of_a_container
 step "Redis 8 and Valkey 9" 1800 newer_redis
 step "MySQL 9" 1800 newer_mysql
+step "newest etcd" 1800 newer_etcd
+step "newest PostgreSQL" 1800 newer_postgres
+step "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
+step "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover
+step "fuzzing" 36000 ci/fuzz.sh
+step "mutants" 36000 ci/mutants.sh
 step "earlier releases" 3600 ci/versions.sh
 step "contention, $rounds rounds" 3600 contention
 step "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
-    cargo test "${all[@]}" --release --test it -- simulation
+    nextest --profile long --release --test it simulation
 step "model, $LOCKATTR_MODEL_DEPTH deeper" 36000 \
-    cargo test "${all[@]}" --release --lib -- model --nocapture
+    nextest --profile long --release --lib --no-capture model
 step "stores and processes, $rounds rounds" 36000 again
 step "torture, $seconds seconds a row" 36000 \
     cargo test "${all[@]}" --test torture -- --seconds "$seconds"

@@ -8,7 +8,8 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/tools.sh"
 
 temporary=$(mktemp -d)
-trap 'rm -rf "$temporary"' EXIT
+incomplete=
+trap 'rm -rf "$temporary" "$incomplete"' EXIT
 
 # From its makers, if the machine has none.
 fetch_micromamba() {
@@ -25,16 +26,16 @@ fetch_micromamba() {
         mkdir -p "$servers" && tar -xjf "$temporary/micromamba.tar.bz2" -C "$servers" bin/micromamba
 }
 
-PATH=$PATH:$servers/bin
 if ! has micromamba && ! fetch_micromamba; then
     echo "there is no micromamba here, and it cannot be fetched; install it, or the programs themselves: $*"
     exit 1
 fi
 
 for name in "$@"; do
-    new=$servers/$name.new
-    rm -rf "$new" "${servers:?}/$name"
+    # Installed in place, since some programs record their path. The trap removes an incomplete installation.
+    incomplete=${servers:?}/$name
+    rm -rf "$incomplete"
     # With a root of its own it leaves nothing else in the user's home.
-    micromamba create --yes --quiet --root-prefix "$temporary" --prefix "$new" --channel conda-forge "$name"
-    mv "$new" "$servers/$name"
+    micromamba create --yes --quiet --root-prefix "$temporary" --prefix "$incomplete" --channel conda-forge "$name"
+    incomplete=
 done

@@ -32,6 +32,7 @@ temporary=$(new_directory)
 chmod 1777 "$temporary"
 export TMPDIR=$temporary
 summary=()
+ignores_hangup=$(trap -p HUP)
 # What the names of the steps to run begin with; all if there is nothing.
 only=()
 # The process group of the steps that `meanwhile` has started.
@@ -163,6 +164,16 @@ joined() {
     mapfile -t steps <"$temporary/beside.summary"
     summary+=("${steps[@]}")
     if [ "$code" != 0 ]; then exit 1; fi
+}
+
+# Runs tests, each in its own process and with a timeout (.config/nextest.toml). A filter that matches none is an error.
+nextest() {
+    local detached=()
+    # nextest cancels its run on SIGHUP, even under nohup.
+    if [ -n "$ignores_hangup" ] && command -v setsid >/dev/null; then detached=(setsid --wait); fi
+    # Most tests wait for a server or a lease, so more run at a time than there are processors.
+    NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * $(getconf _NPROCESSORS_ONLN)))} \
+        "${detached[@]}" cargo nextest run --locked --workspace --all-features --no-tests=fail "$@"
 }
 
 # The features that the code asks for. `tests/it/features.rs` looks at all.

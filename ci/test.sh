@@ -8,20 +8,22 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then checks everything: some 20 minutes on two cores, and a part of that where it has run before."
+echo "Then checks everything: about 15 minutes on two cores, and a part of that where it has run before."
 
 # What makes the next build quick makes the first one slow.
 if [ ! -d "$target/debug/incremental" ]; then export CARGO_INCREMENTAL=0; fi
-# Most tests of stores wait, so more run at a time than there are processors.
-export RUST_TEST_THREADS=$((3 * $(getconf _NPROCESSORS_ONLN)))
-# The simulation wants processors, and full.sh runs hundreds of times as many seeds.
-export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-200}
 
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
 one=(--locked --lib --package lockattr --package lockattr-drivers)
 # Processes of earlier releases run beside today's on these stores; on all of them in full.sh.
 compared=(sqlite redis etcd zookeeper)
+if ! missing=$(ci/versions.sh --check); then
+    compared=()
+    summary+=("NOT RUN: the comparison with earlier releases. $missing")
+    if [ "${CI:-}" = true ]; then exit 1; fi
+    echo "${summary[0]}"
+fi
 
 # What needs processors and no quiet, so that it can go on while tests wait.
 compile() {
@@ -39,7 +41,7 @@ compile() {
         step "clippy, $feature alone" 900 cargo clippy "${one[@]}" --features "$feature" -- --deny warnings
     done
     step "packages" 900 ci/package.sh
-    step "build earlier releases" 900 ci/versions.sh --build "${compared[@]}"
+    if [ ${#compared[@]} != 0 ]; then step "build earlier releases" 900 ci/versions.sh --build "${compared[@]}"; fi
 }
 
 step "tools" 600 tools
@@ -49,14 +51,16 @@ step "format" 60 cargo fmt --all --check
 # By a pattern, since `--tests` leaves out those that have a command of their own.
 step "clippy" 900 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
 step "build the tests" 900 cargo test "${all[@]}" --lib --bins --test '*' --no-run
+step "build the examples" 900 cargo build "${all[@]}" --examples
 joined
 meanwhile compile
 # Unit tests, the integration tests (attribute, conformance, simulation, processes, examples, features,
-# layers), wrong uses, and all doc tests, the README's among them.
-step "tests" 1500 cargo test "${all[@]}" --no-fail-fast
+# layers), and wrong uses.
+step "tests" 1800 nextest
 joined
+step "doc tests" 600 cargo test "${all[@]}" --doc
 # Processes that are killed, stopped and cut off, over every store that is here; see tests/torture/main.rs. Their
 # leases last a second or so and would run out on a busy machine, so nothing is compiled meanwhile.
 step "torture" 1500 cargo test "${all[@]}" --test torture
-step "earlier releases" 600 ci/versions.sh "${compared[@]}"
+if [ ${#compared[@]} != 0 ]; then step "earlier releases" 600 ci/versions.sh "${compared[@]}"; fi
 step "nothing runs on" 60 nothing_runs_on

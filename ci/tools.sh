@@ -2,10 +2,12 @@
 
 servers=${XDG_CACHE_HOME:-$HOME/.cache}/lockattr
 
+# Where `ci/server.sh` and `cargo install` put the tools that the machine lacks.
+PATH=$PATH:$servers/bin:$servers/cargo-nextest/bin
+
 has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ]; }
 # `tests/servers/mongodb.rs` looks in the same places.
 has_mongodb() { has mongod || [ -x "$servers/mongodb/bin/mongod" ]; }
-has_micromamba() { has micromamba || [ -x "$servers/bin/micromamba" ]; }
 
 # The packages of Debian that are not there: a compiler, since SQLite comes as source, and the servers that the tests
 # start on ports of their own.
@@ -21,7 +23,8 @@ missing_packages() {
     if ! has mariadbd; then echo mariadb-server; fi
     if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then echo postgresql; fi
     if ! has pgbouncer; then echo pgbouncer; fi
-    if ! has_mongodb && ! has_micromamba; then
+    if ! has pgrep; then echo procps; fi
+    if ! { has_mongodb && has cargo-nextest; } && ! has micromamba; then
         if ! has curl; then echo curl ca-certificates; fi
         if ! has bzip2; then echo bzip2; fi
     fi
@@ -45,6 +48,7 @@ say_what_is_missing() {
     local packages
     packages=$(missing_packages | xargs)
     if [ -n "$packages" ]; then echo "Installs with apt-get: $packages."; fi
+    if ! has cargo-nextest; then echo "Puts cargo-nextest from conda-forge into $servers."; fi
     if ! has_mongodb; then
         echo "Puts MongoDB from conda-forge into $servers: 130 MB to download, and 500 MB there."
     fi
@@ -62,5 +66,6 @@ tools() {
     packages=$(missing_packages)
     # shellcheck disable=SC2086
     if [ -n "$packages" ]; then install $packages; fi
+    if ! has cargo-nextest; then ci/server.sh cargo-nextest; fi
     cargo --version
 }

@@ -3,6 +3,7 @@
 # repository's history.
 #
 #   ci/versions.sh [STORE…]           the test, on all stores by default
+#   ci/versions.sh --check            only checks that the history is there
 #   ci/versions.sh --build [STORE…]   only builds the older workers
 #   ci/versions.sh --bench [STORE…]   compares throughput and the longest wait, with optimized builds
 set -euo pipefail
@@ -11,6 +12,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 all_stores="sqlite redis postgres mysql mongodb etcd zookeeper"
 # The commit of each release, and its stores.
 releases=("d75f702 sqlite redis postgres mysql mongodb" "c73f257 $all_stores")
+
+for commit in "${releases[@]%% *}"; do
+    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+        echo "This checkout lacks the released commit $commit. Use a full clone, or run \`git fetch --unshallow\`."
+        exit 1
+    fi
+done
+if [ "${1:-}" = --check ]; then exit 0; fi
 
 mode=--test
 if [[ ${1:-} == --build || ${1:-} == --bench ]]; then
@@ -36,10 +45,6 @@ target=$(cargo metadata --format-version 1 --no-deps | sed -n 's/.*"target_direc
 build() {
     local commit=$1 old=$target/versions/$1
     shift
-    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-        echo "This checkout lacks the released commit $commit. Use a full clone, or run \`git fetch --unshallow\`."
-        exit 1
-    fi
     mkdir -p "$old/worker/src"
     git archive "$commit" | tar -x -C "$old"
     # All releases share one target directory, where Cargo tells packages apart by name and version.
