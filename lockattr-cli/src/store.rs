@@ -45,11 +45,13 @@ const BUILT: &[&str] = &[
 
 /// Opens the store, and prints its warnings to stderr.
 pub(crate) async fn open(store: &StoreArguments) -> Result<Locker, Failure> {
-    let locker = open_quietly(store).await?;
+    open_quietly(store).await.inspect(warn)
+}
+
+pub(crate) fn warn(locker: &Locker) {
     for warning in locker.warnings() {
         complain(&format!("warning: {}", warning.text));
     }
-    Ok(locker)
 }
 
 pub(crate) async fn open_quietly(store: &StoreArguments) -> Result<Locker, Failure> {

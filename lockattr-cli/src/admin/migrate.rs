@@ -3,7 +3,7 @@
 use crate::address::{place, stores};
 use crate::args::StoreArguments;
 use crate::exit::{Answer, Failure};
-use crate::store::{check, connect};
+use crate::store::{check, connect, warn};
 
 /// Makes the table of the store, or of each store of a quorum.
 pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answer, Failure> {
@@ -23,7 +23,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answe
             continue;
         }
         let separator = if url.contains('?') { '&' } else { '?' };
-        connect(&format!("{url}{separator}lockattr_migrate=true")).await?;
+        warn(&connect(&format!("{url}{separator}lockattr_migrate=true")).await?);
         lines.push(format!("The table is there in {}.", place(url)));
     }
     Ok(lines.join("\n").into())

@@ -42,6 +42,11 @@ fn one_table_per_postgres_role() {
         stderr(&mut User::of(&url).lockattr("run -k k -- true"))
     };
     assert_eq!(run("app", "lockattr_migrate=true"), "");
+    let cron = server.url().replace("postgres@", "cron@");
+    assert!(stderr(&mut User::of(&cron).lockattr("migrate")).contains("schema `app`"));
+    let denied =
+        User::of(&format!("{cron}&lockattr_table=app.lockattr_lock")).lockattr("list").output().unwrap();
+    assert!(text(&denied).contains("grant usage on schema"), "{}", text(&denied));
     for (role, other) in [("cron", "app"), ("app", "cron")] {
         let warning = run(role, "lockattr_migrate=true");
         assert!(warning.contains(&format!("uses the table `{role}.lockattr_lock`")), "{warning}");

@@ -160,7 +160,7 @@ pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
         ),
         NO_RIGHT => format!(
             "the PostgreSQL user does not have all the rights it needs: {message}; run `grant select, insert, \
-             update, delete on {name}` for it"
+             update, delete on {name}` for it, and `grant usage on schema` for the table's schema"
         ),
         READ_ONLY => "the PostgreSQL server is a read-only standby, or its user's transactions are read-only; give the \
                       address of the primary"
