@@ -176,7 +176,8 @@ pub(crate) struct Run {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) min_hold: Option<Duration>,
 
-    /// Run at most once in each window of this length, such as 1d, on all machines. Days begin at midnight UTC
+    /// Run at most once in each window of this length, such as 1d, on all machines. Days begin at midnight UTC.
+    /// After a failed run, `lockattr reopen KEY` allows another
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) once_per: Option<Duration>,
 

@@ -27,7 +27,7 @@ use run::run;
 use weather::{Flaw, Sharing, Weather};
 use witness::Fault;
 
-/// The number of seeds in a plain test run.
+/// The total of which each test runs its share.
 const SEEDS: u64 = 2_000;
 /// Enough for a quick check. `ci/full.sh` runs hundreds of times as many.
 const DEFAULT_SEEDS: u64 = 200;

@@ -77,8 +77,8 @@ impl Acquisition<'_> {
             return None;
         }
         Some(format!(
-            "the locker is overloaded: its {keys} held locks need about {} renewals per second, and the store is \
-             completing about {}; {REMEDY}",
+            "the locker is overloaded: its {keys} held locks need about {} renewals per second, and the {} \
+             that the store is completing leave too little headroom; {REMEDY}",
             demand.div_ceil(3600),
             capacity.div_ceil(3600),
         ))
