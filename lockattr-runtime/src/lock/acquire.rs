@@ -34,6 +34,7 @@ use crate::time::Moment;
 const LONG_WAIT: Duration = Duration::from_mins(1);
 
 /// A request on its way to a lock: what its attempts share.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct Acquisition<'a> {
     locker: &'a Locker,
     request: Request<'a>,
@@ -49,6 +50,8 @@ struct Acquisition<'a> {
     has_waited_for_own_release: bool,
     /// Whether the log says already that this request waits for long.
     is_long_told: bool,
+    /// Whether an earlier owner may have used the `once_per` window, and could not be released.
+    is_window_in_doubt: bool,
 }
 
 impl Locker {
@@ -111,6 +114,7 @@ impl<'a> Acquisition<'a> {
             takes_turns: request.keys.len() == 1,
             has_waited_for_own_release: false,
             is_long_told: false,
+            is_window_in_doubt: false,
             request,
         }
     }

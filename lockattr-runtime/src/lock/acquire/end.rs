@@ -59,7 +59,7 @@ impl Acquisition<'_> {
         // Otherwise the next attempt could find the window used by this one.
         if let Some(lease) = self.lease.as_mut().filter(|lease| lease.may_waste_window()) {
             // A failure is logged, and retried in the background.
-            let _ = Box::pin(lease.release()).await;
+            self.is_window_in_doubt |= Box::pin(lease.release()).await.is_err();
         }
         self.lease = None;
     }
@@ -77,7 +77,11 @@ impl Acquisition<'_> {
         let source = match reason {
             Reason::Busy => {
                 let (index, obstacle) = self.answers.taken.take().unwrap_or_default();
-                return self.request.busy(index, obstacle, self.locker.shared.env.now());
+                if !self.is_window_in_doubt || obstacle.window.is_none() {
+                    return self.request.busy(index, obstacle, self.locker.shared.env.now());
+                }
+                // `Busy` would tell the caller that the job has run.
+                Arc::new(StoreError::unknown("an unused lease could not be released"))
             }
             Reason::Store => {
                 let failure = self.answers.failure.take();
@@ -87,8 +91,9 @@ impl Acquisition<'_> {
                 "its answers came too late: by then the lease had run out, or nearly; use a longer `expires`",
             )),
         };
-        let is_in_doubt =
-            source.is_unknown() || self.lease.as_ref().is_some_and(OwnedLease::may_waste_window);
+        let is_in_doubt = source.is_unknown()
+            || self.is_window_in_doubt
+            || self.lease.as_ref().is_some_and(OwnedLease::may_waste_window);
         if is_in_doubt && self.request.options.once_per.is_some() {
             return self.store_failed(Arc::new(window_may_be_used(source)));
         }

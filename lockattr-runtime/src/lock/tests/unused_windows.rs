@@ -102,3 +102,22 @@ async fn a_waiter_notices_that_an_operator_has_reopened_the_window() {
     let acquired = tokio::time::timeout(61 * SECOND, waiter).await.expect("it asks again");
     drop(acquired.expect("no panic").expect("the window is open"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_window_that_could_not_be_reopened_is_not_reported_as_busy() {
+    for fails_again in [false, true] {
+        let (store, faulty, _) = lockers();
+        store.faults().once(Verb::Acquire, Fault::LoseAnswer);
+        store.faults().always(Verb::Acquire, Fault::Refuse);
+        let caller = tokio::spawn(hourly(&faulty).wait(200 * SECOND).acquire());
+        tokio::time::sleep(15 * SECOND).await;
+        store.faults().heal();
+        store.faults().always(Verb::Release, Fault::Refuse);
+        if fails_again {
+            tokio::time::sleep(15 * SECOND).await;
+            store.faults().always(Verb::Acquire, Fault::Refuse);
+        }
+        let error = caller.await.expect("no panic").expect_err("the window is used");
+        assert!(!error.is_busy() && error.to_string().contains("may have used"), "{error}");
+    }
+}
