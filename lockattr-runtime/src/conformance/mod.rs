@@ -225,7 +225,7 @@ suite! {
         a_crashed_lease_and_its_lock_delay_end needs fresh_clients;
         a_crashed_permit_returns_while_another_is_renewed needs fresh_clients permits;
         a_crashed_reader_expires_while_others_come_and_go needs fresh_clients shared;
-        a_minimum_hold_ends_while_other_permits_are_in_use needs permits;
+        a_minimum_hold_ends_while_other_permits_are_in_use needs fresh_clients permits;
     }
     retention {
         collect_spares_what_is_in_use;

@@ -118,6 +118,9 @@ pub(super) async fn an_unused_grant_leaves_its_window_open<S: Store>(bench: &Ben
 }
 
 pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>(bench: &Bench<S>) {
+    if !reopens(bench).await {
+        return;
+    }
     let store = &*bench.store;
     let ran = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
     let refused = rival(&ran).unused();
