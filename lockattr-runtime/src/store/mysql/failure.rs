@@ -34,10 +34,12 @@ fn is_read_only(number: u16) -> bool {
 impl Server for MySql {
     const PRODUCT: &'static str = "MySQL";
     const GREETING: Option<&'static str> = Some(statements::GREETING);
-    // In a group commit only the leader shows that it waits for a replica.
+    // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
     const STUCK_COMMITS: &'static str = "\
         select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
-        and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%')";
+        and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
+        and exists (select 1 from information_schema.processlist \
+        where state like 'Waiting for semi-sync ACK%' and time >= 5 and info is not null)";
 
     fn of_connecting(error: &sqlx::Error) -> String {
         of_connecting(error)
