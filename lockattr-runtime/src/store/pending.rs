@@ -13,7 +13,7 @@ use tokio::task::JoinError;
 
 use crate::keeper::Keeper;
 
-/// The most requests of [`Kind::Other`] that a store accepts at once.
+/// The most requests of [`Kind::Other`] that a store accepts at once, and the most releases.
 const LIMIT: usize = 32_768;
 
 pub(super) const FULL: &str = "the store is overloaded: too many requests of this process are waiting for it; limit how \
@@ -26,7 +26,7 @@ tokio::task_local! {
     static ABANDONED: ();
 }
 
-/// Renewals and releases are never rejected: the locks that were admitted limit their number.
+/// Renewals are never rejected: the locks that were admitted limit their number. The locker retries a rejected release.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Renewal,
@@ -35,15 +35,22 @@ pub(super) enum Kind {
 }
 
 /// The pending requests of one store.
-pub(super) struct Pending(Arc<Semaphore>);
+pub(super) struct Pending {
+    releases: Arc<Semaphore>,
+    others: Arc<Semaphore>,
+}
 
 impl Default for Pending {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(LIMIT)))
+        Self::new(LIMIT)
     }
 }
 
 impl Pending {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { releases: Arc::new(Semaphore::new(limit)), others: Arc::new(Semaphore::new(limit)) }
+    }
+
     /// Starts `request` on the keeper. Dropping the returned future cancels the request's waits in [`unless_cancelled`].
     pub(super) fn spawn<T: Send + 'static, R: Future<Output = T> + Send + 'static>(
         &self,
@@ -51,7 +58,8 @@ impl Pending {
         kind: Kind,
         request: R,
     ) -> Result<impl Future<Output = Result<T, JoinError>> + use<T, R>, &'static str> {
-        let permit = (kind == Kind::Other).then(|| Arc::clone(&self.0).try_acquire_owned());
+        let room = if kind == Kind::Release { &self.releases } else { &self.others };
+        let permit = (kind != Kind::Renewal).then(|| Arc::clone(room).try_acquire_owned());
         let permit = permit.transpose().map_err(|_| FULL)?;
         let (mut waiting, caller) = (kind != Kind::Release).then(|| watch::channel(())).unzip();
         // Boxed, because the block below would store it twice.
@@ -72,6 +80,12 @@ impl Pending {
 /// Awaits a store call whose caller has gone: what is still queued is cancelled, and what was sent reports its outcome.
 pub(super) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
     ABANDONED.scope((), call)
+}
+
+/// Runs the rest of the current request even if its caller has gone.
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(super) fn uncancellable<F: Future>(rest: F) -> impl Future<Output = F::Output> {
+    CALLER.scope(None, rest)
 }
 
 /// Whether the caller of the current request has gone.
@@ -105,9 +119,16 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn abandoned_releases_have_their_own_limit() {
+        let (queue, keeper) = (Pending::new(1), Keeper::get().expect("it starts"));
+        let rejection = |kind| queue.spawn(&keeper, kind, pending::<()>()).err();
+        assert_eq!([Kind::Release, Kind::Release, Kind::Other].map(rejection), [None, Some(FULL), None]);
+    }
+
     #[tokio::test]
     async fn a_full_queue_accepts_only_renewals_and_releases_until_a_caller_leaves() {
-        let (queue, keeper) = (Pending(Arc::new(Semaphore::new(1))), Keeper::get().expect("it starts"));
+        let (queue, keeper) = (Pending::new(1), Keeper::get().expect("it starts"));
         let first =
             queue.spawn(&keeper, Kind::Other, unless_cancelled(pending::<()>())).expect("it is empty");
         let rejection = |kind| queue.spawn(&keeper, kind, async {}).err();

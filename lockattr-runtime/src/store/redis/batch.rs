@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::link::{Link, no_answer};
 use super::scripts::BATCH;
 use crate::keeper::Keeper;
+use crate::store::{StoreError, pending};
 
 /// How many requests may be unanswered before further ones are sent together. So many are under way at once only if the
 /// server is busy or far: at a distance of a millisecond it takes 32,000 requests a second.
@@ -24,6 +25,10 @@ const MOST: usize = 32;
 const MESSAGES: usize = 2;
 /// The most messages in flight. Further requests stay in the queue, where they can still be cancelled.
 const MAX_MESSAGES: usize = 256;
+/// The most requests in the queue. Renewals are never batched, so this rejects none.
+const MAX_WAITING: usize = 262_144;
+/// A longer queue also drops the releases whose callers have gone. The locker retries them.
+const MAX_ABANDONED: usize = 16_384;
 
 /// The requests that wait to be sent over one connection.
 #[derive(Default)]
@@ -52,12 +57,19 @@ impl Request {
 
 impl Queue {
     /// Removes cancelled requests before it grows, so that retries do not pile up while the server stalls.
-    fn push(&mut self, request: Request) {
+    fn push(&mut self, request: Request) -> Result<(), StoreError> {
         if self.waiting.len() == self.waiting.capacity() {
             self.waiting.retain(Request::is_wanted);
+            if self.waiting.len() >= MAX_ABANDONED {
+                self.waiting.retain(|request| !request.answer.is_closed());
+            }
             self.waiting.reserve(self.waiting.len());
         }
+        if self.waiting.len() >= MAX_WAITING {
+            return Err(StoreError::refused(pending::FULL));
+        }
         self.waiting.push_back(request);
+        Ok(())
     }
 
     fn next_batch(&mut self) -> Vec<Request> {
@@ -86,14 +98,14 @@ pub(super) async fn ask(
     keeper: &Keeper,
     part: &'static str,
     command: Cmd,
-) -> Option<Result<Value, RedisError>> {
+) -> Result<Option<Result<Value, RedisError>>, StoreError> {
     if behind(&command, 2).next() != Some(b"1") {
-        return None;
+        return Ok(None);
     }
     let (answer, answered) = oneshot::channel();
     let is_sender_due = {
         let mut queue = link.batches.queue();
-        queue.push(Request { part, command, answer });
+        queue.push(Request { part, command, answer })?;
         let is_due = queue.senders < MESSAGES
             || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MOST);
         queue.senders += usize::from(is_due);
@@ -103,7 +115,7 @@ pub(super) async fn ask(
         keeper.spawn(send_waiting(Arc::clone(link)));
     }
     let answer = pin!(async { answered.await.unwrap_or_else(|_| Err(no_answer())) });
-    link.wait_for(answer).await.transpose()
+    Ok(link.wait_for(answer).await.transpose())
 }
 
 /// Sends what waits, until nothing does.
@@ -159,4 +171,30 @@ fn together(verb: &str, script: &str, requests: &[Request]) -> Cmd {
 fn behind(command: &Cmd, count: usize) -> impl Iterator<Item = &[u8]> {
     let all = command.args_iter().skip(count);
     all.filter_map(|argument| if let Arg::Simple(bytes) = argument { Some(bytes) } else { None })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the caller's end of the request, if it was accepted.
+    fn push(queue: &mut Queue, part: &'static str) -> Option<impl Sized + use<>> {
+        let (answer, caller) = oneshot::channel();
+        queue.push(Request { part, command: Cmd::new(), answer }).ok().map(|()| caller)
+    }
+
+    #[test]
+    fn abandoned_releases_do_not_pile_up() {
+        let mut queue = Queue::default();
+        assert!((0..4 * MAX_ABANDONED).all(|_| push(&mut queue, "release").is_some()));
+        assert!(queue.waiting.len() <= 2 * MAX_ABANDONED);
+    }
+
+    #[test]
+    fn a_full_queue_rejects_the_excess() {
+        let mut queue = Queue::default();
+        let callers: Vec<_> = (0..=MAX_WAITING).filter_map(|_| push(&mut queue, "acquire")).collect();
+        assert_eq!(callers.len(), MAX_WAITING);
+        assert!(push(&mut queue, "release").is_none());
+    }
 }

@@ -48,7 +48,7 @@ impl Connection {
             Some(part) if !self.is_cluster() && batch::is_due(&link) => {
                 let keeper = self.keeper().map_err(StoreError::refused)?;
                 // Boxed, so that the futures of the usual requests stay small.
-                Box::pin(batch::ask(&link, keeper, part, command("EVALSHA", &script.hash))).await
+                Box::pin(batch::ask(&link, keeper, part, command("EVALSHA", &script.hash))).await?
             }
             _ => None,
         };
