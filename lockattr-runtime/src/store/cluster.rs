@@ -84,8 +84,11 @@ pub(super) async fn run<T: Send + 'static>(
 ) -> Result<T, StoreError> {
     check_process(opened_in)?;
     let keeper = Keeper::get().map_err(StoreError::refused)?;
-    let lost = |_| StoreError::unknown("the thread that talks to the store has ended");
-    keeper.spawn(Box::pin(work)).await.map_err(lost)?
+    keeper.spawn(Box::pin(work)).await.map_err(|_| keeper_ended())?
+}
+
+fn keeper_ended() -> StoreError {
+    StoreError::unknown("the thread that talks to the store has ended")
 }
 
 #[cfg(test)]

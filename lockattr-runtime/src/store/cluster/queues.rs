@@ -4,16 +4,15 @@
 //! leaves its queue unsent. A locker repeats a release until the store has answered it.
 
 use std::cell::Cell;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::keeper::Keeper;
 use crate::process::Process;
 use crate::store::StoreError;
 use crate::store::cells::purpose::Purpose;
+use crate::store::pending::{self, Kind, Pending};
 
 /// How many requests of one queue the driver has at a time. It cannot take them back, and renewals wait behind them.
 const MAX_IN_FLIGHT: usize = 64;
@@ -22,27 +21,18 @@ const MAX_RENEWALS_IN_FLIGHT: usize = 256;
 const MAX_PENDING: usize = 16_384;
 
 tokio::task_local! {
-    static REQUEST: InFlight;
-}
-
-struct InFlight {
-    /// Closed when the caller has gone. `None` for a release, which is sent regardless.
-    caller: Option<oneshot::Sender<()>>,
-    #[cfg_attr(not(feature = "etcd"), allow(dead_code, reason = "it is held until the request ends"))]
-    slot: Cell<Option<OwnedSemaphorePermit>>,
+    /// The current request's place among those in flight.
+    static SLOT: Cell<Option<OwnedSemaphorePermit>>;
 }
 
 struct Queue {
-    pending: Arc<Semaphore>,
+    pending: Pending,
     in_flight: Arc<Semaphore>,
 }
 
 impl Queue {
     fn new(in_flight: usize) -> Self {
-        Self {
-            pending: Arc::new(Semaphore::new(MAX_PENDING)),
-            in_flight: Arc::new(Semaphore::new(in_flight)),
-        }
+        Self { pending: Pending::new(MAX_PENDING), in_flight: Arc::new(Semaphore::new(in_flight)) }
     }
 }
 
@@ -77,55 +67,42 @@ impl Queues {
             Purpose::Write => &self.writes,
             Purpose::Read => &self.reads,
         };
-        let pending = Arc::clone(&queue.pending).try_acquire_owned().map_err(|_| {
-            StoreError::refused(format!(
-                "the store is overloaded: {MAX_PENDING} requests are pending; acquire fewer locks at once"
-            ))
-        })?;
         let in_flight = Arc::clone(&queue.in_flight);
-        let (mut caller, _waiting) = oneshot::channel();
         let work = Box::pin(work);
         let queued = async move {
-            let _pending = pending;
-            let mut turn = pin!(in_flight.acquire_owned());
-            let slot = poll_fn(|cx| match turn.as_mut().poll(cx) {
-                Poll::Ready(slot) => Poll::Ready(slot.ok()),
-                Poll::Pending => caller.poll_closed(cx).map(|()| None),
-            });
-            let slot = Cell::new(Some(slot.await.ok_or_else(abandoned)?));
-            let request = InFlight { caller: (purpose != Purpose::Release).then_some(caller), slot };
-            REQUEST
-                .scope(request, async {
-                    check_caller()?;
-                    work.await
-                })
-                .await
+            let slot =
+                pending::unless_cancelled(in_flight.acquire_owned()).await.map_err(StoreError::refused)?;
+            let work = SLOT.scope(Cell::new(slot.ok()), work);
+            if purpose == Purpose::Release {
+                return pending::uncancellable(work).await;
+            }
+            check_caller()?;
+            work.await
         };
-        super::run(opened_in, queued).await
+        let keeper = Keeper::get().map_err(StoreError::refused)?;
+        // Releases are cancelled while queued, too: one may be only the read before a write that will never follow.
+        let request = queue.pending.spawn(&keeper, Kind::Other, queued).map_err(StoreError::refused)?;
+        request.await.map_err(|_| super::keeper_ended())?
     }
 }
 
 /// Fails if the caller of the current request has gone. Call it before sending, after any wait for a connection.
 pub(in crate::store) fn check_caller() -> Result<(), StoreError> {
-    let has_gone =
-        REQUEST.try_with(|request| request.caller.as_ref().is_some_and(oneshot::Sender::is_closed));
-    if matches!(has_gone, Ok(true)) { Err(abandoned()) } else { Ok(()) }
+    if pending::is_cancelled() { Err(StoreError::refused(pending::CANCELLED)) } else { Ok(()) }
 }
 
 /// Lets the next request start while the current one waits for a stalled member.
 #[cfg(feature = "etcd")]
 pub(in crate::store) fn yield_slot() {
-    REQUEST.try_with(|request| drop(request.slot.take())).ok();
-}
-
-fn abandoned() -> StoreError {
-    StoreError::refused("the caller stopped waiting before the request was sent")
+    SLOT.try_with(|slot| drop(slot.take())).ok();
 }
 
 #[cfg(test)]
 mod tests {
     use std::error::Error as _;
     use std::task::{Context, Waker};
+
+    use tokio::sync::oneshot;
 
     use super::*;
 
