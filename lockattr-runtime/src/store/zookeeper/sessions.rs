@@ -218,10 +218,13 @@ impl Sessions {
         for _ in 0..2 {
             let (client, lasts) = self.slot(marker);
             let client = timeout(CONNECT, client.get_or_try_init(|| self.begin(lasts))).await;
-            let client = &client.map_err(|_| self.silent())??.client;
-            if timeout(CHANGE, connected(client)).await.is_ok() {
+            let session = client.map_err(|_| self.silent())??;
+            if timeout(CHANGE, connected(&session.client)).await.is_ok() {
                 queues::check_caller()?;
-                return Ok(client.clone());
+                if marker.is_some() && session.is_stale(Moment::now()) {
+                    continue;
+                }
+                return Ok(session.client.clone());
             }
             // The driver waits longer each time before it looks for a member again. A new session does not.
             self.open().sessions.retain(|session| session.state().is_none() || session.is_connected());
