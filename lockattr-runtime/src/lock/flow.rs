@@ -217,6 +217,12 @@ impl Slot<'_> {
         now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
     }
 
+    /// Raises the latency up to which this request grows the window, if the link alone is about that slow.
+    pub(crate) fn allow_for_base_latency(mut self) -> Self {
+        self.load.timeout = self.load.timeout.max(self.lane.state().base_latency * 2);
+        self
+    }
+
     /// Records the successful response to the request that was sent at `sent`.
     pub(crate) fn succeeded(mut self, sent: Moment, now: Moment) {
         self.has_succeeded = true;

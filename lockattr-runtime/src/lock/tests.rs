@@ -28,6 +28,7 @@ mod shutdown;
 mod sizes;
 mod taken;
 mod threads;
+mod throttle;
 mod turns;
 mod units;
 mod unused_windows;

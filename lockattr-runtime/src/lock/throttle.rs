@@ -14,7 +14,7 @@ use crate::env::Env;
 use crate::store::{Boxed, StoreError};
 use crate::time::Moment;
 
-/// The window does not grow beyond this latency, which renewals have to share.
+/// The window does not grow beyond this latency, which renewals have to share, unless the link itself is slow.
 const MAX_LATENCY: Duration = Duration::from_millis(250);
 const OFF: u64 = 0;
 
@@ -65,7 +65,7 @@ impl Throttle {
                 }
             }
             let sent = env.now();
-            request.await.inspect(|_| slot.succeeded(sent, env.now()))
+            request.await.inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))
         })
     }
 }
