@@ -221,7 +221,8 @@ pub(crate) async fn release<S: Records>(
     {
         return Ok(Released::Released);
     }
-    step(records, &lease.key, Release(&in_whole_units::<S>(lease), keep)).await
+    let unused = lease.is_unused.then(|| in_whole_units::<S>(lease));
+    step(records, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await
 }
 
 /// If a group keeps `leases` waiting at the key number `refused`, it lets nobody in for a while, and neither do the
