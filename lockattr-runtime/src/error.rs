@@ -19,6 +19,7 @@ use std::time::Duration;
 
 pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};
+pub(crate) use self::text::causes;
 pub(crate) use self::window::{MAY_BE_USED, REOPENING, window_may_be_used};
 use crate::lease::Holder;
 use crate::store::StoreError;

@@ -79,7 +79,7 @@ pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &Sto
 }
 
 /// All that an error's causes say. Many a driver's error repeats its own cause.
-pub(super) fn causes(error: &StoreError) -> String {
+pub(crate) fn causes(error: &StoreError) -> String {
     let mut text = String::new();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let cause = cause.to_string();

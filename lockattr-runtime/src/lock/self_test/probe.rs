@@ -1,11 +1,11 @@
 //! Requests for one throwaway key, sent straight to the store: the locker's wait queue and retries would hide faults.
 
-use std::error::Error as _;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::error::causes;
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Released, Renewed};
 use crate::lock::locker::Locker;
 use crate::store::{Boxed, Feature, StoreError};
@@ -119,10 +119,7 @@ impl<'a> Probe<'a> {
         let response = self.lockers[0].shared.within(REQUEST_TIMEOUT, request).await;
         let response =
             response.ok_or_else(|| Stop::Store(format!("no response within {REQUEST_TIMEOUT:?}")))?;
-        response.map_err(|error| {
-            let causes = std::iter::successors(error.source(), |&cause| cause.source());
-            Stop::Store(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
-        })
+        response.map_err(|error| Stop::Store(causes(&error)))
     }
 
     fn forget(&self, owner: Owner) {
