@@ -239,7 +239,7 @@ pub(super) fn release(entry: &mut Entry, lease: &Lease, keep: Option<Duration>, 
     Released::Released
 }
 
-#[cfg(feature = "redis")]
+#[cfg(any(test, feature = "redis"))]
 pub(super) fn is_group(holder: &Holder) -> bool {
     text::is_group(&holder.label)
 }
@@ -251,7 +251,7 @@ pub(super) fn is_kept(entry: &Entry) -> bool {
 }
 
 /// Whether a minimum hold keeps one of its places.
-#[cfg(feature = "redis")]
+#[cfg(any(test, feature = "redis"))]
 pub(super) fn keeps_a_place(entry: &Entry, now: Moment) -> bool {
     let is_kept = |member: &Member| member.owner.is_none() && member.expires > now;
     Group::of(entry, now).is_some_and(|group| group.members.iter().any(is_kept))
@@ -263,7 +263,7 @@ pub(super) fn frees_a_place(before: &Holder, after: &Holder) -> bool {
 }
 
 /// Whether a member has left between the two while others stay.
-#[cfg(feature = "redis")]
+#[cfg(any(test, feature = "redis"))]
 pub(super) fn leaves(before: &Holder, after: &Holder) -> bool {
     left(before, after).is_some()
 }
@@ -275,7 +275,7 @@ fn left(before: &Holder, after: &Holder) -> Option<Group> {
 }
 
 /// Whether a caller that waits for a permit may have one now.
-#[cfg(feature = "sqlite")]
+#[cfg(any(test, feature = "sqlite"))]
 pub(super) fn has_place(entry: &Entry, now: Moment) -> bool {
     Group::of(entry, now).is_some_and(|group| {
         let taken = group.members.iter().filter(|member| member.expires > now).count();

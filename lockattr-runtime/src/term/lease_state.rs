@@ -191,4 +191,37 @@ mod tests {
             assert_eq!(state.left_until(at(5)), later);
         }
     }
+
+    #[test]
+    fn rounding_by_the_store_does_not_settle_an_earlier_request() {
+        for (gone, is_settled) in [(1_010, false), (1_011, true)] {
+            let mut state = LeaseState::default();
+            state.asked(at(30));
+            state.asked(at(35));
+            state.granted(at(35), Duration::from_millis(gone), SECOND);
+            state.released(true);
+            assert_eq!(state.is_clear(), is_settled, "{gone}");
+        }
+    }
+
+    #[test]
+    fn without_an_unanswered_request_there_is_nothing_to_settle() {
+        let mut state = LeaseState::default();
+        state.asked(at(30));
+        state.granted(at(25), SECOND * 5, SECOND);
+        assert!(state.is_known());
+        state.released(true);
+        state.released(true);
+        assert!(state.is_clear() && !state.is_known());
+    }
+
+    #[test]
+    fn an_unanswered_request_counts_for_one_more_ttl_unless_it_is_settled() {
+        let (mut state, ttl) = (asked_twice(), SECOND * 30);
+        assert!(state.may_be_late(at(59), ttl) && !state.may_be_late(at(60), ttl));
+        state.released(true);
+        state.released(true);
+        assert!(!state.may_be_late(at(10), ttl));
+        assert_eq!(state.left_until(at(10)), None);
+    }
 }

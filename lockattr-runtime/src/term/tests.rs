@@ -64,6 +64,7 @@ fn a_failed_renewal_is_tried_again_until_the_deadline_and_is_no_loss() {
     let mut now = at(20_000);
     let mut tries = 0;
     while let Due::Renew | Due::At(_) = term.due(now) {
+        assert!(now < at(60_000), "it outlives its ttl");
         if term.due(now) == Due::Renew {
             tries += 1;
             term.renewal_failed(now, 7);
@@ -142,4 +143,86 @@ fn the_shortest_ttl_leaves_time_to_renew() {
     assert_eq!(term.due(at(37)), Due::Renew);
     assert_eq!(term.check(at(46)), Standing::Held);
     assert_eq!(term.check(at(47)), Standing::Lost(LossCause::Expired));
+}
+
+#[test]
+fn the_renewal_time_follows_from_the_remaining_time_and_the_jitter() {
+    let terms = Terms { ttl: TTL, renews: true, max_hold: None };
+    let due = |remaining, random| Term::granted(terms, at(0), at(0), remaining, random).due(at(0));
+    for (random, millis) in [(0, 18_000), (10, 20_000), (20, 22_000), (21, 18_000)] {
+        assert_eq!(due(TTL, random), Due::At(at(millis)), "{random}");
+    }
+    // This lease is lost after 47 ms.
+    assert_eq!(due(Duration::from_millis(100), 10), Due::At(at(0) + Duration::from_millis(47) * 2 / 3));
+}
+
+#[test]
+fn a_renewal_times_out_after_a_sixth_of_the_lease_or_at_the_deadline() {
+    let mut term = term(true, None);
+    assert_eq!(term.renewal_timeout(at(0)), Duration::from_secs(5));
+    assert_eq!(term.renewal_timeout(at(53_000)), Duration::from_millis(398));
+    term.renewed(at(0), at(0), Duration::from_secs(12), 0);
+    assert_eq!(term.renewal_timeout(at(0)), Duration::from_secs(2));
+}
+
+#[test]
+fn a_renewal_is_late_with_less_than_a_fifth_left() {
+    for (now, is_late) in [(20_000, false), (47_398, false), (47_399, true)] {
+        assert_eq!(term(true, None).renewed(at(20_000), at(now), TTL, 0), is_late, "{now}");
+    }
+}
+
+#[test]
+fn renewal_backoff_doubles_up_to_a_twelfth_of_the_lease() {
+    for (random, divisor) in [(0, 2), (50, 1), (51, 2)] {
+        let mut term = term(true, None);
+        for pause in [50, 100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000] {
+            term.renewal_failed(at(20_000), random);
+            assert_eq!(term.due(at(20_000)), Due::At(at(20_000 + pause / divisor)));
+        }
+    }
+}
+
+#[test]
+fn the_first_loss_or_close_is_final() {
+    let mut lost = term(true, None);
+    lost.lose(LossCause::NotOurs, at(54_398));
+    lost.lose(LossCause::RenewalDied, at(55_000));
+    assert_eq!(lost.close(at(56_000)), Standing::Lost(LossCause::NotOurs));
+    assert_eq!(lost.standing(), Standing::Lost(LossCause::NotOurs));
+    assert_eq!(lost.noticed_after(), Duration::from_secs(1));
+
+    let mut closed = term(true, None);
+    assert_eq!(closed.close(at(1)), Standing::Held);
+    closed.lose(LossCause::NotOurs, at(2));
+    assert_eq!(closed.check(at(60_000)), Standing::Closed);
+}
+
+#[test]
+fn a_possible_pin_counts_until_it_is_forgotten() {
+    let mut term = term(false, None);
+    term.may_be_pinned();
+    term.check(at(54_000));
+    assert_eq!((term.runs_on_until(), term.may_be_open()), (Some(at(59_348)), true));
+    term.forget_pin();
+    assert_eq!(term.runs_on_until(), None);
+}
+
+#[test]
+fn only_a_renewed_lease_with_half_its_ttl_left_is_fresh() {
+    let mut held = term(true, None);
+    assert!(held.is_fresh(at(23_398)) && !held.is_fresh(at(23_399)));
+    held.close(at(0));
+    assert!(!held.is_fresh(at(0)));
+    assert!(!term(false, None).is_fresh(at(0)));
+    let limited = term(true, Some(Duration::from_secs(1)));
+    assert!(limited.is_fresh(at(999)) && !limited.is_fresh(at(1_000)));
+}
+
+#[test]
+fn a_lease_is_passed_on_with_new_terms_and_the_same_renewal_time() {
+    let terms = Terms { ttl: TTL, renews: true, max_hold: Some(Duration::from_secs(30)) };
+    let mut next = term(true, None).passed_on(terms, at(5_000));
+    assert_eq!((next.terms, next.entered(), next.stop_at()), (terms, at(5_000), at(35_000)));
+    assert_eq!(next.due(at(5_000)), Due::At(at(20_000)));
 }

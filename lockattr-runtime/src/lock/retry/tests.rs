@@ -45,6 +45,7 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
     let (mut now, mut attempts) = (at(0), 0);
     loop {
         attempts += 1;
+        assert!(attempts < 1_000, "it never gives up");
         match retry.answered(now, now, TAKEN, u64::MAX / 3) {
             Next::Again { at: next, fresh } => {
                 assert!(!fresh && next >= now && next <= at(500));
@@ -177,5 +178,95 @@ fn pauses_grow_to_a_second_and_never_beyond() {
             let pause = full_jitter(attempt, random);
             assert!(pause >= SHORTEST && pause <= most, "{attempt} {random} {pause:?}");
         }
+    }
+}
+
+/// The random number that draws this many milliseconds from any range that contains them.
+fn draws(millis: u64) -> u64 {
+    millis * 1_000_000
+}
+
+fn taken(millis: u64, news: News) -> Answer {
+    Answer::Taken { remaining: Duration::from_millis(millis), undone: false, news }
+}
+
+fn again_at(millis: u64) -> Next {
+    Next::Again { at: at(millis), fresh: false }
+}
+
+#[test]
+fn the_first_attempt_on_a_locally_held_key_is_delayed_within_the_deadline() {
+    assert_eq!(retry(TTL).first_at(at(0), false, draws(25)), at(25));
+    for (random, millis) in [(0, 950), (draws(100), 1_050), (draws(100) + 1, 950)] {
+        assert_eq!(retry(TTL).first_at(at(0), true, random), at(millis));
+    }
+    assert_eq!(retry(TTL).first_at(at(59_999), true, 0), at(60_000));
+}
+
+#[test]
+fn the_last_attempt_leaves_the_queue() {
+    assert_eq!(retry(TTL).stays(at(59_999)), STAYS);
+    assert_eq!(retry(TTL).stays(at(60_000)), Duration::ZERO);
+}
+
+#[test]
+fn a_queue_grant_must_be_fresh_and_belong_to_this_request() {
+    let entered = |asked, now| retry(TTL).turn(asked, now, 0).map(|term| term.entered());
+    assert_eq!(entered(at(0), at(0)), Some(at(0)));
+    assert_eq!(entered(at(0), at(23_398)), Some(at(23_398)));
+    assert_eq!(entered(at(0), at(23_399)), None);
+    assert_eq!(entered(at(1), at(0)), None);
+    assert_eq!(entered(at(0) - SHORTEST, at(0)), None);
+}
+
+#[test]
+fn an_attempt_times_out_after_a_sixth_of_the_ttl_or_near_the_deadline() {
+    for (ttl, wait, timeout) in [(1, 0, 1), (18, 0, 3), (60, 0, 5), (60, 3, 2), (60, 1, 1)] {
+        let [ttl, wait, timeout] = [ttl, wait, timeout].map(Duration::from_secs);
+        let retry = Retry::new(Terms { ttl, renews: true, max_hold: None }, Wait::AtMost(wait), at(0));
+        assert_eq!(retry.attempt_timeout(at(1_000)), timeout, "{ttl:?} {wait:?}");
+    }
+}
+
+#[test]
+fn failures_within_the_wait_are_counted_and_backed_off() {
+    let mut retry = retry(TTL);
+    for (failures, pause) in [(1, 25), (2, 50), (3, 100)] {
+        assert_eq!(retry.answered(at(0), at(0), FAILED, draws(pause)), again_at(pause));
+        assert_eq!(retry.failures(), failures);
+    }
+}
+
+#[test]
+fn a_window_is_retried_just_after_its_end_and_once_a_minute() {
+    let next = |wait, left| retry(wait).answered(at(0), at(0), taken(left, News::Window), draws(7));
+    assert_eq!(next(TTL, 5_000), again_at(5_007));
+    assert_eq!(next(TTL, 60_000), again_at(60_000));
+    assert_eq!(next(TTL * 10, 300_000), again_at(60_007));
+}
+
+#[test]
+fn a_window_used_by_a_spent_owner_of_this_request_is_not_busy() {
+    for (news, reason) in [(News::Window, Reason::TooLate), (News::None, Reason::Busy)] {
+        let mut retry = retry(Duration::ZERO);
+        retry.answered(at(0), at(1), Answer::Spent, 0);
+        assert_eq!(retry.answered(at(1), at(2), taken(5_000, news), 0), Next::GiveUp(reason));
+    }
+}
+
+#[test]
+fn a_notified_waiter_backs_off_before_it_relies_on_notifications() {
+    let mut retry = retry(TTL);
+    for pause in [7, 7, 7, 7, 7, 7, 957, 957] {
+        assert_eq!(retry.answered(at(0), at(0), taken(60_000, News::Freed), draws(7)), again_at(pause));
+    }
+}
+
+#[test]
+fn an_expiry_that_moves_more_than_latency_and_less_than_a_renewal_is_a_new_holder() {
+    for (moved, is_new) in [(0, false), (10, false), (11, true), (14_999, true), (15_000, false)] {
+        let mut retry = retry(TTL);
+        assert!(!retry.has_changed_hands(at(0), TTL / 2));
+        assert_eq!(retry.has_changed_hands(at(0), TTL / 2 + Duration::from_millis(moved)), is_new, "{moved}");
     }
 }

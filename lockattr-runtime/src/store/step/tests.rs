@@ -1,5 +1,8 @@
 //! The rules one by one, on a record and a clock that the test moves.
 
+mod groups;
+mod requests;
+
 use super::*;
 use crate::lease::{AcquiredMany, Owner, RecordState};
 use crate::time::Moment;
