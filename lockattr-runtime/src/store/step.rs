@@ -344,7 +344,7 @@ impl Request for Force<'_> {
             return Ok((Forced::Changed, None));
         }
         record.free(at);
-        record.token += 1;
+        record.token = record.token.saturating_add(1);
         Ok((Forced::Released, Some(News::Freed(Arc::clone(key)))))
     }
 }

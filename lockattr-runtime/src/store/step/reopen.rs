@@ -44,7 +44,7 @@ impl Request for Reopen {
         }
         backdate(record, record.granted_wall);
         // Some stores detect a concurrent write by the token, and do not compare the time of the grant.
-        record.token += 1;
+        record.token = record.token.saturating_add(1);
         Ok((Reopened::Reopened, None))
     }
 

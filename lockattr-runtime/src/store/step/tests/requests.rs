@@ -131,3 +131,11 @@ fn reopening_needs_a_free_key_and_its_token() {
     assert_eq!(record.token, token + 1);
     take(&mut record, &once_per(60), at(10));
 }
+
+#[test]
+fn a_damaged_token_does_not_wrap_around() {
+    let (mut record, token) = (Entry { token: u64::MAX, ..held().0 }, FencingToken::new(u64::MAX));
+    assert_eq!(ask(&mut record, Force(&"k".into(), token), at(1)), Forced::Released);
+    assert_eq!(ask(&mut record, Reopen(token), at(1)), Reopened::Reopened);
+    assert_eq!(record.token, u64::MAX);
+}
