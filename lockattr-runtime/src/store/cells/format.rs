@@ -43,7 +43,8 @@ pub(super) fn write(written: &Written) -> Vec<u8> {
         |owner: Option<Owner>| owner.map_or(MISSING.to_owned(), |owner| owner.as_uuid().simple().to_string());
     let expires = record.expires.map_or(MISSING.to_owned(), |end| end.as_nanos().to_string());
     let [ttl, granted_wall, window_end, idle_since] =
-        [record.ttl, record.granted_wall, record.window_end, record.idle_since].map(|span| span.as_nanos());
+        [record.ttl, record.granted_wall, record.window_end, record.idle_since]
+            .map(|span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
     let Holder { host, pid, label } = &*record.holder;
     let host = host.replace(char::is_control, " ");
     format!(

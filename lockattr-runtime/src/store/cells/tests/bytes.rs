@@ -69,3 +69,10 @@ fn the_owner_is_in_no_debug_text() {
     let shown = format!("{change:?} {:?}", crate::store::Cell::new(bytes.clone(), 1));
     assert!(shown.contains(&bytes.len().to_string()) && !shown.contains("lockattr"), "{shown}");
 }
+
+#[test]
+fn a_time_beyond_the_range_of_the_format_is_clamped() {
+    let mut distant = written();
+    distant.record.idle_since = Duration::MAX;
+    assert_eq!(read(&write(&distant)).unwrap().record.idle_since, Duration::from_nanos(u64::MAX));
+}
