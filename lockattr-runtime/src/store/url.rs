@@ -228,7 +228,10 @@ mod tests {
     #[cfg(feature = "sqlite")]
     #[tokio::test]
     async fn a_password_in_a_sqlite_url_is_not_shown() {
-        for url in ["sqlite://user:hunter2@host/locks.db", "sqlite://hunter2@host"] {
+        for url in [
+            "sqlite://user:hunter2@host/locks.db", "sqlite://hunter2@host",
+            "sqlite://user:hunter2/x@host/locks.db", "sqlite://user:hunter2?mode=x@host",
+        ] {
             let text = refusal(url).await;
             assert!(text.contains("no user and no host") && !text.contains("hunter2"), "{text}");
         }

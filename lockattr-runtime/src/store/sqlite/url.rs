@@ -1,5 +1,6 @@
 //! Reads a `sqlite:` URL.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::SqliteOptions;
@@ -16,7 +17,7 @@ pub(in crate::store) fn read(rest: &str) -> Result<(SqliteOptions, String), Stri
     }
     let path = match path.strip_prefix("//") {
         // This URL was meant for a server, and may have a password. An error would show it as part of the path.
-        Some(path) if path.split('/').next().is_some_and(|first| first.contains('@')) => {
+        Some(path) if has_login(path, query) => {
             return Err(
                 "a `sqlite:` URL names a file, and has no user and no host; a `@` after `//` is written `%40`"
                     .to_owned(),
@@ -54,4 +55,12 @@ pub(in crate::store) fn read(rest: &str) -> Result<(SqliteOptions, String), Stri
     }
     let path = decoded(path).ok_or("the path of the `sqlite:` URL is wrongly percent-encoded")?;
     Ok((options, path))
+}
+
+/// Whether the text after `//` starts with `user@` or `user:password@`.
+fn has_login(path: &str, query: &str) -> bool {
+    let first = path.split('/').next().unwrap_or_default();
+    // A `/` or `?` in the password moves the `@` further back. An existing directory, such as `C:`, is not a login.
+    let is_cut = first.contains(':') && (path.contains('@') || query.contains('@'));
+    first.contains('@') || is_cut && !decoded(first).is_some_and(|first| Path::new(&first).is_dir())
 }
