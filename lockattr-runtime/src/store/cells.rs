@@ -3,7 +3,7 @@
 //!
 //! Invariant: a change that a later version makes here is a method with a default that does no harm.
 
-mod format;
+pub(super) mod format;
 mod memory;
 pub(super) mod purpose;
 mod records;

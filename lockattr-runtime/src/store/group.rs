@@ -7,7 +7,7 @@
 //! Invariant: as in `step.rs`, a step depends only on the record, the request and one reading of the clocks.
 
 pub(super) mod aging;
-mod text;
+pub(super) mod text;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const TURN: Duration = Duration::from_millis(2_500);
 const MOST_GONE: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Group {
+pub(super) struct Group {
     owner: Owner,
     mode: Mode,
     /// Nobody is let in before this moment, because another caller waits for the key alone.

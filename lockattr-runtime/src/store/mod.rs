@@ -69,6 +69,10 @@ mod sql;
 mod parameters;
 mod url;
 
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzzing;
+
 // The stores.
 #[cfg(feature = "etcd")]
 mod etcd;

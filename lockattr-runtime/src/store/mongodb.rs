@@ -5,7 +5,7 @@
 
 mod clients;
 mod connection;
-mod documents;
+pub(super) mod documents;
 mod failure;
 mod listen;
 mod options;

@@ -14,7 +14,7 @@
 //! the queue of a connection, whose task lives on the keeper or on the caller's own runtime, unless there are so many that
 //! `batch.rs` sends them together.
 
-mod answers;
+pub(super) mod answers;
 mod audit;
 mod batch;
 mod connection;
@@ -24,7 +24,7 @@ mod link;
 mod nodes;
 mod options;
 mod place;
-mod records;
+pub(super) mod records;
 mod scan;
 mod scripts;
 mod sentinel;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: errors show only a URL's scheme and a file's path. Any other part may be a password.
 
-mod scheme;
+pub(super) mod scheme;
 
 use std::sync::Arc;
 

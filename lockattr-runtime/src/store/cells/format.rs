@@ -29,15 +29,15 @@ const WORDS: usize = 14;
 
 /// A record with what a store of bytes has to know of its last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Written {
+pub(in crate::store) struct Written {
     /// Nil for a key that has no bytes.
     pub(super) stamp: Uuid,
     /// The record's own time at that write.
-    pub(super) at: Moment,
-    pub(super) record: Entry,
+    pub(in crate::store) at: Moment,
+    pub(in crate::store) record: Entry,
 }
 
-pub(super) fn write(written: &Written) -> Vec<u8> {
+pub(in crate::store) fn write(written: &Written) -> Vec<u8> {
     let Written { stamp, at, record } = written;
     let owner =
         |owner: Option<Owner>| owner.map_or(MISSING.to_owned(), |owner| owner.as_uuid().simple().to_string());
@@ -60,7 +60,7 @@ pub(super) fn write(written: &Written) -> Vec<u8> {
 }
 
 /// No bytes are the record of a key that was never used.
-pub(super) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
+pub(in crate::store) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
     if bytes.is_empty() {
         return Ok(Written { stamp: Uuid::nil(), at: Moment::default(), record: Entry::default() });
     }

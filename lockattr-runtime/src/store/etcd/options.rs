@@ -85,7 +85,7 @@ impl EtcdOptions {
         }
     }
 
-    fn read(&mut self, url: &str) -> Result<Address, String> {
+    pub(in crate::store) fn read(&mut self, url: &str) -> Result<Address, String> {
         let address = Address::read(url, PORT).ok_or(
             "the URL of the etcd cluster cannot be used; it is written as in \
              `etcd://user:password@host1:2379,host2:2379/directory`, with `%` before the hexadecimal code of each special \

@@ -23,7 +23,7 @@ pub(super) fn is_group(label: &str) -> bool {
     label.starts_with(BEGINNING)
 }
 
-pub(super) fn write(group: &Group) -> String {
+pub(in crate::store) fn write(group: &Group) -> String {
     let permits = match group.mode {
         Mode::Permits(most) => most.get(),
         Mode::Exclusive | Mode::Shared => 0,
@@ -43,7 +43,7 @@ pub(super) fn write(group: &Group) -> String {
     text
 }
 
-pub(super) fn read(text: &str) -> Option<Group> {
+pub(in crate::store) fn read(text: &str) -> Option<Group> {
     let mut lines = text.strip_prefix(BEGINNING)?.split('\n');
     let mut words = lines.next()?.split(' ');
     let owner = as_owner(words.next()?)?;

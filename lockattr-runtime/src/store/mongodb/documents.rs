@@ -16,16 +16,16 @@ use crate::time::Moment;
 
 /// A document as a step left it.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) entry: Entry,
+pub(in crate::store) struct Found {
+    pub(in crate::store) entry: Entry,
     /// The time of the step that read the document. If the answer does not have it, the time of the last
     /// change.
-    pub(super) at: Reading,
+    pub(in crate::store) at: Reading,
 }
 
 impl Found {
     /// Reads a document that was found under `key`.
-    pub(super) fn read(key: &str, document: &Document) -> Result<Self, StoreError> {
+    pub(in crate::store) fn read(key: &str, document: &Document) -> Result<Self, StoreError> {
         match document.get("_id") {
             Some(Bson::String(found)) if found == key => {}
             _ => {

@@ -124,7 +124,7 @@ pub(super) fn put_waiting(command: &mut Cmd, channel: &str, waiting: Waiting) {
 }
 
 /// Reads a message about the queue: the number of the watch that it is for, and what it says.
-pub(super) fn told(message: &str) -> Option<(u64, Wake)> {
+pub(in crate::store) fn told(message: &str) -> Option<(u64, Wake)> {
     let (kind, rest) = message.split_once(' ')?;
     let (watch, rest) = rest.split_once(' ')?;
     let wake = match kind {

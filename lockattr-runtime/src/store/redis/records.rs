@@ -46,7 +46,7 @@ fn looked(answer: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading), 
     Ok((entries.collect::<Result<_, _>>()?, reading))
 }
 
-fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
+pub(in crate::store) fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
     let [token, owner, previous, expires, ttl, granted, window, holder] = fields else {
         return Err(unexpected());
     };

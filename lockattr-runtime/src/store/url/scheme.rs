@@ -49,7 +49,7 @@ pub(super) fn setup(reason: impl Into<String>) -> LockError {
 }
 
 /// The URL's scheme, in lower case, and what follows its colon. Fails if no store has that scheme.
-pub(super) fn split(url: &str) -> Result<(String, &str), LockError> {
+pub(in crate::store) fn split(url: &str) -> Result<(String, &str), LockError> {
     if url.starts_with(['"', '\'', '`']) {
         return Err(setup(
             "the URL begins with a quotation mark, which is no part of it; some programs do not take the quotation marks \

@@ -1,0 +1,141 @@
+//! Entry points for the targets in `fuzz/`, compiled only by cargo-fuzz. Each panics if a property is violated.
+//!
+//! Invariant: nothing here connects, resolves a name or creates a file.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::cells::format;
+use super::clock::Reading;
+use super::cluster::Address;
+use super::entry::Entry;
+use super::group::{aging, text};
+use super::mongodb::documents::Found;
+use super::redis::{answers, records};
+use super::step::{Acquire, Force, Release, Renew, Reopen, step};
+use super::url::scheme;
+use super::{
+    EtcdOptions, MongoDbOptions, MySqlOptions, PostgresOptions, RedisOptions, ZooKeeperOptions, sqlite,
+};
+use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
+use crate::time::Moment;
+
+const TTL: Duration = Duration::from_secs(10);
+/// The seeds have live leases at this time.
+const AT: Reading = Reading { now: Moment::from_nanos(5_000), wall: Duration::from_secs(1_700_000_000) };
+/// The owner of a record in the seeds.
+const OWNER: Owner = Owner::from_uuid(Uuid::from_u128(1));
+/// A member of a group in the seeds.
+const MEMBER: Owner = Owner::from_uuid(Uuid::from_u128(2));
+
+/// Parses the URL of any store, and returns the error message if it is rejected.
+#[must_use]
+pub fn url_error(url: &str) -> Option<String> {
+    let (scheme, rest) = match scheme::split(url) {
+        Ok(parts) => parts,
+        Err(error) => return Some(error.to_string()),
+    };
+    match &*scheme {
+        "etcd" | "etcds" => EtcdOptions::new().read(url).err(),
+        "memory" | "quorum" => None,
+        "mongodb" | "mongodb+srv" => MongoDbOptions::new().read(url).err(),
+        "mysql" | "mariadb" => MySqlOptions::new().read(url).err(),
+        "postgres" | "postgresql" => PostgresOptions::new().read(url).err(),
+        "sqlite" => sqlite::read_url(rest).err(),
+        "zookeeper" | "zookeepers" => ZooKeeperOptions::new().read(url).err(),
+        // A Redis store connects on its first request.
+        _ => match RedisOptions::open_url(url) {
+            Ok(Some(_)) => None,
+            Ok(None) => panic!("the parser of `{scheme}:` is not fuzzed; add it here"),
+            Err(error) => Some(error.to_string()),
+        },
+    }
+}
+
+/// The decoded password of an etcd or ZooKeeper URL. The other stores leave decoding to their drivers.
+#[must_use]
+pub fn cluster_password(url: &str) -> Option<String> {
+    Address::read(url, "1")?.user.map(|(_, password)| password)
+}
+
+/// A `Cells` record has a stable round trip, and is still readable after any request.
+pub fn cells_record(bytes: &[u8]) {
+    let Ok(mut written) = format::read(bytes) else { return };
+    let canonical = format::write(&written);
+    let reread = format::read(&canonical).expect("a written record is readable");
+    assert_eq!(format::write(&reread), canonical);
+    // Writing replaces control characters in the host.
+    assert!(reread == written || written.record.holder.host.contains(char::is_control));
+    for record in successors(&reread.record, Reading { now: written.at, ..AT }) {
+        written.record = record;
+        format::read(&format::write(&written)).expect("a changed record is readable");
+    }
+}
+
+/// A group label has a stable round trip, and is still readable after any request.
+pub fn group_label(label: &str) {
+    let Some(group) = text::read(label) else { return };
+    let canonical = text::write(&group);
+    let reread = text::read(&canonical).expect("a written label is readable");
+    assert_eq!(text::write(&reread), canonical);
+    // Writing replaces control characters in hosts and labels.
+    let controls = |text: &str| text.matches(char::is_control).count();
+    assert!(reread == group || controls(&canonical) < controls(label));
+    let holder = Arc::new(Holder::new("", 0, label));
+    let record =
+        Entry { owner: Some(OWNER), expires: Some(AT.now + TTL), ttl: TTL, holder, ..Entry::default() };
+    for Entry { holder, .. } in successors(&record, AT) {
+        assert!(holder.label.is_empty() || text::read(&holder.label).is_some(), "{holder:?}");
+    }
+}
+
+/// Parses the fields of a Redis record, and applies every request to it.
+pub fn redis_record(fields: &[redis::Value]) {
+    if let Ok(record) = records::entry(fields) {
+        successors(&record, AT);
+    }
+}
+
+/// Parses a Pub/Sub message to waiters.
+pub fn redis_message(message: &str) {
+    answers::told(message);
+}
+
+/// Parses the MongoDB document of the key `k`, and applies every request to it.
+pub fn mongodb_record(document: &mongodb::bson::Document) {
+    if let Ok(found) = Found::read("k", document) {
+        successors(&found.entry, found.at);
+    }
+}
+
+/// The record after each kind of request. None may lower its token.
+fn successors(record: &Entry, at: Reading) -> Vec<Entry> {
+    let mut all = Vec::new();
+    let mut apply = |request: &dyn Fn(&mut Entry)| {
+        let mut next = record.clone();
+        request(&mut next);
+        assert!(next.token >= record.token);
+        all.push(next);
+    };
+    let lease = |owner, mode| Lease { mode, waits: TTL, ..Lease::new("k", owner, TTL) };
+    let newcomer = Owner::from_uuid(Uuid::max());
+    for lease in [
+        Lease { once_per: Some(TTL), ..lease(OWNER, Mode::Exclusive) }.unused(),
+        lease(MEMBER, Mode::Shared),
+        lease(newcomer, Mode::Exclusive),
+        lease(newcomer, Mode::Permits(2.try_into().expect("it is not zero"))),
+    ] {
+        apply(&|next| drop(step(next, Acquire(&lease), at)));
+        apply(&|next| drop(step(next, Renew(&lease), at)));
+        apply(&|next| drop(step(next, Release(&lease, Some(TTL)), at)));
+    }
+    let token = FencingToken::new(record.token);
+    apply(&|next| drop(step(next, Force(&"k".into(), token), at)));
+    apply(&|next| drop(step(next, Reopen(token), at)));
+    apply(&|next| _ = aging::end_holds(next, at));
+    apply(&|next| aging::advance(next, at.now, Reading { now: at.now + TTL, ..at }, at.now));
+    record.state(at.now);
+    all
+}
