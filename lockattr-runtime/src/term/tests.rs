@@ -226,3 +226,21 @@ fn a_lease_is_passed_on_with_new_terms_and_the_same_renewal_time() {
     assert_eq!((next.terms, next.entered(), next.stop_at()), (terms, at(5_000), at(35_000)));
     assert_eq!(next.due(at(5_000)), Due::At(at(20_000)));
 }
+
+#[test]
+fn an_early_renewal_counts_from_the_request_and_needs_a_renewing_lease() {
+    for (renews, due) in [(true, 5_000), (false, 53_398)] {
+        let mut term = term(renews, None);
+        term.renew_early(|interval| interval.min(TTL) / 4);
+        assert_eq!(term.due(at(0)), Due::At(at(due)));
+    }
+}
+
+#[test]
+fn a_lease_is_retrying_from_a_failed_renewal_to_a_successful_one() {
+    let mut term = term(true, None);
+    term.renewal_failed(at(20_000), 0);
+    assert!(term.is_retrying());
+    term.renewed(at(21_000), at(21_000), TTL, 0);
+    assert!(!term.is_retrying());
+}
