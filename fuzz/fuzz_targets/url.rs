@@ -6,7 +6,7 @@ use lockattr_runtime::store::fuzzing::{cluster_password, url_error};
 /// Put into the URL only by this target, and only as part of a password.
 const SECRET: &str = "hunter2";
 
-libfuzzer_sys::fuzz_target!(|input: &str| {
+libfuzzer_sys::fuzz_target!(init: hide_password_file(), |input: &str| {
     let url = input.trim();
     if url_error(url).is_some_and(|error| error.contains(SECRET)) || url.to_lowercase().contains(SECRET) {
         return;
@@ -28,4 +28,13 @@ libfuzzer_sys::fuzz_target!(|input: &str| {
 fn assert_hidden(url: &str) {
     let error = url_error(url).unwrap_or_default();
     assert!(!error.contains(SECRET), "{url:?} shows its password: {error}");
+}
+
+/// sqlx reads the user's password file when it parses a PostgreSQL URL without a password.
+fn hide_password_file() {
+    // SAFETY: libFuzzer calls this before it starts any thread.
+    unsafe {
+        std::env::set_var("HOME", "/nonexistent");
+        std::env::remove_var("PGPASSFILE");
+    }
 }
