@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Far more than anything here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Far more than anything here takes, and less than the timeout of a test, which would not name the event.
+const PATIENCE: Duration = Duration::from_secs(45);
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_lockattr");
 

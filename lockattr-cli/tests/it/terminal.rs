@@ -106,8 +106,9 @@ fn the_command_reads_from_it_and_is_suspended_with_it() {
 fn a_command_in_the_background_gets_it_in_the_foreground() {
     let user = User::new();
     let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-    typist.types("lockattr run -k k -- sh -c 'echo $PPID > run; echo $$ > pid; exec cat' &\r");
-    eventually("the command starts", || user.file("pid").exists());
+    typist.types("set -b; lockattr run -k k -- sh -c 'echo $PPID > run; echo $$ > pid; exec cat' &\r");
+    // `fg` resumes only a job that the shell has seen stop.
+    typist.sees("Stopped", 1);
     typist.resumes(user.number("pid"));
     typist.types("three\r");
     typist.sees("three", 2);
