@@ -49,7 +49,7 @@ newer_redis() {
     ci/server.sh redis-server valkey-server
     LOCKATTR_REDIS_SERVER=$servers/redis-server/bin/redis-server waiting redis
     # Valkey counts microseconds by a clock that the tests cannot stop.
-    LOCKATTR_REDIS_SERVER=$servers/valkey-server/bin/valkey-server waiting redis --skip redis_rules
+    LOCKATTR_REDIS_SERVER=$servers/valkey-server/bin/valkey-server waiting redis --skip redis::rules
 }
 
 # What would be published: the files of each crate, built from its package alone, with every feature. A crate that

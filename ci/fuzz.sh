@@ -12,7 +12,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
-PATH=$PATH:$servers/bin
 if ! has c++; then install g++; fi
 if ! has cargo-fuzz; then cargo install --locked --root "$servers" cargo-fuzz@0.13.2; fi
 

@@ -8,12 +8,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
-PATH=$PATH:$servers/bin
 if ! has cargo-mutants; then cargo install --locked --root "$servers" cargo-mutants@27.1.0; fi
 
 # cargo-mutants succeeds if a pattern matches nothing, which would hide a renamed module.
 files=$(cargo mutants --package lockattr-runtime --list-files)
-for module in step group term retry; do
+for module in ops group validity cleanup retry; do
     if ! grep -qE "/$module(/mod)?\.rs$" <<<"$files"; then
         echo "there is no module \`$module\`; update .cargo/mutants.toml and this script" >&2
         exit 1

@@ -26,7 +26,7 @@ use crate::exit::Failure;
 fn main() -> ExitCode {
     let given: Vec<OsString> = std::env::args_os().collect();
     match Inner::try_parse_from(&given) {
-        Ok(Inner::Child(child)) => return run::helper::become_command(&child),
+        Ok(Inner::Child(child)) => return run::exec::become_command(&child),
         Ok(Inner::Watchdog) => return run::watchdog::watch(),
         Err(_) => {}
     }

@@ -14,9 +14,9 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{FnArg, ReturnType, Signature};
 
-use crate::arguments::{self, lints_of_argument};
 use crate::item::{Form, Item, braced};
 use crate::output;
+use crate::params::{self, lints_of_argument};
 use crate::plan::{Key, OnBusy, OnError, Plan, Rendered, Setting};
 use crate::value::Amount;
 
@@ -27,7 +27,7 @@ pub(crate) fn expand(plan: &Plan) -> TokenStream {
     let block = match &plan.item.form {
         Form::Async => locked(plan, &output, &async_body(plan, &output)),
         Form::Boxed { pin, future, .. } => {
-            let future = arguments::with_uses(future.clone(), &plan.used);
+            let future = params::with_uses(future.clone(), &plan.used);
             let span = Span::mixed_site();
             let block = braced(locked(plan, &output, &future), body);
             quote_spanned!(span=> #pin(async move #block))
@@ -171,7 +171,7 @@ fn busy(plan: &Plan, output: &TokenStream) -> TokenStream {
 fn async_body(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
-    let rebound = plan.item.bindings.iter().map(|binding| arguments::rebound(binding, &plan.used));
+    let rebound = plan.item.bindings.iter().map(|binding| params::rebound(binding, &plan.used));
     // The first type that the compiler sees in the block is the declared one. So coercions, inference and the
     // places of errors are the same as without the attribute.
     let declared = (!plan.never_returns()).then(|| {

@@ -1,22 +1,22 @@
 //! The attribute of lockattr. Use the `lockattr` crate, which re-exports it.
 
-mod args;
-mod arguments;
+mod attr;
 mod diag;
-mod elsewhere;
 mod expand;
 mod item;
 mod key;
 mod key_macro;
 mod names;
 mod output;
+mod params;
 mod plan;
+mod suggest;
 mod value;
 
 use proc_macro::TokenStream;
 use proc_macro2::TokenStream as TokenStream2;
 
-use crate::args::Args;
+use crate::attr::Args;
 use crate::diag::Errors;
 use crate::item::Item;
 use crate::plan::Plan;

@@ -4,25 +4,22 @@
 
 #[cfg(feature = "testing")]
 pub mod conformance;
-mod env;
 mod error;
 mod fence;
 mod held;
-mod keeper;
 mod key;
 pub mod lease;
 mod lock;
+mod macro_support;
 mod observe;
 mod options;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 mod pin;
-mod process;
 mod registry;
-mod run;
-#[cfg(feature = "testing")]
-mod sim;
+mod rt;
 pub mod store;
-mod term;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod time;
 
 pub use error::{LockError, Locked, LossCause, Step, UsedWindow};
@@ -32,16 +29,14 @@ pub use lock::{
     Blocking, Check, CheckOutcome, Guard, LockBuilder, Locker, Scope, SelfTest, current, holds, shutdown,
     unit,
 };
+#[doc(hidden)]
+pub use macro_support::private as __private;
 pub use options::{LockOptions, OnLost, Wait};
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub use pin::PinTransaction;
 pub use registry::{install, installed};
-#[doc(hidden)]
-pub use run::private as __private;
 #[cfg(feature = "testing")]
-pub use run::testing;
-#[cfg(feature = "testing")]
-pub use sim::SimMachine;
+pub use testing::sim::SimMachine;
 pub use time::Moment;
 
 // The drivers whose types stand in the API, in the version that fits.

@@ -4,7 +4,7 @@ use std::sync::{PoisonError, RwLock};
 
 use crate::error::{LockError, Locked};
 use crate::lock::Locker;
-use crate::process::OfProcess;
+use crate::rt::fork::OfProcess;
 
 static INSTALLED: OfProcess<RwLock<Option<Locker>>> = OfProcess::new();
 

@@ -129,7 +129,7 @@ fn transfer_keeps_the_sum_on_sqlite() {
 #[cfg(all(unix, feature = "postgres", feature = "testing"))]
 #[test]
 fn transfer_keeps_the_sum_on_postgres() {
-    let url = crate::stores::postgres_server::shared();
+    let url = crate::stores::postgres::server::shared();
     transfers(&example("transfer").arg(url).output().expect("the example starts"));
 }
 

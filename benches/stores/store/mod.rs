@@ -7,11 +7,17 @@ pub(crate) mod mongodb;
 pub(crate) mod mysql;
 pub(crate) mod postgres;
 pub(crate) mod redis;
-mod sql;
+pub(crate) mod sql;
 pub(crate) mod sqlite;
 
-mod entry {
-    pub(crate) const LARGEST_TOKEN: u64 = (1 << 53) - 1;
+mod support {
+    pub(super) use super::sql;
+}
+
+mod rules {
+    pub(super) mod entry {
+        pub(crate) const LARGEST_TOKEN: u64 = (1 << 53) - 1;
+    }
 }
 
 use lockattr::lease::Lease;

@@ -5,7 +5,7 @@ use ::mongodb::options::{Acknowledgment, CollectionOptions, ReturnDocument, Writ
 use ::mongodb::{Client, Collection, error};
 use lockattr::lease::Lease;
 
-#[path = "../../../lockattr-runtime/src/store/mongodb/pipelines.rs"]
+#[path = "../../../lockattr-runtime/src/store/backend/mongodb/queries.rs"]
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod pipelines;
 

@@ -3,7 +3,7 @@
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlRow};
 use sqlx::{ConnectOptions as _, Executor as _, Row as _};
 
-#[path = "../../../lockattr-runtime/src/store/mysql/statements.rs"]
+#[path = "../../../lockattr-runtime/src/store/backend/mysql/queries.rs"]
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod statements;
 

@@ -3,7 +3,7 @@
 use sqlx::postgres::{PgConnectOptions, PgRow, Postgres};
 use sqlx::{ConnectOptions as _, Row as _};
 
-#[path = "../../../lockattr-runtime/src/store/postgres/statements.rs"]
+#[path = "../../../lockattr-runtime/src/store/backend/postgres/queries.rs"]
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod statements;
 

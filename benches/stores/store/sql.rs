@@ -6,7 +6,7 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, Database, Executor};
 use tokio::sync::Mutex;
 
-#[path = "../../../lockattr-runtime/src/store/sql/table.rs"]
+#[path = "../../../lockattr-runtime/src/store/support/sql/table.rs"]
 #[allow(dead_code, unused_imports, reason = "the runtime uses the rest")]
 mod table;
 pub(in crate::store) use table::Table;

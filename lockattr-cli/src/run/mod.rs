@@ -3,12 +3,12 @@
 //! Invariant: the lock is given back after all processes of the job have ended, on every way out.
 
 mod child;
-pub(crate) mod helper;
-mod hold;
+pub(crate) mod exec;
 mod job;
 mod nested;
 mod report;
 pub(crate) mod signals;
+mod supervise;
 pub(crate) mod terminal;
 mod wait;
 pub(crate) mod watchdog;
@@ -21,10 +21,10 @@ use lockattr::lease::{FencingToken, Holder};
 use lockattr::{Guard, LockError, Locker, Moment};
 use rustix::process::Signal;
 
-use self::helper::refuse_missing;
-use self::hold::{Ended, hold};
+use self::exec::refuse_missing;
 use self::report::{Ending, Facts, Outcome, Say, object};
 use self::signals::Signals;
+use self::supervise::{Ended, hold};
 use self::terminal::Terminal;
 use self::wait::{Unlocked, acquire, is_settled};
 use crate::args::{Run, StoreArguments};

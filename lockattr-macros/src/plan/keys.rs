@@ -4,7 +4,7 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote};
 use syn::{Expr, ExprMacro, Index, LitStr};
 
-use crate::args::{Args, Given, Value};
+use crate::attr::{Args, Given, Value};
 use crate::diag::Errors;
 use crate::key::{Field, Root, Template};
 use crate::names::Names;

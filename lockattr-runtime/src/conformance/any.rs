@@ -9,7 +9,7 @@ use super::steps::Steps;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
-use crate::store::erased::{ErasedStore, erase};
+use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::{Audit, Feature, Store, StoreError, TtlRange, Watch};
 
 /// A store whose type is not known.

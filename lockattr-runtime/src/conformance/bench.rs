@@ -11,7 +11,8 @@ use std::time::Duration;
 use super::any::AnyStore;
 use super::steps::Steps;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, Owner, RecordState};
-use crate::store::{Boxed, Feature, Store};
+use crate::rt::future::Boxed;
+use crate::store::{Feature, Store};
 use crate::time::Moment;
 
 /// How long a case waits for something that must happen, beyond the time that it takes by itself.

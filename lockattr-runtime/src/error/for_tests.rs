@@ -4,8 +4,7 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{LockError, Locked, LossCause, Step};
-use crate::store::StoreError;
+use super::{LockError, Locked, LossCause, Step, StoreError};
 
 /// Errors for tests of code that handles them.
 ///

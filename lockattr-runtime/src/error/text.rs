@@ -6,9 +6,8 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::{Locked, REOPENING, Step, UsedWindow};
+use super::{Locked, REOPENING, Step, StoreError, UsedWindow};
 use crate::lease::Holder;
-use crate::store::StoreError;
 
 pub(super) fn busy(
     locked: &Locked,

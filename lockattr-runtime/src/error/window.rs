@@ -4,8 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
+use super::StoreError;
 use super::text::causes;
-use crate::store::StoreError;
 
 /// The unsupported feature of a store that cannot reopen windows.
 pub(crate) const REOPENING: &str = "reopening `once_per` windows";

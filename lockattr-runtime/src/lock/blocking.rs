@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::builder::LockBuilder;
 use super::guard::Guard;
 use super::locker::Locker;
+use super::on_busy::unless_taken;
 use super::scope::{self, Frame};
-use super::taken::unless_taken;
 use crate::error::{LockError, Locked};
 use crate::held::Held;
 

@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use tracing::{Instrument as _, Span};
 
-use super::hand_over;
-use super::owned::OwnedLease;
+use super::engine::claim::OwnedLease;
+use super::engine::handoff;
+use super::engine::shared::Shared;
 use super::scope::Frame;
-use super::shared::Shared;
 use crate::error::{LockError, Locked, LossCause, Step};
+use crate::held::validity::Standing;
 use crate::held::{Held, Hold, first};
 use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
-use crate::term::Standing;
 
 /// Holds a lock, or several as one, until it is released or dropped.
 ///
@@ -260,7 +260,7 @@ impl Guard {
 
     /// Ends this guard. If it was the last, dropping what it returns gives the lock back.
     fn end(&self) -> Option<OwnedLease> {
-        self.hold.guards.leave(self.number).then(|| hand_over::end(&self.shared, &self.hold)).flatten()
+        self.hold.guards.leave(self.number).then(|| handoff::end(&self.shared, &self.hold)).flatten()
     }
 }
 

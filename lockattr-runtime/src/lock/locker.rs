@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::shared::Shared;
-use crate::env::{Env, Machine};
+use super::engine::shared::Shared;
 use crate::error::{LockError, Step};
 use crate::held::Held;
 use crate::key;
-use crate::store::erased::{ErasedStore, erase};
-use crate::store::{Audit, Finding, Level, Store};
+use crate::rt::env::{Env, Machine};
+use crate::store::contract::erased::{ErasedStore, erase};
+use crate::store::contract::{Audit, Finding, Level, Store};
 
 /// Longest prefix, in bytes.
 const LONGEST_PREFIX: usize = 128;
@@ -84,7 +84,7 @@ impl Locker {
     /// The error lists the URLs that are known. [`LockError::Store`] if the store cannot be opened or
     /// reached. Neither error ever shows a password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
-        let mut locker = Self::on(crate::store::connect(url).await?, Arc::new(Machine::new()));
+        let mut locker = Self::on(crate::store::connect::connect(url).await?, Arc::new(Machine::new()));
         let findings = locker.audit().await?.findings;
         for finding in &findings {
             let store = locker.shared.store.name();
@@ -227,7 +227,7 @@ impl Locker {
         }
     }
 
-    pub(super) fn store_error(&self, what: &str, step: Step, source: crate::store::StoreError) -> LockError {
+    pub(super) fn store_error(&self, what: &str, step: Step, source: crate::error::StoreError) -> LockError {
         LockError::of_store(what, step, self.shared.store.name(), source)
     }
 }

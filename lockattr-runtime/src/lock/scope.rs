@@ -9,8 +9,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::error::Locked;
+use crate::held::validity::Standing;
 use crate::held::{Held, Hold};
-use crate::term::Standing;
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
@@ -196,12 +196,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::env::{Env, Machine};
+    use crate::held::validity::{LeaseState, Term, Terms};
     use crate::held::{Grant, Origin};
     use crate::lease::{FencingToken, Lease, Owner};
+    use crate::rt::env::{Env, Machine};
     use crate::store::MemoryStore;
-    use crate::store::erased::{ErasedStore, erase};
-    use crate::term::{LeaseState, Term, Terms};
+    use crate::store::contract::erased::{ErasedStore, erase};
 
     fn store() -> Arc<dyn ErasedStore> {
         erase(MemoryStore::new())

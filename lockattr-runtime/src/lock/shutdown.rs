@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::leases::Leases;
+use super::engine::shared::{RELEASE_TIMEOUT, Shared, either};
 use super::locker::Locker;
-use super::shared::{RELEASE_TIMEOUT, Shared, either};
+use super::state::table::Leases;
 use crate::error::LossCause;
 use crate::held::Held;
 use crate::time::Moment;

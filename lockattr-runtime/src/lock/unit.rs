@@ -10,11 +10,11 @@ use std::task::Poll;
 
 use tokio::sync::Notify;
 
+use super::acquire::request;
 use super::builder::LockBuilder;
+use super::engine::shared::until;
 use super::guard::Guard;
-use super::request;
 use super::scope::{self, Frame, Keeps};
-use super::shared::until;
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 
-use crate::process::OfProcess;
+use crate::rt::fork::OfProcess;
 use crate::time::Moment;
 
 /// By store and template.

@@ -9,7 +9,7 @@ use tracing::warn;
 
 use crate::error::Locked;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Record, RecordState};
-use crate::store::erased::ErasedStore;
+use crate::store::contract::erased::ErasedStore;
 
 /// How long the store may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use self::transaction::PinTransaction;
-use crate::error::{LockError, LossCause, Step};
+use crate::error::{LockError, LossCause, Step, StoreError};
 use crate::held::{Held, IsKept};
 use crate::lease::{Mode, RecordState};
-use crate::store::{Pins, StoreError};
+use crate::store::contract::pin::Pins;
 
 /// Checks in the transaction that all leases are held, and keeps them held until it ends.
 async fn pin<S: Pins>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {

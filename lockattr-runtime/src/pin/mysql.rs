@@ -5,7 +5,7 @@ use sqlx::mysql::MySqlTransaction;
 use super::transaction::{self, PinTransaction, Transaction};
 use crate::error::LockError;
 use crate::held::Held;
-use crate::store::MySqlStore;
+use crate::store::backend::mysql::MySqlStore;
 
 impl PinTransaction for MySqlTransaction<'_> {}
 

@@ -5,7 +5,8 @@ use sqlx::postgres::PgTransaction;
 use super::transaction::{self, PinTransaction, Transaction};
 use crate::error::LockError;
 use crate::held::Held;
-use crate::store::{PostgresStore, Store as _};
+use crate::store::backend::postgres::PostgresStore;
+use crate::store::contract::Store as _;
 
 impl PinTransaction for PgTransaction<'_> {}
 

@@ -5,7 +5,7 @@ use sqlx::sqlite::SqliteTransaction;
 use super::transaction::{self, PinTransaction, Transaction};
 use crate::error::LockError;
 use crate::held::Held;
-use crate::store::SqliteStore;
+use crate::store::backend::sqlite::SqliteStore;
 
 impl PinTransaction for SqliteTransaction<'_> {}
 

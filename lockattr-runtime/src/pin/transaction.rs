@@ -6,7 +6,7 @@ use std::future::Future;
 
 use crate::error::LockError;
 use crate::held::Held;
-use crate::store::Pins;
+use crate::store::contract::pin::Pins;
 
 /// A transaction that can pin a lock, see [`Held::pin`]: one of sqlx, in PostgreSQL, MySQL or SQLite.
 #[diagnostic::on_unimplemented(

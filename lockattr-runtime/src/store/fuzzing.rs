@@ -7,18 +7,21 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::cells::format;
-use super::clock::Reading;
-use super::cluster::Address;
-use super::entry::Entry;
-use super::group::{aging, text};
-use super::mongodb::documents::Found;
-use super::redis::{answers, records};
-use super::step::{Acquire, Force, Release, Renew, Reopen, step};
-use super::url::scheme;
-use super::{
-    EtcdOptions, MongoDbOptions, MySqlOptions, PostgresOptions, RedisOptions, ZooKeeperOptions, sqlite,
-};
+use super::adapter::cells::format;
+use super::backend::etcd::EtcdOptions;
+use super::backend::mongodb::MongoDbOptions;
+use super::backend::mongodb::codec::Found;
+use super::backend::mysql::MySqlOptions;
+use super::backend::postgres::PostgresOptions;
+use super::backend::redis::{RedisOptions, codec, records};
+use super::backend::sqlite;
+use super::backend::zookeeper::ZooKeeperOptions;
+use super::connect::scheme;
+use super::rules::clock::Reading;
+use super::rules::entry::Entry;
+use super::rules::group::{aging, text};
+use super::rules::ops::{Acquire, Force, Release, Renew, Reopen, step};
+use super::support::cluster::Address;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
 use crate::time::Moment;
 
@@ -100,7 +103,7 @@ pub fn redis_record(fields: &[redis::Value]) {
 
 /// Parses a Pub/Sub message to waiters.
 pub fn redis_message(message: &str) {
-    answers::told(message);
+    codec::told(message);
 }
 
 /// Parses the MongoDB document of the key `k`, and applies every request to it.

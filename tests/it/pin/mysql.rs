@@ -10,11 +10,11 @@ use sqlx::mysql::{MySqlPool, MySqlPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::lock;
-use crate::stores::mysql_server;
+use crate::stores::mysql::server;
 
 /// A pool, and a store on a table for this test alone.
 async fn open(test: &str) -> (MySqlPool, MySqlStore) {
-    let pool = MySqlPoolOptions::new().max_connections(20).connect(&mysql_server::shared()).await.unwrap();
+    let pool = MySqlPoolOptions::new().max_connections(20).connect(&server::shared()).await.unwrap();
     let options = Options::new().table(&format!("pin_{test}")).unwrap();
     let store = options.from_pool(&pool);
     store.migrate().await.unwrap();

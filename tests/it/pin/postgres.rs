@@ -11,11 +11,11 @@ use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::{is_elsewhere, lock, overtake};
 use crate::servers::{self, postgres::PgBouncer};
-use crate::stores::postgres_server;
+use crate::stores::postgres::server;
 
 /// A pool, and a store on a table for this test alone.
 async fn open(test: &str) -> (PgPool, PostgresStore) {
-    let pool = PgPoolOptions::new().max_connections(20).connect(&postgres_server::shared()).await.unwrap();
+    let pool = PgPoolOptions::new().max_connections(20).connect(&server::shared()).await.unwrap();
     let options = Options::new().table(&format!("pin_{test}")).unwrap();
     let store = options.from_pool(&pool);
     store.migrate().await.unwrap();
@@ -150,7 +150,7 @@ async fn an_old_snapshot_is_reported() {
 
 #[tokio::test]
 async fn a_proxy_that_lends_connections_changes_nothing() {
-    let server = postgres_server::Server::start(&["fsync=off"]);
+    let server = server::Server::start(&["fsync=off"]);
     server.store().await;
     server.tell("create table counter (n int); insert into counter values (0)").await;
     let proxy = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();

@@ -17,7 +17,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
 
 use super::MINUTE;
 use crate::children::{Running, put, wait_for};
-use crate::stores::{mysql_server, postgres_server};
+use crate::stores::{mysql, postgres};
 
 const PART: &str = "LOCKATTR_TEST_PIN";
 const EXPIRES: Duration = Duration::from_secs(1);
@@ -62,8 +62,8 @@ impl Database {
     async fn make(kind: &str) -> (tempfile::TempDir, Self) {
         let directory = tempfile::Builder::new().prefix(&format!("pin-{kind}-")).tempdir().unwrap();
         match kind {
-            "postgres" => fs::write(directory.path().join("url"), postgres_server::shared()).unwrap(),
-            "mysql" => fs::write(directory.path().join("url"), mysql_server::shared()).unwrap(),
+            "postgres" => fs::write(directory.path().join("url"), postgres::server::shared()).unwrap(),
+            "mysql" => fs::write(directory.path().join("url"), mysql::server::shared()).unwrap(),
             _ => {}
         }
         let database = Self::open(directory.path()).await;

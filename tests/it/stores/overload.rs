@@ -14,7 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::common::{TTL, eventually, lease, take};
-use super::{mongodb_server, mysql_server, postgres_server, redis_server};
 
 const EXPIRES: Duration = Duration::from_secs(8);
 
@@ -71,21 +70,21 @@ async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
 
 #[tokio::test]
 async fn postgres_rejects_the_excess() {
-    let server = postgres_server::Server::start(&["fsync=off"]);
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
     server.store().await;
     overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16), EXPIRES).await;
 }
 
 #[tokio::test]
 async fn mysql_rejects_the_excess() {
-    let server = mysql_server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
+    let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
     overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16), EXPIRES).await;
 }
 
 #[tokio::test]
 async fn mongodb_rejects_the_excess() {
-    let server = mongodb_server::Server::start();
+    let server = super::mongodb::server::Server::start();
     // Creates the collection.
     take(&server.store().await, &lease("first")).await;
     let url = format!("{}&maxPoolSize=4", server.url());
@@ -95,7 +94,7 @@ async fn mongodb_rejects_the_excess() {
 
 #[tokio::test]
 async fn redis_rejects_the_excess() {
-    let server = redis_server::Server::start_with_port(&[]);
+    let server = super::redis::server::Server::start_with_port(&[]);
     // Loads the scripts, which would otherwise take up the link for seconds.
     let store = server.store().await;
     let warm_up = (0..500).map(|n| {
@@ -153,25 +152,25 @@ fn pausing(server: &crate::servers::Server) -> impl AsyncFnMut(bool) {
 
 #[tokio::test]
 async fn postgres_drops_cancelled_requests() {
-    let server = postgres_server::Server::start(&["fsync=off"]);
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
     only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
 }
 
 #[tokio::test]
 async fn mysql_drops_cancelled_requests() {
-    let server = mysql_server::Server::start(&[]);
+    let server = super::mysql::server::Server::start(&[]);
     only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
 }
 
 #[tokio::test]
 async fn mongodb_drops_cancelled_requests() {
-    let server = mongodb_server::Server::start();
+    let server = super::mongodb::server::Server::start();
     only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
 }
 
 #[tokio::test]
 async fn redis_drops_cancelled_requests() {
-    let server = redis_server::Server::start(&[]);
+    let server = super::redis::server::Server::start(&[]);
     let stall = async |stalls| if stalls { server.pause() } else { server.resume() };
     only_the_release_outlives_its_caller(&server.store().await, 20_000, stall).await;
 }

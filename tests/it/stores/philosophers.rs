@@ -87,7 +87,7 @@ async fn philosophers_dine_over_sqlite() {
 #[cfg(all(unix, feature = "redis"))]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn philosophers_dine_over_redis() {
-    let server = super::redis_server::Server::start(&[]);
+    let server = super::redis::server::Server::start(&[]);
     dine(server.store().await, 10).await;
 }
 

@@ -4,7 +4,7 @@ use lockattr::lease::{Lease, Owner};
 use lockattr::store::{SqliteStore, Store};
 
 use super::common::{TTL, take, why};
-use super::mysql_server::Server;
+use super::mysql::server::Server;
 
 async fn is_not_free_after(store: &impl Store, damage: impl Future) {
     let lease = || Lease::new("job", Owner::random(), TTL);

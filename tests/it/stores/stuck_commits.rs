@@ -4,7 +4,6 @@ use lockattr::store::{MySqlStore, PostgresStore, Store};
 use tokio::task::JoinSet;
 
 use super::common::{eventually, lease, take, why};
-use super::{mysql_server, postgres_server};
 
 /// `fresh` stands for a process that starts during the outage.
 async fn no_further_session_is_left_waiting<S: Store + Clone>(
@@ -32,7 +31,7 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
 
 #[tokio::test]
 async fn postgres_sessions_are_bounded() {
-    let server = postgres_server::Server::start(&[
+    let server = super::postgres::server::Server::start(&[
         "fsync=off", "synchronous_standby_names=away", "synchronous_commit=local",
     ]);
     let stores = [server.store().await, PostgresStore::connect(&server.url()).await.unwrap()];
@@ -55,7 +54,8 @@ async fn postgres_sessions_are_bounded() {
 
 #[tokio::test]
 async fn mariadb_sessions_are_bounded() {
-    let server = mysql_server::Server::start(&["log-bin=binlog", "rpl-semi-sync-master-timeout=3600000"]);
+    let server =
+        super::mysql::server::Server::start(&["log-bin=binlog", "rpl-semi-sync-master-timeout=3600000"]);
     let stores = [server.store().await, MySqlStore::connect(&server.url()).await.unwrap()];
     let set_away = async |is_away| {
         server.tell(&format!("set global rpl_semi_sync_master_enabled = {is_away}")).await;

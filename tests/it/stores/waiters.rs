@@ -53,7 +53,7 @@ async fn until(what: &str, wanted: i64, mut count: impl AsyncFnMut() -> i64) {
 #[cfg(feature = "redis")]
 #[tokio::test]
 async fn redis_has_one_subscription_of_a_process_and_none_after_it() {
-    let server = super::redis_server::Server::start(&[]);
+    let server = super::redis::server::Server::start(&[]);
     let locker = Locker::new(server.store().await);
     let subscribed = async || {
         let (_, count): (String, i64) = server.ask(&["PUBSUB", "NUMSUB", "lockattr:freed:0"]);
@@ -75,7 +75,7 @@ async fn redis_has_one_subscription_of_a_process_and_none_after_it() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn postgres_has_one_listener_of_a_process_and_none_after_it() {
-    let server = super::postgres_server::Server::start(&["fsync=off"]);
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
     let locker = Locker::new(server.notifying_store().await);
     wait_in_every_way(&locker).await;
     until("listeners", 1, async || server.listeners().await).await;

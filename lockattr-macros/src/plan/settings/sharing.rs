@@ -2,7 +2,7 @@
 
 use syn::Expr;
 
-use crate::args::Args;
+use crate::attr::Args;
 use crate::diag::Errors;
 use crate::plan::{Setting, expr, one_of};
 use crate::value;

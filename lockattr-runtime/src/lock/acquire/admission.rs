@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::Acquisition;
-use crate::lock::flow::{Load, Rate};
-use crate::lock::retry::{Answer, drawn};
-use crate::lock::upkeep;
-use crate::store::StoreError;
-use crate::term::Term;
+use crate::error::StoreError;
+use crate::held::validity::Term;
+use crate::lock::engine::renewal;
+use crate::lock::state::flow::{Load, Rate};
+use crate::lock::state::retry::{Answer, drawn};
 use crate::time::Moment;
 
 const REMEDY: &str = "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
@@ -46,7 +46,7 @@ impl Acquisition<'_> {
                 ready.notified().await;
             }
             let sent = shared.env.now();
-            upkeep::renew_all(shared, leases).await.inspect(|_| slot.succeeded(sent, shared.env.now()))
+            renewal::renew_all(shared, leases).await.inspect(|_| slot.succeeded(sent, shared.env.now()))
         };
         let response = shared.within(timeout, pin!(renewal)).await;
         let error = match (response, self.overload(shared.env.now())) {

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Holder, Lease, Mode, Remark, Waiting};
-use crate::lock::queue::{Obstacle, Seen, Window};
-use crate::lock::retry::{Answer, News};
-use crate::lock::shared::Shared;
-use crate::store::{Feature, StoreError};
+use crate::lock::engine::shared::Shared;
+use crate::lock::state::retry::{Answer, News};
+use crate::lock::state::waiters::{Obstacle, Seen, Window};
+use crate::store::contract::Feature;
 use crate::time::Moment;
 
 /// What the store said to one attempt; `None` if it said nothing in time.

@@ -6,15 +6,14 @@
 use std::sync::Arc;
 
 use super::Acquisition;
-use crate::error::{LockError, Step, window_may_be_used};
+use crate::error::{LockError, Step, StoreError, window_may_be_used};
 use crate::held::Grant;
 use crate::lease::Mode;
+use crate::lock::engine::claim::OwnedLease;
 use crate::lock::guard::Guard;
-use crate::lock::owned::OwnedLease;
-use crate::lock::retry::Reason;
+use crate::lock::state::retry::Reason;
 use crate::observe;
 use crate::options::Wait;
-use crate::store::StoreError;
 
 impl Acquisition<'_> {
     /// Makes the guard for a lease that the store granted, or that another task passed on.

@@ -14,16 +14,16 @@ use tokio::sync::Notify;
 use super::Acquisition;
 use crate::error::LockError;
 use crate::held::Grant;
+use crate::held::validity::Terms;
 use crate::lease::{Holder, Mode};
-use crate::lock::hints;
-use crate::lock::leases::Offer;
-use crate::lock::owned::OwnedLease;
-use crate::lock::queue::{Line, Obstacle, QUIET, Seen};
-use crate::lock::retry::{Answer, Reason, full_jitter};
-use crate::lock::shared::{Shared, either, until};
+use crate::lock::engine::claim::OwnedLease;
+use crate::lock::engine::shared::{Shared, either, until};
+use crate::lock::engine::wakeups;
+use crate::lock::state::retry::{Answer, Reason, full_jitter};
+use crate::lock::state::table::Offer;
+use crate::lock::state::waiters::{Line, Obstacle, QUIET, Seen};
 use crate::options::Wait;
-use crate::store::Feature;
-use crate::term::Terms;
+use crate::store::contract::Feature;
 use crate::time::Moment;
 
 /// How long a release may take before its key counts as busy for this process too.
@@ -95,7 +95,7 @@ impl Acquisition<'_> {
             .map_err(|waiting| LockError::QueueFull { locked: request.names[0].clone(), waiting })?;
         let ticket = Ticket { shared: Arc::clone(shared), line, number, wake };
         shared.tell_waiting();
-        hints::start(shared);
+        wakeups::start(shared);
         let deadline = match request.options.wait {
             Wait::AtMost(limit) => request.started + limit,
             Wait::Forever => Moment::NEVER,

@@ -8,7 +8,7 @@ use super::LockBuilder;
 use crate::error::LockError;
 use crate::held::Held;
 use crate::lock::guard::Guard;
-use crate::lock::taken::unless_taken;
+use crate::lock::on_busy::unless_taken;
 
 impl LockBuilder {
     /// Takes the lock. If the future is dropped before it is ready, nothing stays held.

@@ -9,9 +9,9 @@ use super::network::{Answer, Network};
 use super::system::{Bounds, far};
 use super::variants::Rules;
 use crate::error::LossCause;
+use crate::held::validity::{LeaseState, Standing, Term};
 use crate::lease::{Owner, Released};
-use crate::lock::retry::{Answer as Attempt, News, Next, Retry};
-use crate::term::{LeaseState, Standing, Term};
+use crate::lock::state::retry::{Answer as Attempt, News, Next, Retry};
 use crate::time::Moment;
 
 /// An owner, as the model writes it: `number` counts the owners that a client has drawn.

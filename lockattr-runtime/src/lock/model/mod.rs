@@ -1,9 +1,9 @@
 //! The rules of the core, tried in every order of events within bounds: a model of two clients of one key.
 //!
-//! **Real** are the state machines [`Retry`](super::retry::Retry), [`LeaseState`](crate::term::LeaseState) and
-//! [`Term`](crate::term::Term), and the rules of the store in `store/step.rs`, its queue among them. **Written again**
-//! for the model is the code between them: that a renewal is dropped before the release is sent (`owned/release.rs`),
-//! and that one renewal is on its way at a time (`upkeep.rs`).
+//! **Real** are the state machines [`Retry`](super::state::retry::Retry), [`LeaseState`](crate::held::validity::LeaseState) and
+//! [`Term`](crate::held::validity::Term), and the rules of the store in `rules::ops`, its queue among them. **Written again**
+//! for the model is the code between them: that a renewal is dropped before the release is sent (`claim::release`),
+//! and that one renewal is on its way at a time (`engine::renewal`).
 //!
 //! Anything that waits for a timer or an answer may go on at any moment. A pause between attempts ends at once (a hint) or
 //! never. An answer is given up at once (an error) or never. A renewal is sent as soon as it is due or much later.

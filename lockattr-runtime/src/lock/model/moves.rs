@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::client::{Body, Client, Phase};
 use super::network::{Message, Network};
 use super::system::{Bounds, far};
-use crate::lock::retry::Retry;
+use crate::held::validity::{Due, LeaseState, Standing, Terms};
+use crate::lock::state::retry::Retry;
 use crate::options::Wait;
-use crate::term::{Due, LeaseState, Standing, Terms};
 use crate::time::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

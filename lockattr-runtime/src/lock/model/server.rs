@@ -1,6 +1,6 @@
 //! The store and the register, and a witness that remembers what the store has promised.
 //!
-//! The store is one record and the real rules of `store/step.rs` on it. The register is the resource behind the
+//! The store is one record and the real rules of `rules::ops` on it. The register is the resource behind the
 //! lock. The witness believes answers, not the record, so it notices a store that forgets a lease or cuts it
 //! short.
 
@@ -11,9 +11,9 @@ use super::client::{Name, Turn};
 use super::network::Answer;
 use super::variants::Rules;
 use crate::lease::{Acquired, Lease, Released, Renewed, Waiting};
-use crate::store::clock::Reading;
-use crate::store::entry::Entry;
-use crate::store::step::{Acquire, Join, News, step};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::store::rules::ops::{Acquire, Join, News, step};
 use crate::time::Moment;
 
 /// How long a place in the queue is kept, which is longer than the model goes.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use super::network::Answer;
 use super::system::{TICK, moment};
 use crate::lease::{Lease, Released, Renewed};
-use crate::store::clock::Reading;
-use crate::store::entry::Entry;
-use crate::store::step::{News, Release, Renew, step};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::store::rules::ops::{News, Release, Renew, step};
 use crate::time::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

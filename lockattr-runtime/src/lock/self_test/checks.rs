@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::probe::{Grant, Probe, Stop, join_all};
 use crate::lease::{Released, Renewed};
-use crate::store::Boxed;
+use crate::rt::future::Boxed;
 
 pub(super) type Run = for<'a> fn(&'a Probe<'a>) -> Boxed<'a, Result<(), Stop>>;
 

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::error::causes;
+use crate::error::{StoreError, causes};
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Released, Renewed};
 use crate::lock::locker::Locker;
-use crate::store::{Boxed, Feature, StoreError};
+use crate::rt::future::Boxed;
+use crate::store::contract::Feature;
 use crate::time::Moment;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

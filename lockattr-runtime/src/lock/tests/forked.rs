@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{SECOND, is_taken, store};
-use crate::env::Environment;
 use crate::lease::Owner;
-use crate::store::Boxed;
-use crate::store::erased::erase;
+use crate::rt::env::Environment;
+use crate::rt::future::Boxed;
+use crate::store::contract::erased::erase;
 use crate::{LockError, Locker, Moment, SimMachine};
 
 /// An environment whose threads stay behind in a parent process once it is a fork.

@@ -25,7 +25,7 @@ impl Transaction {
         let this = Self(Arc::new(Mutex::new(Says::Open)));
         for hold in held.holds() {
             let this = this.clone();
-            let asked = move |_| -> crate::store::Boxed<'static, _> {
+            let asked = move |_| -> crate::rt::future::Boxed<'static, _> {
                 let says = *this.0.lock().expect("no panic");
                 Box::pin(async move {
                     match says {

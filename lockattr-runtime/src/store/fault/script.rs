@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::store::Feature;
+use crate::store::contract::Feature;
 
 /// A kind of request to a store, as [`Faults`] name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,0 +1,186 @@
+//! First stage: reads the attribute's tokens into its arguments, with their spans.
+//!
+//! Invariant: every known argument that was written is in its slot, right or wrong. So no argument that was
+//! given is later reported as missing.
+
+use proc_macro2::{Ident, Span, TokenStream, TokenTree};
+use syn::ext::IdentExt as _;
+use syn::parse::ParseStream;
+use syn::{Expr, MacroDelimiter, MetaList, Token, token};
+
+use crate::diag::Errors;
+use crate::suggest;
+
+/// An argument as it was written.
+pub(crate) struct Given {
+    pub(crate) name: Ident,
+    pub(crate) value: Value,
+}
+
+pub(crate) enum Value {
+    /// `renew`: the name alone. Only flags may have it.
+    Flag,
+    /// `key = expr`.
+    Expr(Expr),
+    /// The value is wrong, and has been reported.
+    Wrong,
+}
+
+macro_rules! arguments {
+    ($($field:ident = $name:literal: $takes:expr,)*) => {
+        /// The arguments that were given.
+        #[derive(Default)]
+        pub(crate) struct Args { $(pub(crate) $field: Option<Given>,)* }
+
+        /// The name of each argument, and the values that it takes.
+        pub(crate) const ARGUMENTS: &[(&str, &str)] = &[$(($name, $takes)),*];
+
+        impl Args {
+            fn slot(&mut self, name: &str) -> Option<&mut Option<Given>> {
+                match name {
+                    $($name => Some(&mut self.$field),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+const DURATION: &str = "seconds such as `60`, text with a unit such as `\"500ms\"`, or an expression";
+const NAME: &str = "a name for the body to use, such as `lock`";
+const FLAG: &str = "`true` or `false`; the name alone means `true`";
+const FLAGS: [&str; 2] = ["renew", "reentrant"];
+
+arguments! {
+    key = "key": "a template such as `\"account:{id}\"`, or an expression",
+    keys = "keys": "a list such as `[\"account:{from}\", \"account:{to}\"]`, or an expression that iterates",
+    expires = "expires": DURATION,
+    wait = "wait": "seconds such as `5`, text such as `\"500ms\"` or `\"forever\"`, or an expression",
+    renew = "renew": FLAG,
+    on_busy = "on_busy": "`error`, `skip` or `value(..)` with the value to return",
+    on_lost = "on_lost": "`cancel` or `continue`",
+    on_error = "on_error": "`return`, `panic` or `map(..)` with a function that makes your error of a `LockError`",
+    release = "release": "`awaited` or `detached`",
+    min_hold = "min_hold": DURATION,
+    max_hold = "max_hold": DURATION,
+    once_per = "once_per": DURATION,
+    window_offset = "window_offset": DURATION,
+    mode = "mode": "`read` or `write`",
+    permits = "permits": "a number such as `5`, or an expression",
+    reentrant = "reentrant": FLAG,
+    lease = "lease": NAME,
+    held = "held": NAME,
+    locker = "locker": "an expression that gives a `Locker`, such as `self.locks`",
+    krate = "crate": "the path of lockattr, such as `my_facade::lockattr`",
+}
+
+/// The values that the argument `name` takes, for messages.
+pub(crate) fn takes(name: &str) -> &'static str {
+    ARGUMENTS.iter().find(|(known, _)| *known == name).map_or("a value", |(_, takes)| takes)
+}
+
+impl Args {
+    /// Reads `name`, `name = expr` and commas. After a mistake it goes on with the next argument.
+    pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Self {
+        let mut args = Self::default();
+        let parser = |input: ParseStream<'_>| {
+            while !input.is_empty() {
+                if let Err(error) = args.argument(input, errors) {
+                    errors.push(error);
+                    skip(input)?;
+                }
+                // A comma that is missing has been reported.
+                input.parse::<Option<Token![,]>>()?;
+            }
+            Ok(())
+        };
+        if let Err(error) = in_parentheses(tokens).parse_args_with(parser) {
+            errors.push(error);
+        }
+        args
+    }
+
+    fn argument(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
+        if !input.peek(Ident::peek_any) {
+            return Err(input.error("expected an argument, such as `key = \"account:{id}\"`"));
+        }
+        let name = input.call(Ident::parse_any)?;
+        let text = name.unraw().to_string();
+        match self.slot(&text) {
+            None => {
+                errors.on(&name, suggest::unknown(&text));
+                // The value is read only to get behind it.
+                value(&name, &text, input, &mut Errors::default());
+            }
+            Some(slot) => {
+                let value = value(&name, &text, input, errors);
+                if slot.is_some() {
+                    errors.on(&name, format!("`{text}` is given twice; leave one out"));
+                } else {
+                    *slot = Some(Given { name, value });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The tokens as they stood in the attribute. An end that comes too early is then reported at the last token, and not on
+/// the whole attribute.
+fn in_parentheses(tokens: TokenStream) -> MetaList {
+    let end = match tokens.clone().into_iter().last() {
+        Some(TokenTree::Group(group)) => group.span_close(),
+        Some(last) => last.span(),
+        None => Span::call_site(),
+    };
+    let delimiter = MacroDelimiter::Paren(token::Paren(end));
+    MetaList { path: Ident::new("distributed_lock", Span::call_site()).into(), delimiter, tokens }
+}
+
+fn value(name: &Ident, text: &str, input: ParseStream<'_>, errors: &mut Errors) -> Value {
+    if ends(input) && FLAGS.contains(&text) {
+        return Value::Flag;
+    }
+    match expression(name, text, input) {
+        Ok(expr) if ends(input) => return Value::Expr(expr),
+        Ok(_) => errors.push(input.error(format!("expected `,` after the value of `{text}`"))),
+        Err(error) => errors.push(error),
+    }
+    // The rest of a broken value is of no use.
+    let _ = skip(input);
+    Value::Wrong
+}
+
+fn expression(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<Expr> {
+    if ends(input) || input.peek(token::Paren) {
+        return Err(syn::Error::new_spanned(
+            name,
+            format!("`{text}` needs `=` and a value: {}", takes(text)),
+        ));
+    }
+    if !input.peek(Token![=]) || input.peek(Token![==]) {
+        return Err(input.error(format!("expected `,` or `= ..` after `{text}`")));
+    }
+    let equals: Token![=] = input.parse()?;
+    // An argument that is being written in a line above another one has no comma yet.
+    if ends(input) || starts_argument(input) {
+        return Err(syn::Error::new_spanned(equals, format!("`{text} =` needs a value: {}", takes(text))));
+    }
+    input.parse()
+}
+
+fn ends(input: ParseStream<'_>) -> bool {
+    input.is_empty() || input.peek(Token![,])
+}
+
+fn starts_argument(input: ParseStream<'_>) -> bool {
+    input.peek(Ident::peek_any) && input.peek2(Token![=]) && !input.peek2(Token![==])
+}
+
+/// Goes on to the end, the next comma, or the next argument.
+fn skip(input: ParseStream<'_>) -> syn::Result<()> {
+    while !ends(input) && !starts_argument(input) {
+        input.parse::<TokenTree>()?;
+    }
+    Ok(())
+}

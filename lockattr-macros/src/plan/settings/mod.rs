@@ -1,0 +1,116 @@
+//! The options of the plan: durations within their limits, flags and words, as calls of the runtime.
+
+mod sharing;
+
+use std::time::Duration;
+
+use syn::{Expr, ExprLit, Lit, LitBool};
+
+use super::{Key, Setting, expr, one_of};
+use crate::attr::{Args, Given, Value, takes};
+use crate::diag::Errors;
+use crate::value::{self, Amount};
+
+const SHORTEST: Duration = Duration::from_millis(100);
+const LONGEST: Duration = Duration::from_hours(24);
+const LONGEST_WINDOW: Duration = Duration::from_hours(366 * 24);
+
+pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    let bounds = |name: &str, known: Duration| match name {
+        "expires" if known.is_zero() => Some("`expires` must be more than zero"),
+        "expires" if known < SHORTEST => {
+            Some("`expires` must be at least 100 ms: a shorter lease ends before its renewal arrives")
+        }
+        "expires" if known > LONGEST => {
+            Some("`expires` must be at most 24 h; a lock that is renewed is kept for as long as it is held")
+        }
+        "min_hold" if known > LONGEST => Some("`min_hold` must be at most 24 h"),
+        "max_hold" if known.is_zero() => Some("`max_hold` must be more than zero; leave it out for no limit"),
+        "once_per" if known.is_zero() => {
+            Some("`once_per` must be more than zero; leave it out for no windows")
+        }
+        "once_per" if known > LONGEST_WINDOW => Some("`once_per` must be at most 366 days"),
+        _ => None,
+    };
+    let given = [
+        ("expires", &args.expires),
+        ("wait", &args.wait),
+        ("min_hold", &args.min_hold),
+        ("max_hold", &args.max_hold),
+        ("once_per", &args.once_per),
+        ("window_offset", &args.window_offset),
+    ];
+    let mut known = Vec::new();
+    for (name, given) in given {
+        let Some(expr) = expr(given.as_ref()) else { continue };
+        if name == "wait" && value::text(expr).is_some_and(|text| text.value() == "forever") {
+            settings.push(Setting { name: "wait_forever", amount: None });
+            continue;
+        }
+        match value::time(name, expr) {
+            Ok(time) => {
+                if let Amount::Time(duration) = &time {
+                    known.push((name, *duration));
+                    if let Some(message) = bounds(name, *duration) {
+                        errors.on(expr, message);
+                    }
+                }
+                settings.push(Setting { name, amount: Some(time) });
+            }
+            Err(message) => errors.on(expr, message),
+        }
+    }
+    contradiction(&known, args, errors);
+    if let (Some(given), 2..) = (&args.once_per, keys.len()) {
+        errors.on(&given.name, "`once_per` is for one key; give `key`, or leave it out");
+    }
+    if flag(args.renew.as_ref(), errors) == Some(false) {
+        settings.push(Setting { name: "no_renewal", amount: None });
+    }
+    if flag(args.reentrant.as_ref(), errors) == Some(true) {
+        settings.push(Setting { name: "reentrant", amount: None });
+    }
+    if one_of(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
+        settings.push(Setting { name: "continue_on_loss", amount: None });
+    }
+    settings.extend(sharing::settings(args, errors));
+    settings
+}
+
+/// Reports a minimum hold above the maximum, and an offset that windows cannot have.
+fn contradiction(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
+    let get = |name| known.iter().find(|(known, _)| *known == name).map(|(_, duration)| *duration);
+    if let (Some(min), Some(max), Some(given)) = (get("min_hold"), get("max_hold"), &args.min_hold)
+        && min > max
+    {
+        errors.on(&given.name, "`min_hold` is more than `max_hold`");
+    }
+    let Some(given) = &args.window_offset else { return };
+    if args.once_per.is_none() {
+        errors.on(
+            &given.name,
+            "`window_offset` moves the windows of `once_per`; give that too, such as `once_per = \"1d\"`",
+        );
+    } else if let (Some(offset), Some(window)) = (get("window_offset"), get("once_per"))
+        && offset >= window
+    {
+        errors.on(&given.name, "`window_offset` must be less than `once_per`");
+    }
+}
+
+/// Reads `name`, `name = true` or `name = false`. `None` if the flag is missing or wrong.
+fn flag(given: Option<&Given>, errors: &mut Errors) -> Option<bool> {
+    let Given { name, value } = given?;
+    match value {
+        Value::Flag => Some(true),
+        Value::Expr(expr) => {
+            if let Expr::Lit(ExprLit { lit: Lit::Bool(LitBool { value, .. }), .. }) = value::peeled(expr) {
+                return Some(*value);
+            }
+            errors.on(expr, format!("`{name}` is {}", takes(&name.to_string())));
+            None
+        }
+        Value::Wrong => None,
+    }
+}

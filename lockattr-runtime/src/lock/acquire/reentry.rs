@@ -1,0 +1,127 @@
+//! The way into a lock: keys that the running body already holds are entered again, the others are taken anew.
+//!
+//! Invariant: a body that holds some of the keys waits for the others only if they come after all that it
+//! holds, in the order in which sets of keys are taken. So no two such bodies wait for each other.
+
+use std::borrow::Cow;
+use std::panic::Location;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::Instrument as _;
+
+use super::request::Request;
+use crate::error::{LockError, Locked};
+use crate::held::validity::Standing;
+use crate::lock::engine::shared::Shared;
+use crate::lock::guard::Guard;
+use crate::lock::locker::Locker;
+use crate::lock::scope;
+use crate::observe;
+use crate::options::{LockOptions, Wait};
+use crate::time::Moment;
+
+impl Locker {
+    /// Takes all of `keys` or none. There must be at least one; order and duplicates do not matter.
+    ///
+    /// `place` is the caller's place in the source code, for errors.
+    pub(crate) async fn enter(
+        &self,
+        keys: Vec<Locked>,
+        options: LockOptions,
+        place: &'static Location<'static>,
+    ) -> Result<Guard, LockError> {
+        let shared = &self.shared;
+        let name = keys.first().cloned().unwrap_or_else(|| Locked::plain(""));
+        let started = shared.env.now();
+        let mut unfinished = Unfinished { shared, name: &name, started, armed: true };
+        let span = observe::acquiring(&name, shared.store.name());
+        let waits = options.wait != Wait::AtMost(Duration::ZERO);
+        let entered = if options.reentrant {
+            Box::pin(self.enter_again(keys, &options, place, started)).instrument(span).await
+        } else {
+            Box::pin(self.take_anew(keys, &options, place, started)).instrument(span).await
+        };
+        unfinished.armed = false;
+        if let Err(error) = &entered {
+            let waited = shared.env.now().since(started);
+            observe::not_acquired(error, shared.store.name(), waited, waits);
+        }
+        entered
+    }
+
+    /// Enters the locks again by which the running body holds some of `keys`, and takes the other keys anew.
+    ///
+    /// If the body holds all the keys, nothing new is taken. So a body that runs on during a shutdown can
+    /// still do this.
+    async fn enter_again(
+        &self,
+        keys: Vec<Locked>,
+        options: &LockOptions,
+        place: &'static Location<'static>,
+        started: Moment,
+    ) -> Result<Guard, LockError> {
+        let request = Request::new(self, keys, options, place, started)?;
+        let (mut entered, mut rest) = (Vec::<Guard>::new(), Vec::new());
+        let mut first = None;
+        for (key, name) in request.keys.iter().zip(&request.names) {
+            let around = scope::holder_of(self.shared.store_id(), key).map(|(hold, _)| hold);
+            if let Some(hold) = around.filter(|hold| hold.leases[0].mode.covers(request.mode)) {
+                if entered.iter().any(|guard| std::ptr::eq(guard.hold(), &raw const *hold)) {
+                    continue;
+                }
+                if let Standing::Lost(cause) = hold.standing() {
+                    return Err(hold.lost_error(cause));
+                }
+                // Without a guard the lock is being given back, and the key is taken anew.
+                if let Some(guard) = Guard::again(&self.shared, &hold, options) {
+                    entered.push(guard);
+                    continue;
+                }
+            }
+            first.get_or_insert(key);
+            rest.push(name.clone());
+        }
+        let mut options = Cow::Borrowed(options);
+        if !entered.is_empty() && first.is_some_and(|first| !self.comes_last(first)) {
+            options.to_mut().wait = Wait::AtMost(Duration::ZERO);
+        }
+        let inner = match entered.pop() {
+            Some(inner) if rest.is_empty() => inner,
+            last => {
+                entered.extend(last);
+                self.take_anew(rest, &options, place, started).await?
+            }
+        };
+        Ok(inner.with_those_around(entered))
+    }
+
+    /// Whether `key` comes after all keys of this store that the running body holds.
+    fn comes_last(&self, key: &Arc<str>) -> bool {
+        scope::all().all(|held| {
+            let mut here = held.holds().filter(|hold| hold.store_id() == self.shared.store_id());
+            here.all(|hold| hold.leases.iter().all(|lease| lease.key < *key))
+        })
+    }
+}
+
+/// Reports the end of an acquisition, also if its future is dropped.
+struct Unfinished<'a> {
+    shared: &'a Shared,
+    name: &'a Locked,
+    started: Moment,
+    armed: bool,
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if self.shared.env.is_forked() {
+            return;
+        }
+        self.shared.tell_waiting();
+        if self.armed {
+            let waited = self.shared.env.now().since(self.started);
+            observe::acquire_cancelled(self.name, self.shared.store.name(), waited);
+        }
+    }
+}

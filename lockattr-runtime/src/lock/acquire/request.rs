@@ -1,0 +1,255 @@
+//! Turns a caller's request into leases: checked, sorted, each key once.
+
+use std::num::NonZeroU32;
+use std::panic::Location;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::{LockError, Locked, UsedWindow};
+use crate::held::validity::Terms;
+use crate::key;
+use crate::lease::{Holder, Lease, Mode, Owner};
+use crate::lock::locker::Locker;
+use crate::lock::state::waiters::{KeySet, Kind, Obstacle, Wish};
+use crate::options::{LockOptions, Wait};
+use crate::store::contract::Feature;
+use crate::time::Moment;
+
+/// Most keys of one request.
+const MOST_KEYS: usize = 64;
+/// A record has the label, and each request that takes a key sends it. The key itself may be much longer.
+const LONGEST_LABEL: usize = 255;
+const SHORTEST: Duration = Duration::from_millis(100);
+const LONGEST: Duration = Duration::from_hours(24);
+/// Shortest window of `once_per`: some stores count in milliseconds.
+const SHORTEST_WINDOW: Duration = Duration::from_millis(1);
+const LONGEST_WINDOW: Duration = Duration::from_hours(366 * 24);
+
+/// A checked request.
+pub(crate) struct Request<'a> {
+    pub(crate) options: &'a LockOptions,
+    /// When the caller made it.
+    pub(crate) started: Moment,
+    pub(crate) names: Vec<Locked>,
+    pub(crate) keys: KeySet,
+    pub(crate) terms: Terms,
+    pub(crate) mode: Mode,
+    /// Where the caller made the request.
+    pub(crate) place: &'static Location<'static>,
+    lock_delay: Duration,
+    holder: Arc<Holder>,
+}
+
+impl<'a> Request<'a> {
+    pub(crate) fn new(
+        locker: &Locker,
+        mut names: Vec<Locked>,
+        options: &'a LockOptions,
+        place: &'static Location<'static>,
+        started: Moment,
+    ) -> Result<Self, LockError> {
+        let Some(first) = names.first().cloned() else {
+            return Err(LockError::InvalidKey {
+                locked: Locked::plain(""),
+                reason: "is missing: the list is empty",
+            });
+        };
+        for name in &names {
+            key::check(name.key())
+                .map_err(|reason| LockError::InvalidKey { locked: name.clone(), reason })?;
+        }
+        // Strings are compared by their bytes. For a single key, which is the usual case, nothing is computed
+        // here.
+        names.sort_by_cached_key(|name| locker.store_key(name.key()));
+        names.dedup_by(|later, earlier| later.key() == earlier.key());
+        if names.len() > MOST_KEYS {
+            let reason = format!("{} keys were requested; the limit is {MOST_KEYS} at once", names.len());
+            return Err(LockError::InvalidOptions { locked: first, reason });
+        }
+        let ttl = ttl(locker, &first, options)?;
+        let mode = mode(locker, &first, options)?;
+        check_window(locker, &first, options, names.len())?;
+        // Not every store takes all control characters, and whoever reads the record would obey them.
+        let mut label = options.label.as_deref().unwrap_or(first.template()).replace(char::is_control, " ");
+        label.truncate(label.floor_char_boundary(LONGEST_LABEL));
+        let keys = names.iter().map(|name| locker.store_key(name.key())).collect();
+        let host = &locker.shared.host;
+        Ok(Self {
+            options,
+            started,
+            names,
+            keys,
+            terms: Terms { ttl, renews: options.renew, max_hold: options.max_hold },
+            mode,
+            place,
+            lock_delay: locker.lock_delay,
+            holder: Arc::new(Holder::new(host.host.clone(), host.pid, label)),
+        })
+    }
+
+    /// The kind of line in which it waits.
+    pub(crate) fn kind(&self) -> Kind {
+        match (self.options.once_per, self.mode) {
+            (Some(_), _) => Kind::OncePerWindow,
+            (None, Mode::Exclusive) => Kind::Alone,
+            (None, _) => Kind::Shared,
+        }
+    }
+
+    /// What another task's lease must be like for this request to take it over. `None` if it cannot take over
+    /// any: a minimum hold counts from a grant, and a request without renewal is entitled to a whole lease.
+    pub(crate) fn wish(&self) -> Option<Wish> {
+        let is_plain = self.kind() == Kind::Alone && self.options.min_hold.is_none();
+        let wish = Wish { ttl: self.terms.ttl, lock_delay: self.lock_delay };
+        (is_plain && self.keys.len() == 1 && self.terms.renews).then_some(wish)
+    }
+
+    /// The error for a request that `obstacle` kept from its key number `index` until `now`.
+    pub(crate) fn busy(&self, index: usize, obstacle: Obstacle, now: Moment) -> LockError {
+        let Obstacle { holder, window } = obstacle;
+        let used_window = window.map(|window| {
+            let length = self.options.once_per.unwrap_or_default();
+            let last_holder = window.last_holder.clone();
+            Arc::new(UsedWindow { length, next_in: now.until(window.next), last_holder })
+        });
+        LockError::Busy {
+            locked: self.names[index].clone(),
+            waited: now.since(self.started),
+            holder,
+            used_window,
+        }
+    }
+
+    /// The error for a request for a key that others share in another mode.
+    pub(crate) fn contradicted(
+        &self,
+        (index, mode, holder): (usize, Mode, Option<Arc<Holder>>),
+    ) -> LockError {
+        let words = |mode| match mode {
+            Mode::Permits(most) => format!("`permits = {most}`"),
+            Mode::Shared | Mode::Exclusive => "`mode = read`".to_owned(),
+        };
+        let who = holder.map_or_else(|| "another holder".to_owned(), |holder| holder.to_string());
+        let reason = format!(
+            "this request says {}, but {who} has the key with {}; all who share a key must say the same",
+            words(self.mode),
+            words(mode)
+        );
+        LockError::InvalidOptions { locked: self.names[index].clone(), reason }
+    }
+
+    /// The leases for one owner, each with a block of `tokens`.
+    pub(crate) fn leases(&self, owner: Owner, tokens: u16) -> Arc<[Lease]> {
+        self.keys
+            .iter()
+            .map(|key| {
+                let mut lease = Lease::new(Arc::clone(key), owner, self.terms.ttl);
+                lease.mode = self.mode;
+                lease.lock_delay = self.lock_delay;
+                lease.tokens = tokens;
+                lease.once_per = self.options.once_per;
+                lease.window_offset = self.options.window_offset;
+                lease.waits = match self.options.wait {
+                    Wait::AtMost(limit) => limit,
+                    Wait::Forever => Duration::MAX,
+                };
+                lease.holder = Arc::clone(&self.holder);
+                lease
+            })
+            .collect()
+    }
+}
+
+fn ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration, LockError> {
+    let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
+    let asked = options.expires;
+    if asked < SHORTEST || asked > LONGEST {
+        return Err(invalid(format!("`expires` is {asked:?}, but must be 100 ms to 24 h")));
+    }
+    let range = locker.shared.store.ttl_range();
+    if asked < range.min {
+        let (store, least) = (locker.shared.store.name(), range.min);
+        return Err(invalid(format!(
+            "`expires` is {asked:?}, but the {store} store needs at least {least:?}"
+        )));
+    }
+    let ttl = asked.min(range.max);
+    if let Some(min_hold) = options.min_hold {
+        if min_hold > LONGEST {
+            return Err(invalid(format!("`min_hold` is {min_hold:?}, but must be at most 24 h")));
+        }
+        if !options.renew && min_hold > ttl && !locker.shared.store.supports(Feature::Keep) {
+            return Err(invalid(
+                "`min_hold` is longer than `expires`, which this store cannot do without renewal".into(),
+            ));
+        }
+    }
+    if options.max_hold.is_some_and(|most| most.is_zero()) {
+        return Err(invalid("`max_hold` is zero, but must be more".to_owned()));
+    }
+    if let (Some(least), Some(most)) = (options.min_hold, options.max_hold)
+        && least > most
+    {
+        return Err(invalid(format!(
+            "`min_hold` is {least:?}, but must not be longer than `max_hold`, which is {most:?}"
+        )));
+    }
+    Ok(ttl)
+}
+
+/// The mode in which the keys are to be held, or an error if the store cannot do it.
+pub(crate) fn mode(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Mode, LockError> {
+    let invalid =
+        |reason: &str| LockError::InvalidOptions { locked: name.clone(), reason: reason.to_owned() };
+    let (mode, needs, feature) = match (options.read, options.permits) {
+        (false, None) => return Ok(Mode::Exclusive),
+        (true, None) => (Mode::Shared, Feature::Shared, "`mode = read`"),
+        (false, Some(most)) => {
+            let most = NonZeroU32::new(most).ok_or_else(|| invalid("`permits` must be 1 to 4294967295"))?;
+            (Mode::Permits(most), Feature::Permits, "`permits`")
+        }
+        (true, Some(_)) => {
+            return Err(invalid("readers and `permits` are two ways to share a key; choose one of them"));
+        }
+    };
+    if options.once_per.is_some() {
+        return Err(invalid("`once_per` is for a key that one holder has alone, but this one is shared"));
+    }
+    let store = &locker.shared.store;
+    if !store.supports(needs) {
+        return Err(LockError::Unsupported { locked: name.clone(), feature, store: store.name() });
+    }
+    Ok(mode)
+}
+
+fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usize) -> Result<(), LockError> {
+    let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
+    let offset = options.window_offset;
+    let Some(window) = options.once_per else {
+        if offset.is_zero() {
+            return Ok(());
+        }
+        return Err(invalid("`window_offset` moves the windows of `once_per`, which is missing".to_owned()));
+    };
+    if window < SHORTEST_WINDOW || window > LONGEST_WINDOW {
+        return Err(invalid(format!("`once_per` is {window:?}, but must be 1 ms to 366 days")));
+    }
+    if keys > 1 {
+        // A crash between two keys would use the window of only one of them.
+        return Err(invalid(format!("`once_per` is for one key, but {keys} were given")));
+    }
+    if offset >= window {
+        return Err(invalid(format!(
+            "`window_offset` is {offset:?}, but must be less than `once_per`, which is {window:?}"
+        )));
+    }
+    let store = &locker.shared.store;
+    let feature = if !store.supports(Feature::OncePer) {
+        "`once_per`"
+    } else if !offset.is_zero() && !store.offsets_windows() {
+        "`window_offset`"
+    } else {
+        return Ok(());
+    };
+    Err(LockError::Unsupported { locked: name.clone(), feature, store: store.name() })
+}

@@ -1,0 +1,149 @@
+//! Giving a lease back, until the store can hold nothing more for its owner.
+//!
+//! Invariants: a release does not depend on the caller's future, runtime or deadline. It is sent after renewal has
+//! stopped and after the body is gone.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::OwnedLease;
+use crate::error::{LossCause, MAY_BE_USED, StoreError};
+use crate::held::validity::Standing;
+use crate::lease::{Lease, Owner, Released};
+use crate::lock::engine::shared::{RELEASE_TIMEOUT, Shared};
+use crate::lock::state::retry::full_jitter;
+use crate::lock::state::table::Leases;
+use crate::observe;
+use crate::store::contract::Feature;
+
+/// So many loops at a time may ask the store as often as they like.
+const MANY: usize = 100;
+/// How long to keep trying to reopen a window, which stays used after its lease has expired.
+const REOPEN_FOR: Duration = Duration::from_hours(1);
+
+impl OwnedLease {
+    /// Sends one release. If that fails, or an earlier request may still arrive, dropping the lease sends more.
+    pub(crate) async fn release(&mut self) -> Result<Released, StoreError> {
+        let (mut held_for, mut keep) = (Duration::ZERO, None);
+        if let Some(hold) = &self.ended {
+            drop(hold.renewing.lock().await);
+            held_for = hold.held_for();
+            // After a loss there is no minimum hold.
+            let keeps = hold.last_standing() == Standing::Closed && self.shared.store.supports(Feature::Keep);
+            keep = hold.least.filter(|_| keeps);
+        }
+        let is_first = !std::mem::replace(&mut self.was_released, true);
+        let answer = {
+            let unused: Option<Box<[Lease]>> =
+                self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
+            let work = pin!(send(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
+            self.shared.within(RELEASE_TIMEOUT, work).await
+        };
+        let no_answer = || Err(StoreError::unknown(format!("no answer within {RELEASE_TIMEOUT:?}")));
+        let answer = answer.unwrap_or_else(no_answer);
+        match &answer {
+            Ok(answer) => {
+                let by_others = is_first && *answer != Released::Released;
+                self.release_answered(*answer, held_for, keep, by_others);
+            }
+            Err(error) => observe::release_failed(&self.locked, self.shared.store.name(), error),
+        }
+        if is_first && self.is_unused && answer.is_err() {
+            // A caller that was dropped or shut down gets no error that could say this.
+            tracing::warn!(
+                template = self.locked.template(),
+                store = self.shared.store.name(),
+                "{MAY_BE_USED}"
+            );
+        }
+        answer
+    }
+
+    /// `by_others`: the store knew of the lease's end before any release was sent.
+    fn release_answered(
+        &mut self,
+        answer: Released,
+        held_for: Duration,
+        keep: Option<Duration>,
+        by_others: bool,
+    ) {
+        let (shared, leases) = (&self.shared, &self.leases);
+        let is_first = shared.leases.settle(leases[0].owner);
+        let kept = keep.and_then(|keep| keep.checked_sub(held_for)).filter(|left| !left.is_zero());
+        // What a late request gets after this was never used, and has no minimum hold.
+        let ended = self.ended.take();
+        let was_held = ended.is_some();
+        let is_news = is_first && (was_held || answer != Released::NotHeld || leases.len() > 1);
+        if kept.is_none() && (is_news || answer == Released::Released) {
+            leases.iter().for_each(|lease| shared.queue.hint(&lease.key));
+        }
+        self.state.released(answer == Released::Released);
+        self.is_done |= self.state.is_clear();
+        // Last, since the application's log may panic.
+        match ended {
+            Some(hold) if by_others && hold.last_standing() == Standing::Closed && hold.lasts() => {
+                hold.tell_lost(LossCause::NotOurs);
+            }
+            Some(_) if answer != Released::NotHeld => {
+                observe::released(&self.locked, self.shared.store.name(), held_for, kept);
+            }
+            _ => {}
+        }
+    }
+
+    /// Releases until nothing can be left.
+    pub(super) async fn release_all(mut self) {
+        let shared = Arc::clone(&self.shared);
+        let releasing = Arc::clone(&shared.releasing);
+        // Perhaps no release is answered.
+        let _settled = Settled(&shared.leases, self.leases[0].owner);
+        if let Some(hold) = self.ended.clone().filter(|hold| hold.last_standing() == Standing::Held) {
+            // The store cannot keep a released key, so the lease is renewed for the rest of the minimum hold.
+            shared.env.sleep_until(hold.entered() + hold.least.unwrap_or_default()).await;
+            hold.close();
+            shared.leases.send_back(hold.owner());
+            self.given_up();
+        }
+        let since = shared.env.now();
+        let window = self.leases[0].once_per.filter(|_| self.is_unused);
+        let mut reopen_until = window.map(|window| since + window.min(REOPEN_FOR));
+        for attempt in 1.. {
+            // A failure was logged.
+            let was_found = self.release().await.is_ok_and(|answer| answer != Released::NotHeld);
+            let now = shared.env.now();
+            reopen_until = reopen_until.filter(|until| !was_found && self.may_waste_window() && now < *until);
+            // A long outage must not accumulate these loops.
+            let longer = reopen_until.filter(|_| Arc::strong_count(&releasing) < MANY);
+            let Some(until) = self.state.left_until(now).max(longer) else { break };
+            let mut pause = full_jitter(attempt, shared.env.random());
+            if self.ended.is_none() {
+                // No lock that was held is left, but a request that has probably never arrived. After an outage there may be
+                // thousands, for leases of hours, and they must not keep the store from its other requests.
+                let crowd = u32::try_from(Arc::strong_count(&releasing) / MANY).unwrap_or(u32::MAX);
+                pause = pause.saturating_mul(1 + crowd).max(now.since(since) / 60);
+            }
+            shared.env.sleep_until((now + pause).min(until)).await;
+        }
+    }
+}
+
+/// Releases all of `leases`, in one request if there is one lease. Returns the worst of the store's answers.
+async fn send(shared: &Shared, leases: &[Lease], keep: Option<Duration>) -> Result<Released, StoreError> {
+    let Shared { store, env, throttle, .. } = shared;
+    let [lease] = leases else {
+        let answers = throttle.apply(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
+        let worst = [Released::NotHeld, Released::AlreadyReleased];
+        return Ok(worst.into_iter().find(|bad| answers.contains(bad)).unwrap_or(Released::Released));
+    };
+    throttle.apply(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
+}
+
+/// Takes a lease out of the table when it is dropped, also by a panic in the store. A shutdown would wait for it.
+struct Settled<'a>(&'a Leases, Owner);
+
+impl Drop for Settled<'_> {
+    fn drop(&mut self) {
+        self.0.settle(self.1);
+    }
+}

@@ -1,0 +1,8 @@
+//! What the clones of a locker share, and its background work: renewal, release, handoff and wakeups.
+
+pub(crate) mod claim;
+pub(crate) mod handoff;
+pub(crate) mod renewal;
+pub(crate) mod shared;
+pub(crate) mod throttle;
+pub(crate) mod wakeups;

@@ -1,0 +1,157 @@
+//! What the clones of a locker share: its store, its waiters, and its leases.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::throttle::Throttle;
+use crate::lease::Holder;
+use crate::lock::state::contention::Others;
+use crate::lock::state::flow::Renewals;
+use crate::lock::state::table::Leases;
+use crate::lock::state::waiters::WaitQueue;
+use crate::observe::Waiting;
+use crate::rt::env::Env;
+use crate::rt::fork::OfProcess;
+use crate::store::contract::erased::ErasedStore;
+
+/// Longest time an attempt to give a lock back may take before it is tried again.
+pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// All lockers of the process, for a shutdown.
+static LOCKERS: OfProcess<Mutex<Vec<Weak<Shared>>>> = OfProcess::new();
+
+pub(crate) struct Shared {
+    pub(crate) store: Arc<dyn ErasedStore>,
+    pub(crate) env: Env,
+    pub(crate) host: Arc<Holder>,
+    pub(crate) queue: WaitQueue,
+    pub(crate) leases: Leases,
+    pub(crate) renewals: Renewals,
+    pub(crate) throttle: Throttle,
+    pub(crate) others: Others,
+    pub(crate) closing: AtomicBool,
+    pub(crate) closed: Notify,
+    pub(crate) collected: AtomicU64,
+    /// Whether the task of `engine::renewal` runs, and that of `engine::wakeups`.
+    pub(crate) kept_up: AtomicBool,
+    pub(crate) watching: AtomicBool,
+    /// Notified when the locker is dropped, which ends its stream of hints.
+    pub(crate) gone: Arc<Notify>,
+    waiting: Waiting,
+    /// Each loop that gives something back in the background has a clone.
+    pub(crate) releasing: Arc<()>,
+}
+
+impl Shared {
+    pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
+        let shared = Arc::new(Self {
+            store,
+            env,
+            host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
+            queue: WaitQueue::default(),
+            leases: Leases::default(),
+            renewals: Renewals::default(),
+            throttle: Throttle::default(),
+            others: Others::default(),
+            closing: AtomicBool::new(false),
+            closed: Notify::new(),
+            collected: AtomicU64::new(0),
+            kept_up: AtomicBool::new(false),
+            watching: AtomicBool::new(false),
+            gone: Arc::default(),
+            waiting: Waiting::default(),
+            releasing: Arc::default(),
+        });
+        let mut lockers = LOCKERS.get().lock().unwrap_or_else(PoisonError::into_inner);
+        lockers.retain(|locker| locker.strong_count() > 0);
+        lockers.push(Arc::downgrade(&shared));
+        drop(lockers);
+        shared
+    }
+
+    /// Those of all lockers of this process.
+    pub(crate) fn all() -> Vec<Arc<Self>> {
+        let lockers = LOCKERS.get().lock().unwrap_or_else(PoisonError::into_inner);
+        lockers.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Reports how many tasks wait.
+    pub(crate) fn tell_waiting(&self) {
+        self.waiting.tell(self.store.name(), || self.queue.waiting());
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
+    }
+
+    /// A number for this locker's store, by which the frames of bodies tell stores apart.
+    pub(crate) fn store_id(&self) -> usize {
+        Arc::as_ptr(&self.store).addr()
+    }
+
+    /// Runs `work` for at most `limit`. `None` if it took longer.
+    pub(crate) fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T> + Unpin,
+    ) -> impl Future<Output = Option<T>> + Unpin {
+        until(self.env.sleep_until(self.env.now() + limit), work)
+    }
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").field("store", &self.store.name()).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        // In a forked child, a thread that held one of these mutexes is not there to unlock it.
+        if !self.env.is_forked() {
+            self.leases.earlier.notify_one();
+            self.gone.notify_one();
+        }
+    }
+}
+
+/// Waits for `work` or for `end`, whichever is ready first. `work` is polled first.
+///
+/// Takes pinned futures: an `async fn` would store each of them twice, once as its argument.
+pub(crate) fn until<T>(
+    mut end: impl Future<Output = ()> + Unpin,
+    mut work: impl Future<Output = T> + Unpin,
+) -> impl Future<Output = Option<T>> + Unpin {
+    std::future::poll_fn(move |cx| {
+        if let Poll::Ready(done) = Pin::new(&mut work).poll(cx) {
+            return Poll::Ready(Some(done));
+        }
+        Pin::new(&mut end).poll(cx).map(|()| None)
+    })
+}
+
+/// Waits until one of the two is ready.
+pub(crate) fn either(
+    mut one: impl Future<Output = ()> + Unpin,
+    mut other: impl Future<Output = ()> + Unpin,
+) -> impl Future<Output = ()> + Unpin {
+    std::future::poll_fn(move |cx| match Pin::new(&mut other).poll(cx) {
+        Poll::Ready(()) => Poll::Ready(()),
+        Poll::Pending => Pin::new(&mut one).poll(cx),
+    })
+}
+
+#[cfg(unix)]
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+#[cfg(not(unix))]
+fn host_name() -> String {
+    std::env::var("COMPUTERNAME").unwrap_or_default()
+}

@@ -1,0 +1,72 @@
+//! Limits the acquisitions and releases in flight while renewals are slow.
+//!
+//! Where a store serves all requests in one queue, a flood of them would make every renewal time out.
+//!
+//! Invariant: while renewals are prompt, requests pass untouched.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::error::StoreError;
+use crate::lock::state::flow::{Lane, Load};
+use crate::rt::env::Env;
+use crate::rt::future::Boxed;
+use crate::time::Moment;
+
+/// The window does not grow beyond this latency, which renewals have to share, unless the link itself is slow.
+const MAX_LATENCY: Duration = Duration::from_millis(250);
+const OFF: u64 = 0;
+
+type Request<'a, T> = Boxed<'a, Result<T, StoreError>>;
+
+#[derive(Default)]
+pub(crate) struct Throttle {
+    /// A `Moment` in nanoseconds, or `OFF`.
+    until: AtomicU64,
+    lane: Lane,
+}
+
+impl Throttle {
+    pub(crate) fn engage(&self, until: Moment) {
+        self.until.fetch_max(until.as_nanos(), Ordering::Relaxed);
+    }
+
+    fn is_engaged(&self, env: &Env) -> bool {
+        let until = self.until.load(Ordering::Relaxed);
+        until != OFF && env.now().as_nanos() < until
+    }
+
+    /// Delays `request` by up to half of its `timeout`. If there is no room by then, it fails without being sent.
+    pub(crate) fn apply<'a, T: 'a>(
+        &'a self,
+        env: &'a Env,
+        timeout: Duration,
+        request: Request<'a, T>,
+    ) -> Request<'a, T> {
+        if !self.is_engaged(env) {
+            return request;
+        }
+        Box::pin(async move {
+            let deadline = env.now() + timeout / 2;
+            let mut slot = self.lane.enter(env, Load { keys: 1, demand: 0, deadline, timeout: MAX_LATENCY });
+            if let Some(ready) = slot.ready.clone() {
+                let (mut ready, mut over) = (pin!(ready.notified()), env.sleep_until(deadline));
+                std::future::poll_fn(|cx| match ready.as_mut().poll(cx) {
+                    Poll::Pending => over.as_mut().poll(cx),
+                    Poll::Ready(()) => Poll::Ready(()),
+                })
+                .await;
+                if !slot.try_start(timeout / 2) {
+                    return Err(StoreError::refused(
+                        "the request was not sent, because earlier ones are still waiting for responses; check the \
+                         store, or limit how many tasks use locks at once",
+                    ));
+                }
+            }
+            let sent = env.now();
+            request.await.inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))
+        })
+    }
+}

@@ -1,0 +1,135 @@
+//! A short test of the lock protocol against the user's own server.
+//!
+//! Invariant: a check fails only on a response that a correct store cannot give, however slow it is, and passes only
+//! if it observed the behaviour. Anything else is reported as not run.
+
+mod checks;
+mod probe;
+
+use std::fmt;
+
+use self::probe::{Probe, Stop, join_all};
+use super::locker::Locker;
+use crate::error::LockError;
+
+/// The result of [`Locker::self_test`]. Its `Display` form has one line per check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "a failed check is not an error; call `passed`"]
+pub struct SelfTest {
+    /// All checks, in a fixed order.
+    pub checks: Vec<Check>,
+}
+
+impl SelfTest {
+    /// Whether every check ran and passed.
+    #[must_use]
+    pub fn passed(&self) -> bool {
+        self.checks.iter().all(|check| check.outcome == CheckOutcome::Passed)
+    }
+
+    /// The checks in which the store violated the lock protocol.
+    pub fn failures(&self) -> impl Iterator<Item = &Check> {
+        self.checks.iter().filter(|check| matches!(check.outcome, CheckOutcome::Failed(_)))
+    }
+}
+
+impl fmt::Display for SelfTest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.checks.iter().try_for_each(|check| writeln!(f, "{check}"))
+    }
+}
+
+/// One check of a [`SelfTest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Check {
+    /// A stable identifier: `exclusion`, `race`, `ownership`, `renewal`, `expiry` or `tokens`.
+    pub name: &'static str,
+    /// What the check verifies.
+    pub description: &'static str,
+    /// What it found.
+    pub outcome: CheckOutcome,
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.outcome {
+            CheckOutcome::Passed => write!(f, "{}: {}", self.name, self.description),
+            CheckOutcome::Failed(reason) => write!(f, "{} failed: {reason}", self.name),
+            CheckOutcome::NotRun(reason) => write!(f, "{} did not run: {reason}", self.name),
+        }
+    }
+}
+
+/// The outcome of a [`Check`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckOutcome {
+    /// The store behaved correctly.
+    Passed,
+    /// The store violated the lock protocol, as described. Do not rely on its locks.
+    Failed(String),
+    /// The check could not finish, for example because the user has no write permission.
+    NotRun(String),
+}
+
+impl Locker {
+    /// Tests that locks work on this store, with `other` acting as a second process. `lockattr doctor` runs the same
+    /// test.
+    ///
+    /// It checks that a held key is refused, a race has one winner, a wrong owner can neither renew nor release, a
+    /// renewal extends the lease, an abandoned lease expires and not early, and fencing tokens increase. It does not
+    /// cover crashes or failover; [`audit`](Self::audit) checks the settings for those.
+    ///
+    /// The test takes a few seconds and is safe in production. It uses random keys that start with
+    /// `lockattr-self-test:`, whose records are removed after the [retention](Self::retention) like any other.
+    ///
+    /// Connect `other` separately. Give it another service's URL and prefix to verify that both share their locks.
+    ///
+    /// ```no_run
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use lockattr::{LockError, Locker};
+    /// # async fn check(url: &str) -> Result<(), LockError> {
+    /// let locker = Locker::connect(url).await?;
+    /// let report = locker.self_test(&Locker::connect(url).await?).await?;
+    /// assert!(report.passed(), "{report}");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if `other` is a clone of this locker. A store error is reported as
+    /// [`CheckOutcome::NotRun`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the test's leases expire within a minute.
+    pub async fn self_test(&self, other: &Self) -> Result<SelfTest, LockError> {
+        if self.shared.store_id() == other.shared.store_id() {
+            let reason =
+                "the self-test needs two independent connections; connect a second locker instead of cloning";
+            return Err(LockError::Setup { reason: reason.to_owned() });
+        }
+        super::engine::renewal::start(&self.shared)?;
+        let checks = checks::ALL.map(|(name, description, check)| async move {
+            Check { name, description, outcome: run([self, other], check).await }
+        });
+        Ok(SelfTest { checks: join_all(checks).await })
+    }
+}
+
+async fn run(lockers: [&Locker; 2], check: checks::Run) -> CheckOutcome {
+    // A distant or stalled server needs longer leases before its responses prove anything.
+    for scale in [1, 3, 9] {
+        let probe = Probe::new(lockers, scale);
+        let result = check(&probe).await;
+        probe.clean_up().await;
+        match result {
+            Ok(()) => return CheckOutcome::Passed,
+            Err(Stop::Violation(reason)) => return CheckOutcome::Failed(reason),
+            Err(Stop::Store(reason)) => return CheckOutcome::NotRun(reason),
+            Err(Stop::Inconclusive) => {}
+        }
+    }
+    CheckOutcome::NotRun("the store responds too slowly; check its load and the network".to_owned())
+}

@@ -1,0 +1,275 @@
+//! Flow control for renewals, and the overload signal that it yields.
+//!
+//! A renewal that waits inside a store spends its timeout there, so under overload every renewal would time out just
+//! before its response. Renewals therefore wait here, earliest deadline first, and only a window of them is in flight.
+//! The window grows until latency does. A lease is due after a third of its ttl, so the held locks survive more than twice
+//! the load at which this queue starts to grow.
+//!
+//! Invariant: only successful responses count as evidence of overload. A store that fails or stalls is not overloaded.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::lease::Lease;
+use crate::rt::env::Env;
+use crate::time::Moment;
+
+/// The smallest window, in keys. A locker that holds no more than this never queues a renewal.
+pub(crate) const MIN_WINDOW: u64 = 16;
+/// Added latency that is taken for noise rather than for queueing in the store.
+const JITTER: Duration = Duration::from_millis(25);
+/// Renewals are behind when draining the queue takes more than this fraction of their interval.
+const LAG_DIVISOR: u64 = 16;
+/// Throughput is the best of this many round trips, so that one stall does not lower it.
+const ROUNDS: usize = 4;
+
+/// Renewals per hour. The unit keeps the rate of a long lease an integer.
+pub(crate) type Rate = u64;
+
+/// The rate of `count` renewals in each `period`.
+fn rate(count: u64, period: Duration) -> Rate {
+    count.saturating_mul(3_600_000_000) / u64::try_from(period.as_micros()).unwrap_or(u64::MAX).max(1)
+}
+
+/// The rate at which the leases of one lock need renewals: three in each ttl.
+pub(crate) fn demand(leases: &[Lease]) -> Rate {
+    rate(3 * leases.len() as u64, leases[0].ttl)
+}
+
+/// What a request asks of the link.
+#[derive(Clone, Copy)]
+pub(crate) struct Load {
+    pub(crate) keys: u64,
+    /// The rate at which its lock needs renewals.
+    pub(crate) demand: Rate,
+    /// When it is too late to send it.
+    pub(crate) deadline: Moment,
+    pub(crate) timeout: Duration,
+}
+
+/// The renewals of a locker. Retries have their own lane, so that keys on a failed node do not delay the others.
+#[derive(Default)]
+pub(crate) struct Renewals {
+    pub(crate) first: Lane,
+    pub(crate) retries: Lane,
+}
+
+impl Renewals {
+    /// The store's measured throughput, if renewals are falling behind although it responds.
+    pub(crate) fn saturated_at(&self, now: Moment) -> Option<Rate> {
+        self.first.saturated_at(now).or_else(|| self.retries.saturated_at(now))
+    }
+}
+
+/// A queue and its window.
+#[derive(Default)]
+pub(crate) struct Lane {
+    state: Mutex<State>,
+    /// Lets acquisitions skip the mutex while nothing is queued.
+    has_queue: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    next_id: u64,
+    queue: BTreeMap<(Moment, u64), (Load, Arc<Notify>)>,
+    queued_demand: Rate,
+    /// Ids and key counts of the requests that occupy the window, oldest first.
+    in_flight: VecDeque<(u64, u64)>,
+    keys_in_flight: u64,
+    last_sent: Moment,
+    /// How much larger than `MIN_WINDOW` the window is.
+    growth: u64,
+    latency: Duration,
+    /// The lowest latency since the window was last at its minimum.
+    base_latency: Duration,
+    keys_completed: u64,
+    last_response: Moment,
+    /// The best throughput in each of the latest round trips, newest first.
+    throughput: [Rate; ROUNDS],
+    round_started: Moment,
+    /// Until when `throughput` counts as the store's capacity. It only does if it was measured with a full window.
+    measured_until: Moment,
+}
+
+/// A request's place in the queue, and then in the window. Dropping it frees the place.
+pub(crate) struct Slot<'a> {
+    lane: &'a Lane,
+    env: &'a Env,
+    id: u64,
+    load: Load,
+    /// Notified when the request leaves the queue. `None` if it never had to wait.
+    pub(crate) ready: Option<Arc<Notify>>,
+    completed_before: u64,
+    has_succeeded: bool,
+}
+
+impl Lane {
+    pub(crate) fn enter<'a>(&'a self, env: &'a Env, load: Load) -> Slot<'a> {
+        let mut state = self.state();
+        let id = state.next_id;
+        state.next_id += 1;
+        let ready = (!state.has_room()).then(Arc::<Notify>::default);
+        if let Some(ready) = &ready {
+            state.queue.insert((load.deadline, id), (load, Arc::clone(ready)));
+            state.queued_demand += load.demand;
+            self.has_queue.store(true, Ordering::Relaxed);
+        } else {
+            state.send(id, load.keys, env.now());
+        }
+        Slot {
+            lane: self,
+            env,
+            id,
+            load,
+            ready,
+            completed_before: state.keys_completed,
+            has_succeeded: false,
+        }
+    }
+
+    /// The recent throughput, if requests are queued. Zero before the first response.
+    pub(crate) fn throughput_if_queued(&self) -> Option<Rate> {
+        self.has_queue.load(Ordering::Relaxed).then(|| self.state().throughput)?.into_iter().max()
+    }
+
+    fn saturated_at(&self, now: Moment) -> Option<Rate> {
+        if !self.has_queue.load(Ordering::Relaxed) {
+            return None;
+        }
+        let state = self.state();
+        let capacity = state.throughput.into_iter().max()?;
+        (now < state.measured_until && state.queued_demand > capacity / LAG_DIVISOR).then_some(capacity)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn has_room(&self) -> bool {
+        self.keys_in_flight < MIN_WINDOW + self.growth
+    }
+
+    fn send(&mut self, id: u64, keys: u64, now: Moment) {
+        self.in_flight.push_back((id, keys));
+        self.keys_in_flight += keys;
+        self.last_sent = now;
+    }
+
+    fn dequeue(&mut self, place: (Moment, u64)) -> Option<(Load, Arc<Notify>)> {
+        self.queue.remove(&place).inspect(|(load, _)| self.queued_demand -= load.demand)
+    }
+
+    fn position(&self, id: u64) -> Option<usize> {
+        self.in_flight.iter().position(|(other, _)| *other == id)
+    }
+
+    fn fill_window(&mut self, now: Moment) {
+        while self.has_room() {
+            // Serving leases that will expire in flight anyway would make all those behind them late too.
+            let viable = self.queue.range((now + self.latency * 2, 0)..).next();
+            let Some((&place, _)) = viable.or_else(|| self.queue.last_key_value()) else { return };
+            if let Some((load, ready)) = self.dequeue(place) {
+                self.send(place.1, load.keys, now);
+                ready.notify_one();
+            }
+        }
+    }
+
+    fn resize(&mut self, load: Load, latency: Duration) {
+        self.latency = latency;
+        // Latency at the smallest window is the link's own, which may have risen.
+        self.base_latency = if self.growth == 0 { latency } else { self.base_latency.min(latency) };
+        let target = self.base_latency * 3 / 2 + JITTER.min(load.timeout / 8);
+        // Leave half of the remaining timeout as a margin.
+        if latency > target.min((self.base_latency + load.timeout) / 2) {
+            self.growth = self.growth.saturating_sub(load.keys);
+        } else if !self.queue.is_empty() {
+            self.growth += load.keys;
+        }
+    }
+}
+
+impl Slot<'_> {
+    /// Whether the request may be sent. If the window has not moved for `patience`, one request is sent regardless: those
+    /// in flight may be stuck, with timeouts longer than this lease lasts.
+    pub(crate) fn try_start(&mut self, patience: Duration) -> bool {
+        let (mut state, now) = (self.lane.state(), self.env.now());
+        let place = (self.load.deadline, self.id);
+        if now.since(state.last_sent) >= patience && state.dequeue(place).is_some() {
+            state.send(self.id, self.load.keys, now);
+            // Its response says nothing about capacity.
+            self.ready = None;
+        }
+        self.completed_before = state.keys_completed;
+        !state.queue.contains_key(&place)
+    }
+
+    /// Whether responses are still arriving for requests from about the time when this one was `sent`.
+    pub(crate) fn is_advancing(&self, sent: Moment, now: Moment) -> bool {
+        let (state, timeout) = (self.lane.state(), self.load.timeout);
+        now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
+    }
+
+    /// Raises the latency up to which this request grows the window, if the link alone is about that slow.
+    pub(crate) fn allow_for_base_latency(mut self) -> Self {
+        self.load.timeout = self.load.timeout.max(self.lane.state().base_latency * 2);
+        self
+    }
+
+    /// Records the successful response to the request that was sent at `sent`.
+    pub(crate) fn succeeded(mut self, sent: Moment, now: Moment) {
+        self.has_succeeded = true;
+        let mut state = self.lane.state();
+        // Requests that this one has overtaken are not waiting for the link, so they leave the window too.
+        if let Some(position) = state.position(self.id) {
+            let keys: u64 = state.in_flight.drain(..=position).map(|(_, keys)| keys).sum();
+            state.keys_in_flight -= keys;
+        }
+        state.resize(self.load, now.since(sent));
+        state.last_response = now;
+        state.keys_completed += self.load.keys;
+        if sent >= state.round_started {
+            state.throughput.rotate_right(1);
+            (state.throughput[0], state.round_started) = (0, now);
+        }
+        let sample = rate(state.keys_completed - self.completed_before, now.since(sent));
+        state.throughput[0] = state.throughput[0].max(sample);
+        if self.ready.is_some() {
+            state.measured_until = now + self.load.timeout;
+        }
+    }
+
+    /// Records a timeout, which shrinks the window unless later requests have succeeded.
+    pub(crate) fn timed_out(self) {
+        let mut state = self.lane.state();
+        if state.position(self.id).is_some() {
+            state.growth = state.growth.saturating_sub(2 * self.load.keys);
+        }
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        // In a forked child, the thread that held the mutex is not there to unlock it.
+        if self.env.is_forked() {
+            return;
+        }
+        let mut state = self.lane.state();
+        if !self.has_succeeded
+            && state.dequeue((self.load.deadline, self.id)).is_none()
+            && let Some(position) = state.position(self.id)
+        {
+            state.in_flight.remove(position);
+            state.keys_in_flight -= self.load.keys;
+        }
+        state.fill_window(self.env.now());
+        self.lane.has_queue.store(!state.queue.is_empty(), Ordering::Relaxed);
+    }
+}

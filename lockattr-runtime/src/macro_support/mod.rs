@@ -1,0 +1,31 @@
+//! The functions that the attribute's expansion calls, in the order in which it calls them: keys, options,
+//! enter, body, release, outcome. Also the one that `assert_locked!` calls.
+//!
+//! Invariant: nothing here decides anything about locks; that is the job of `lock/`. Values that the user's
+//! code made are passed on unchanged.
+
+mod alone;
+mod asserted;
+mod body;
+mod keys;
+mod locker;
+mod options;
+mod outcome;
+
+/// For generated code only; may change in any release.
+#[doc(hidden)]
+pub mod private {
+    pub use super::asserted::assert_locked;
+    pub use super::body::{Body, Site, body, detach, enter, held, is_taken, release};
+    pub use super::keys::{
+        KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,
+    };
+    pub use super::locker::{AsLocker, installed, locker};
+    pub use super::options::{
+        LockDuration, LockPermits, Options, continue_on_loss, expires, max_hold, min_hold, no_renewal,
+        once_per, permits, read, reentrant, wait, wait_forever, window_offset,
+    };
+    pub use super::outcome::{
+        ErrorOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, mapped, panicked, skipped,
+    };
+}

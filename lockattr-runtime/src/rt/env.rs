@@ -1,0 +1,108 @@
+//! The one seam to the outside: clock, executor and random numbers. In production these are the keeper thread
+//! and the boot-time clock, in simulations the caller's paused runtime.
+
+use std::fmt;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use super::fork::Process;
+use super::future::Boxed;
+use super::keeper::{self, Keeper};
+use crate::lease::Owner;
+use crate::time::Moment;
+
+/// The clock, executor and random numbers of a locker.
+pub(crate) trait Environment: Send + Sync + fmt::Debug {
+    fn now(&self) -> Moment;
+    /// Makes sure that work can be run.
+    fn start(&self) -> io::Result<()>;
+    /// Runs `work` to its end, whatever happens to the caller. Never blocks.
+    fn spawn(&self, work: Boxed<'static, ()>);
+    /// Ready once the clock has reached `at`.
+    fn sleep_until(&self, at: Moment) -> Boxed<'static, ()>;
+    fn random(&self) -> u64;
+    fn owner(&self) -> Owner;
+    fn is_forked(&self) -> bool;
+    /// Whether the caller's thread may wait for work that it [spawns](Self::spawn). If not, `Err` says why.
+    fn may_block(&self) -> Result<(), &'static str>;
+}
+
+pub(crate) type Env = Arc<dyn Environment>;
+
+/// The environment of this machine. Its keeper starts with the first lock.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    keeper: OnceLock<Arc<Keeper>>,
+    process: Process,
+    chance: AtomicU64,
+}
+
+impl Machine {
+    pub(crate) fn new() -> Self {
+        let seed = Owner::random().as_uuid().as_u64_pair().1;
+        Self { keeper: OnceLock::new(), process: Process::this(), chance: AtomicU64::new(seed) }
+    }
+
+    fn keeper(&self) -> io::Result<&Arc<Keeper>> {
+        if let Some(keeper) = self.keeper.get() {
+            return Ok(keeper);
+        }
+        let keeper = Keeper::get()?;
+        Ok(self.keeper.get_or_init(|| keeper))
+    }
+}
+
+impl Environment for Machine {
+    fn now(&self) -> Moment {
+        Moment::now()
+    }
+
+    fn start(&self) -> io::Result<()> {
+        self.keeper().map(drop)
+    }
+
+    fn spawn(&self, work: Boxed<'static, ()>) {
+        match self.keeper() {
+            Ok(keeper) => drop(keeper.spawn(work)),
+            Err(error) => tracing::error!(%error, "the keeper thread cannot be started"),
+        }
+    }
+
+    fn sleep_until(&self, at: Moment) -> Boxed<'static, ()> {
+        let keeper = self.keeper().ok().cloned();
+        Box::pin(async move {
+            match keeper {
+                Some(keeper) => keeper.sleep_until(at).await,
+                // Nothing was taken without a keeper, so there is nothing to wait for.
+                None => std::future::pending().await,
+            }
+        })
+    }
+
+    /// These numbers only spread pauses. It does no harm if they are guessed, so they are not worth a system
+    /// call each time.
+    fn random(&self) -> u64 {
+        // SplitMix64 (G. Steele, D. Lea, C. Flood, "Fast splittable pseudorandom number generators", 2014).
+        const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+        let mut mixed = self.chance.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    fn owner(&self) -> Owner {
+        Owner::random()
+    }
+
+    fn is_forked(&self) -> bool {
+        self.process.is_forked()
+    }
+
+    fn may_block(&self) -> Result<(), &'static str> {
+        if keeper::is_this_thread() {
+            return Err("this is the keeper's own thread, which would wait for itself; use another thread");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,129 @@
+//! The keeper: one thread with a runtime of its own, for renewals, releases in the background and the stores'
+//! connections. So no lease is lost when the user's runtime is blocked or has ended.
+//!
+//! Invariant: handing it work never blocks and never panics, on any thread, with or without a runtime.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::io;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+
+use super::fork::OfProcess;
+use crate::time::Moment;
+
+/// How often the keeper checks whether the machine was suspended, and by how much the clocks must then
+/// differ.
+const SUSPEND_CHECK: Duration = Duration::from_secs(1);
+const SUSPEND_SLACK: Duration = Duration::from_millis(50);
+
+static CURRENT: OfProcess<Mutex<Option<Arc<Keeper>>>> = OfProcess::new();
+
+thread_local! {
+    static IS_KEEPER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the caller runs on the keeper's thread.
+pub(crate) fn is_this_thread() -> bool {
+    IS_KEEPER.get()
+}
+
+/// The process's keeper thread.
+#[derive(Debug)]
+pub(crate) struct Keeper {
+    handle: Handle,
+    resumed: Arc<Notify>,
+}
+
+impl Keeper {
+    /// The keeper of this process, started if there is none. After a fork the child gets its own.
+    pub(crate) fn get() -> io::Result<Arc<Self>> {
+        let mut current = CURRENT.get().lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(keeper) = current.as_ref() {
+            return Ok(Arc::clone(keeper));
+        }
+        let keeper = Arc::new(Self::start(thread::Builder::new())?);
+        *current = Some(Arc::clone(&keeper));
+        Ok(keeper)
+    }
+
+    fn start(thread: thread::Builder) -> io::Result<Self> {
+        // The runtime comes after the thread: to drop one panics in a task of the application.
+        let (give, given) = mpsc::channel::<Runtime>();
+        thread.name("lockattr-keeper".to_owned()).spawn(move || {
+            IS_KEEPER.set(true);
+            if let Ok(runtime) = given.recv() {
+                runtime.block_on(std::future::pending::<()>());
+            }
+        })?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let resumed = Arc::new(Notify::new());
+        handle.spawn(watch_for_suspend(Arc::clone(&resumed)));
+        // The thread waits for it.
+        let _ = give.send(runtime);
+        Ok(Self { handle, resumed })
+    }
+
+    /// Runs `work` on the keeper. Dropping the handle does not stop it.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.handle.spawn(work)
+    }
+
+    /// Waits until the machine's clock reaches `at`, under any executor. Time in suspend counts.
+    pub(crate) async fn sleep_until(&self, at: Moment) {
+        loop {
+            let left = Moment::now().until(at);
+            if left.is_zero() {
+                return;
+            }
+            let mut resumed = pin!(self.resumed.notified());
+            let sleep = {
+                let _context = self.handle.enter();
+                tokio::time::sleep(left)
+            };
+            let mut sleep = pin!(sleep);
+            std::future::poll_fn(|cx| {
+                if resumed.as_mut().poll(cx).is_ready() {
+                    return std::task::Poll::Ready(());
+                }
+                sleep.as_mut().poll(cx)
+            })
+            .await;
+        }
+    }
+}
+
+/// Timers use a clock that stands still while the machine is suspended. This task notices a suspend, and has
+/// all sleepers check the clock that went on.
+async fn watch_for_suspend(resumed: Arc<Notify>) {
+    let (mut steady, mut boot) = (Instant::now(), Moment::now());
+    loop {
+        tokio::time::sleep(SUSPEND_CHECK).await;
+        let (steady_now, boot_now) = (Instant::now(), Moment::now());
+        if boot_now.since(boot) > steady_now.duration_since(steady) + SUSPEND_SLACK {
+            resumed.notify_waiters();
+        }
+        (steady, boot) = (steady_now, boot_now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn without_room_for_its_thread_it_is_an_error() {
+        let huge = thread::Builder::new().stack_size(1 << 60);
+        assert!(Keeper::start(huge).is_err());
+    }
+}

@@ -1,0 +1,114 @@
+//! A record as bytes: a line of words, and the holder's label below it.
+//!
+//! ```text
+//! lockattr 1 STAMP AT OWNER LAST_OWNER TOKEN EXPIRES TTL GRANTED GRANTED_WALL WINDOW_END IDLE_SINCE PID HOST
+//! LABEL
+//! ```
+//!
+//! `1` is the number of the format. Every write has another stamp. `AT` is the record's own time when it was written, and
+//! times without a date count on it. All are in nanoseconds, and `-` stands for what is missing.
+//!
+//! Invariant: a record is read back as it was written. Nothing is guessed from bytes of another format.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use crate::error::StoreError;
+use crate::lease::{Holder, Owner};
+use crate::store::rules::entry::Entry;
+use crate::store::rules::queue::Queue;
+use crate::time::Moment;
+
+const NAME: &str = "lockattr";
+const NUMBER: &str = "1";
+const MISSING: &str = "-";
+/// The words of the first line that come before the host.
+const WORDS: usize = 14;
+
+/// A record with what a store of bytes has to know of its last write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Written {
+    /// Nil for a key that has no bytes.
+    pub(super) stamp: Uuid,
+    /// The record's own time at that write.
+    pub(crate) at: Moment,
+    pub(crate) record: Entry,
+}
+
+pub(crate) fn write(written: &Written) -> Vec<u8> {
+    let Written { stamp, at, record } = written;
+    let owner =
+        |owner: Option<Owner>| owner.map_or(MISSING.to_owned(), |owner| owner.as_uuid().simple().to_string());
+    let expires = record.expires.map_or(MISSING.to_owned(), |end| end.as_nanos().to_string());
+    let [ttl, granted_wall, window_end, idle_since] =
+        [record.ttl, record.granted_wall, record.window_end, record.idle_since]
+            .map(|span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
+    let Holder { host, pid, label } = &*record.holder;
+    let host = host.replace(char::is_control, " ");
+    format!(
+        "{NAME} {NUMBER} {} {} {} {} {} {expires} {ttl} {} {granted_wall} {window_end} {idle_since} {pid} {host}\n{label}",
+        stamp.simple(),
+        at.as_nanos(),
+        owner(record.owner),
+        owner(record.last_owner),
+        record.token,
+        record.granted.as_nanos(),
+    )
+    .into_bytes()
+}
+
+/// No bytes are the record of a key that was never used.
+pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
+    if bytes.is_empty() {
+        return Ok(Written { stamp: Uuid::nil(), at: Moment::default(), record: Entry::default() });
+    }
+    let text = std::str::from_utf8(bytes).unwrap_or_default();
+    let mut words = text.split(' ');
+    match (words.next(), words.next()) {
+        (Some(NAME), Some(NUMBER)) => {}
+        (Some(NAME), Some(number)) if number.parse::<u32>().is_ok() => {
+            return Err(StoreError::refused(format!(
+                "the key's record has format {number}, which a later version of lockattr has written; this version reads \
+                 format {NUMBER}"
+            )));
+        }
+        _ => {
+            return Err(StoreError::refused(
+                "the store has something under this key that lockattr did not write",
+            ));
+        }
+    }
+    words_of(text).ok_or_else(|| StoreError::refused("the key's record is damaged"))
+}
+
+fn words_of(text: &str) -> Option<Written> {
+    let (line, label) = text.split_once('\n')?;
+    let words: Vec<_> = line.splitn(WORDS + 1, ' ').collect();
+    let [_, _, stamp, at, owner, last, token, expires, ttl, granted, wall, window, idle, pid, host] =
+        words[..]
+    else {
+        return None;
+    };
+    let id = |word| match word {
+        MISSING => Some(None),
+        word => Uuid::try_parse(word).ok().map(|id| Some(Owner::from_uuid(id))),
+    };
+    let moment = |word: &str| word.parse().ok().map(Moment::from_nanos);
+    let span = |word: &str| word.parse().ok().map(Duration::from_nanos);
+    let record = Entry {
+        owner: id(owner)?,
+        last_owner: id(last)?,
+        token: token.parse().ok()?,
+        expires: if expires == MISSING { None } else { Some(moment(expires)?) },
+        ttl: span(ttl)?,
+        granted: moment(granted)?,
+        granted_wall: span(wall)?,
+        window_end: span(window)?,
+        idle_since: span(idle)?,
+        holder: Arc::new(Holder::new(host, pid.parse().ok()?, label)),
+        queue: Queue::default(),
+    };
+    Some(Written { stamp: Uuid::try_parse(stamp).ok()?, at: moment(at)?, record })
+}

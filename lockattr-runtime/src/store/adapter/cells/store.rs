@@ -1,0 +1,202 @@
+//! A store of bytes as a [`Store`].
+
+use std::error::Error as _;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::Cells;
+use super::purpose::Purpose;
+use super::records::Shared;
+use crate::error::StoreError;
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+};
+use crate::store::adapter::cas;
+use crate::store::contract::{Audit, Feature, Store, TtlRange, Watch};
+use crate::store::rules::clock::Clock;
+use crate::store::rules::ops::{Force, Reopen};
+
+/// How many records one request reads.
+const PAGE: usize = 1000;
+
+/// Locks on a store that only keeps bytes.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::Locker;
+/// use lockattr::store::{CellStore, Cells};
+///
+/// fn locker(cells: impl Cells) -> Locker {
+///     Locker::new(CellStore::new(cells))
+/// }
+/// ```
+///
+/// A key that is free takes two requests, and one if this process was the last to use it; a renewal and a release take
+/// one. A lease does not depend on any machine's time of day. The first token of a key, minimum holds, the `lock_delay`
+/// after a crash that this process did not witness, the windows of `once_per` and [`collect`](Store::collect) use it, so the
+/// machines' clocks should differ by seconds at most.
+///
+/// A key that several processes hold at once gets a second cell, `KEY:timer:HASH`, which times its crashed holders.
+///
+/// Clones share what this process has seen of the keys. So use one store in a process, and clones of it.
+pub struct CellStore<C: Cells> {
+    shared: Arc<Shared<C>>,
+    /// Whether the cells have a watch.
+    is_watched: Arc<OnceLock<bool>>,
+}
+
+impl<C: Cells> Clone for CellStore<C> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), is_watched: Arc::clone(&self.is_watched) }
+    }
+}
+
+impl<C: Cells> fmt::Debug for CellStore<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("CellStore").field(&self.cells().name()).finish()
+    }
+}
+
+impl<C: Cells> CellStore<C> {
+    /// A store on `cells`. It sends nothing yet.
+    #[must_use]
+    pub fn new(cells: C) -> Self {
+        Self::with_clock(cells, Clock::default())
+    }
+
+    pub(super) fn with_clock(cells: C, clock: Clock) -> Self {
+        Self { shared: Arc::new(Shared::new(cells, clock)), is_watched: Arc::default() }
+    }
+
+    /// The store of bytes.
+    #[must_use]
+    pub fn cells(&self) -> &C {
+        &self.shared.cells
+    }
+}
+
+impl<C: Cells> Store for CellStore<C> {
+    fn name(&self) -> &'static str {
+        self.cells().name()
+    }
+
+    fn default_prefix(&self) -> &'static str {
+        self.cells().default_prefix()
+    }
+
+    fn ttl_range(&self) -> TtlRange {
+        self.cells().ttl_range()
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::Watch => *self.is_watched.get_or_init(|| self.cells().watch().is_some()),
+            _ => feature.is_of_records(),
+        }
+    }
+
+    fn offsets_windows(&self) -> bool {
+        true
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        cas::acquire(&&*self.shared, lease).await
+    }
+
+    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+        cas::acquire_one_by_one(self, &&*self.shared, leases).await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        Purpose::Renewal.scope(cas::renew(&&*self.shared, lease)).await
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        Purpose::Release.scope(cas::release(&&*self.shared, lease, keep)).await
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        let seen = self.shared.peek(key).await?;
+        // A key that was asked for and never granted has no token.
+        Ok((seen.record.token > 0).then(|| seen.record.shown(key.into(), seen.at.now)))
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        let is_whole = after.is_none();
+        let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
+        while found.len() < limit {
+            let page = self.cells().scan(prefix, after.as_deref(), PAGE).await?;
+            // A server may send fewer than were asked for.
+            let is_last = page.is_empty();
+            after = page.last().map(|(key, _)| key.clone());
+            for (key, cell) in page {
+                match self.shared.found(&key, cell) {
+                    Ok(seen) => found.push(seen.record.shown(key.into(), seen.at.now)),
+                    Err(error) => {
+                        let why = error.source().map(tracing::field::display);
+                        tracing::warn!(
+                            store = self.name(),
+                            why,
+                            "the list leaves out a key with an unreadable record"
+                        );
+                        unreadable.get_or_insert(error);
+                    }
+                }
+            }
+            found.retain(|record| record.state != RecordState::Free);
+            if is_last {
+                break;
+            }
+        }
+        found.truncate(limit);
+        match unreadable {
+            // An empty list would say that nothing is locked.
+            Some(error) if is_whole && found.is_empty() => Err(error),
+            _ => Ok(found),
+        }
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        cas::step(&&*self.shared, key, Force(&key.into(), token)).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        cas::step(&&*self.shared, key, Reopen(token)).await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        let (mut removed, mut after) = (0, None::<String>);
+        while removed < limit {
+            let page = self.cells().scan("", after.as_deref(), PAGE).await?;
+            let is_last = page.is_empty();
+            after = page.last().map(|(key, _)| key.clone());
+            for (key, cell) in page {
+                // A key without bytes is removed already, as far as this store can.
+                if cell.bytes.is_empty() {
+                    continue;
+                }
+                // Others may keep something else in the same store.
+                let Ok(seen) = self.shared.found(&key, cell) else { continue };
+                if removed < limit
+                    && seen.record.is_idle(retention, seen.at)
+                    && self.shared.remove(&key, &seen).await?
+                {
+                    removed += 1;
+                }
+            }
+            if is_last {
+                break;
+            }
+        }
+        Ok(removed)
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        self.cells().watch()
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        self.cells().audit().await
+    }
+}

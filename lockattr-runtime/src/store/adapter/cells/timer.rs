@@ -1,0 +1,179 @@
+//! Expires the crashed holders of a shared key that other processes keep writing.
+//!
+//! Each write resets a cell's age and marker, so the time between writes by different processes is lost. A second cell,
+//! the key's timer, is left alone for one TTL. Its own age or marker then proves that this time has passed for every
+//! holder that has not renewed since the timer started. To all other code a timer is the record of an unused key.
+//!
+//! Invariant: while the record's stamps keep their [`series`], each promise of time to a holder shows in the record as a
+//! renewal later than all before. Any other write, such as one by a version without timers, starts a new series and so
+//! voids the timer.
+
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use sha2::{Digest as _, Sha256};
+use uuid::Uuid;
+
+use super::format::{self, Written};
+use super::records::{Shared, Version};
+use super::{Cell, Cells, Change};
+use crate::error::StoreError;
+use crate::lease::Holder;
+use crate::store::adapter::cas::{Records as _, Replaced, Seen};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::store::rules::group::aging::{self, Holders};
+use crate::store::rules::ops::News;
+use crate::time::Moment;
+
+/// How much of the key its timer's name starts with, so that permissions on a prefix cover both.
+const PREFIX_BYTES: usize = 300;
+/// How often to try to update a contended record. A later request tries again.
+const ATTEMPTS: usize = 8;
+
+type Snapshot<C> = Seen<Version<<C as Cells>::Version>>;
+
+/// The half of a stamp that consecutive writes may share.
+fn series(stamp: Uuid) -> u64 {
+    stamp.as_u64_pair().0
+}
+
+fn next_in_series(stamp: Uuid) -> Uuid {
+    Uuid::from_u64_pair(series(stamp), Uuid::new_v4().as_u64_pair().1)
+}
+
+/// The stamp and the record's time for the write that replaces `seen` with `after`.
+pub(super) fn stamp<V>(seen: &Seen<Version<V>>, after: &Entry) -> (Uuid, Moment) {
+    let now = seen.at.now;
+    if aging::holders(after, now).is_none() {
+        return (Uuid::new_v4(), now);
+    }
+    // A write that leaves the group as it is may confirm a lease without showing whose.
+    let continues = !seen.version.stamp.is_nil() && after.holder != seen.record.holder;
+    let stamp = if continues { next_in_series(seen.version.stamp) } else { Uuid::new_v4() };
+    // The tick orders the renewals in this write before all later ones.
+    (stamp, now + Duration::from_nanos(1))
+}
+
+fn timer_key(key: &str) -> String {
+    let prefix = &key[..key.floor_char_boundary(PREFIX_BYTES)];
+    format!("{prefix}:timer:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
+}
+
+struct Timer<V> {
+    version: V,
+    /// In the series of the record that it times.
+    stamp: Uuid,
+    /// The record's time when the timer started.
+    start: Moment,
+    span: Duration,
+    /// A lower bound.
+    elapsed: Duration,
+}
+
+impl<V> Timer<V> {
+    /// The record's holders, if one of them has not renewed since this timer started.
+    fn covers(&self, seen: &Seen<Version<V>>) -> Option<Holders> {
+        let is_valid =
+            series(self.stamp) == series(seen.version.stamp) && self.start <= seen.version.written_at;
+        aging::holders(&seen.record, seen.at.now)
+            .filter(|holders| is_valid && holders.oldest_renewal < self.start)
+    }
+}
+
+impl<C: Cells> Shared<C> {
+    /// Applies or starts the key's timer if that is due, and returns the record as it is afterwards.
+    pub(super) async fn catch_up(&self, key: &str, mut seen: Snapshot<C>) -> Snapshot<C> {
+        // No time is lost between two writes by this process.
+        let is_due = !seen.version.is_timed
+            && aging::holders(&seen.record, seen.at.now).is_some_and(|holders| {
+                self.memory.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
+            });
+        // A failure only delays an expiry, so it must not fail a renewal or a release.
+        if is_due && let Err(error) = Box::pin(self.check_timer(key, &mut seen)).await {
+            let why = error.source().map(tracing::field::display);
+            tracing::warn!(
+                store = self.cells.name(),
+                why,
+                "a shared key's timer failed; crashed holders may expire late"
+            );
+        }
+        seen
+    }
+
+    async fn check_timer(&self, key: &str, seen: &mut Snapshot<C>) -> Result<(), StoreError> {
+        let name = timer_key(key);
+        let timer = self.read_timer(&name).await?;
+        let restarts = match timer.covers(seen) {
+            None => true,
+            Some(holders) if timer.elapsed < timer.span => holders.shortest_ttl < timer.span,
+            // A store may read the marker just after the bytes. The second read shows that both belong to one write.
+            Some(_) => {
+                self.read_timer(&name).await?.stamp == timer.stamp && self.apply(key, &timer, seen).await?
+            }
+        };
+        if restarts { self.start_timer(&name, &timer.version, seen).await } else { Ok(()) }
+    }
+
+    async fn read_timer(&self, name: &str) -> Result<Timer<C::Version>, StoreError> {
+        let Cell { bytes, version, age, is_marked } = self.cells.read(name).await?;
+        let written = format::read(&bytes)?;
+        if written.record.token > 0 {
+            return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock"));
+        }
+        let (now, span) = (self.clock.read().now, written.record.ttl);
+        let watched = self.memory.see(name, &written, now).clock.read(now).since(written.at);
+        let marked = if is_marked == Some(false) { span } else { Duration::ZERO };
+        let elapsed = watched.max(marked).max(age.unwrap_or_default());
+        Ok(Timer { version, stamp: written.stamp, start: written.at, span, elapsed })
+    }
+
+    /// Adds the time that `timer` has measured to the record. Returns whether the record has it now.
+    async fn apply(
+        &self,
+        key: &str,
+        timer: &Timer<C::Version>,
+        seen: &mut Snapshot<C>,
+    ) -> Result<bool, StoreError> {
+        let now = timer.start + timer.elapsed;
+        for _ in 0..ATTEMPTS {
+            if now <= seen.at.now || timer.covers(seen).is_none() {
+                return Ok(true);
+            }
+            let later = Seen {
+                at: Reading { now, ..seen.at },
+                version: seen.version.read_at(self.clock.read().now),
+                record: seen.record.clone(),
+            };
+            let mut after = seen.record.clone();
+            aging::advance(&mut after, seen.at.now, later.at, timer.start);
+            let replaced = self.replace(key, &later, &after, Some(&News::Freed(key.into()))).await?;
+            *seen = self.peek(key).await?;
+            if matches!(replaced, Replaced::Done) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn start_timer(
+        &self,
+        name: &str,
+        version: &C::Version,
+        seen: &Snapshot<C>,
+    ) -> Result<(), StoreError> {
+        let at = seen.version.written_at;
+        let holders = aging::holders(&seen.record, seen.at.now).filter(|holders| holders.oldest_renewal < at);
+        let Some(Holders { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
+        let holder = Arc::new(Holder::new("", 0, "timer of a shared key"));
+        let record = Entry { ttl, idle_since: seen.at.wall.saturating_add(ttl), holder, ..Entry::default() };
+        let bytes = format::write(&Written { stamp: next_in_series(seen.version.stamp), at, record });
+        // If another process was first, its timer serves as well.
+        self.cells
+            .replace(name, version, Change { bytes: &bytes, mark: Some(ttl), frees: false })
+            .await
+            .map(drop)
+    }
+}

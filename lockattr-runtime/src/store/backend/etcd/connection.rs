@@ -1,0 +1,295 @@
+//! The way to the members of a cluster.
+//!
+//! Invariant: everything that the driver does runs on the keeper, and a request that was sent goes on to its end even if its
+//! caller has gone. No request waits for ever, and none that changes something is sent twice, unless etcd has
+//! refused it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use etcd_client::{Client, ConnectOptions, Error};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use super::error::{Meaning, is_outdated, meaning, of_request, text};
+use crate::error::StoreError;
+use crate::rt::fork::Process;
+use crate::rt::keeper::Keeper;
+use crate::store::contract::{Audit, Finding, Level};
+use crate::store::support::cluster;
+use crate::store::support::cluster::queues::{self, Queues};
+
+/// How long an answer may take. It is more than the core's own five seconds.
+const ANSWER: Duration = Duration::from_secs(8);
+/// After this time without an answer, later requests go to the next member, and so does a reading.
+const SLOW: Duration = Duration::from_millis(400);
+/// How many unused leases are revoked at a time. Any others expire by themselves.
+const MAX_REVOCATIONS: usize = 1_024;
+/// The first releases that do not let a former leader end leases, see etcd's issue 15247.
+const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
+
+pub(super) struct Link {
+    members: Vec<Member>,
+    settings: ConnectOptions,
+    /// The member that is asked.
+    current: AtomicUsize,
+    process: Process,
+    queues: Queues,
+    revocations: Arc<Semaphore>,
+}
+
+struct Member {
+    address: String,
+    client: OnceCell<Arc<Client>>,
+    /// When the last login began that was made because the one before had become too old.
+    login: Mutex<Option<Instant>>,
+}
+
+impl Member {
+    fn new(address: String, client: OnceCell<Arc<Client>>) -> Self {
+        Self { address, client, login: Mutex::default() }
+    }
+
+    /// Sends a request, and once more if etcd wants a new login first, which the driver does not see to.
+    async fn ask<T, W>(&self, client: Arc<Client>, request: &impl Fn(Arc<Client>) -> W) -> Result<T, Error>
+    where
+        W: Future<Output = Result<T, Error>>,
+    {
+        let asked = Instant::now();
+        match Box::pin(request(Arc::clone(&client))).await {
+            Err(error) if is_outdated(&error) => {}
+            answer => return answer,
+        }
+        let mut login = self.login.lock().await;
+        // One login is enough for all requests that were refused.
+        if login.is_none_or(|began| began < asked) {
+            let began = Instant::now();
+            client.refresh_token().await?;
+            *login = Some(began);
+        }
+        drop(login);
+        Box::pin(request(client)).await
+    }
+}
+
+impl Link {
+    /// Connects nothing yet.
+    pub(super) fn new(addresses: Vec<String>, settings: ConnectOptions) -> Self {
+        let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
+        Self::of_members(members, settings)
+    }
+
+    fn of_members(members: Vec<Member>, settings: ConnectOptions) -> Self {
+        Self {
+            members,
+            settings,
+            current: AtomicUsize::new(0),
+            process: Process::this(),
+            queues: Queues::default(),
+            revocations: Arc::new(Semaphore::new(MAX_REVOCATIONS)),
+        }
+    }
+
+    /// Uses a client of the application, which knows its members itself.
+    pub(super) fn of_client(client: Client) -> Self {
+        let client = OnceCell::new_with(Some(Arc::new(client)));
+        let member = Member::new("the client's members".to_owned(), client);
+        Self::of_members(vec![member], ConnectOptions::new())
+    }
+
+    pub(super) fn hosts(&self) -> String {
+        self.members.iter().map(|member| &*member.address).collect::<Vec<_>>().join(",")
+    }
+
+    pub(super) fn is_forked(&self) -> bool {
+        self.process.is_forked()
+    }
+
+    pub(super) fn current(&self) -> usize {
+        self.current.load(Ordering::Relaxed) % self.members.len()
+    }
+
+    /// Has later requests go to the next member, unless another request has seen to that.
+    pub(super) fn leave(&self, member: usize) {
+        let next = (member + 1) % self.members.len();
+        self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
+    }
+
+    /// Must run on the keeper.
+    pub(super) async fn client(&self, member: usize) -> Result<Arc<Client>, Error> {
+        let Member { address, client, .. } = &self.members[member];
+        // In a box, as every future of the driver here: they are large.
+        let made =
+            async || Box::pin(Client::connect([address], Some(self.settings.clone()))).await.map(Arc::new);
+        client.get_or_try_init(made).await.cloned()
+    }
+
+    /// Sends a request that may be repeated, to one member after the other until one answers.
+    pub(super) async fn read<T, W>(
+        self: &Arc<Self>,
+        request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
+    ) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, Error>> + Send,
+    {
+        let this = Arc::clone(self);
+        let asked = async move {
+            let (mut why, members) = (String::new(), this.members.len());
+            for round in 0..2 * members {
+                queues::check_caller()?;
+                let (member, asked) = (this.current(), Instant::now());
+                // If none has answered, one that can be reached gets its time.
+                let patience = if round < members { SLOW } else { ANSWER };
+                let answer = async { this.members[member].ask(this.client(member).await?, &request).await };
+                match timeout(patience, answer).await {
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(error)) if meaning(&error) == Meaning::Refused => {
+                        return Err(of_request(&error));
+                    }
+                    Ok(Err(error)) => why = format!("{}: {}", this.members[member].address, text(&error)),
+                    Err(_) => {
+                        why = format!("{}: no answer within {patience:?}", this.members[member].address);
+                    }
+                }
+                this.leave(member);
+                if round >= members && asked.elapsed() >= SLOW {
+                    break;
+                }
+            }
+            Err(StoreError::refused(why))
+        };
+        self.queues.run(&self.process, asked).await
+    }
+
+    /// Sends a request that may be done once at most.
+    pub(super) async fn write<T, W>(
+        self: &Arc<Self>,
+        request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
+    ) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, Error>> + Send,
+    {
+        let this = Arc::clone(self);
+        let asked = async move {
+            let member = this.current();
+            let client = timeout(SLOW, this.client(member)).await;
+            let Ok(Ok(client)) = client else {
+                this.leave(member);
+                let why = client.map(|failed| failed.err().as_ref().map(text).unwrap_or_default());
+                let why = why.unwrap_or_else(|_| format!("no answer within {SLOW:?}"));
+                return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
+            };
+            queues::check_caller()?;
+            let mut answer = Box::pin(this.members[member].ask(client, &request));
+            let answer = if let Ok(answer) = timeout(SLOW, &mut answer).await {
+                answer
+            } else {
+                this.leave(member);
+                if this.members.len() > 1 {
+                    queues::yield_slot();
+                }
+                let silent = |_| StoreError::unknown(format!("etcd did not answer within {ANSWER:?}"));
+                timeout(ANSWER, answer).await.map_err(silent)?
+            };
+            answer.map_err(|error| {
+                if meaning(&error) != Meaning::Refused {
+                    this.leave(member);
+                }
+                of_request(&error)
+            })
+        };
+        self.queues.run(&self.process, asked).await
+    }
+
+    /// A lease that lasts for at least `span`, without a key yet.
+    pub(super) async fn lease(self: &Arc<Self>, span: Duration) -> Result<i64, StoreError> {
+        let seconds = i64::try_from(span.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
+        let granted =
+            self.read(move |client| async move { client.lease_client().grant(seconds, None).await });
+        let granted = granted.await?;
+        // Without a marker that lasts, the held key would look free.
+        if granted.id() == 0 || granted.ttl() < seconds {
+            return Err(StoreError::refused(format!(
+                "the server did not grant a lease of {seconds} s; use etcd 3.4 or later"
+            )));
+        }
+        Ok(granted.id())
+    }
+
+    /// Ends a lease in the background. If that fails, it ends by itself.
+    pub(super) fn end(self: &Arc<Self>, lease: i64) {
+        let Some(keeper) = Keeper::get().ok().filter(|_| lease != 0) else { return };
+        let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
+        let this = Arc::clone(self);
+        keeper.spawn(async move {
+            let _slot = slot;
+            if let Ok(client) = this.client(this.current()).await {
+                timeout(ANSWER, client.lease_client().revoke(lease)).await.ok();
+            }
+        });
+    }
+
+    pub(super) async fn audit(self: &Arc<Self>) -> Result<Audit, StoreError> {
+        let asked = |client: Arc<Client>| async move {
+            let status = client.maintenance_client().status().await?;
+            // A user without the right to see the members still learns the rest.
+            let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
+            Ok((status.version().to_owned(), members))
+        };
+        let (version, members) = self.read(asked).await?;
+        let mut findings = Vec::new();
+        if !is_safe(&version) {
+            let text = format!(
+                "etcd {version} may let a former leader that was stopped end leases early, and then two may hold a lock; use \
+                 3.4.31, 3.5.13 or later"
+            );
+            findings.push(Finding::new(Level::P1, text));
+        }
+        if members.is_some_and(|members| members < 3) {
+            findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
+        }
+        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
+        Ok(Audit::new(level, findings))
+    }
+}
+
+fn is_safe(version: &str) -> bool {
+    let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
+    let [major, minor, patch, ..] = numbers[..] else { return false };
+    let of_its_line = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
+    of_its_line.map_or((major, minor) > (3, 5), |safe| patch >= safe.2)
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        if self.is_forked() {
+            // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.
+            std::mem::forget(std::mem::take(&mut self.members));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_whose_old_leaders_end_leases_are_known() {
+        for (version, is_fine) in [
+            ("3.4.16", false),
+            ("3.4.31", true),
+            ("3.5.12", false),
+            ("3.5.13-rc.1", true),
+            ("3.6.0", true),
+            ("3.3.9", false),
+            ("4.0.0", true),
+            ("", false),
+            ("unknown", false),
+        ] {
+            assert_eq!(is_safe(version), is_fine, "{version}");
+        }
+    }
+}

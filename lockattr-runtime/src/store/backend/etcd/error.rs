@@ -1,0 +1,97 @@
+//! What an error of etcd or of the way to it means.
+//!
+//! Invariant: an error is only said to have changed nothing if the request was not sent, or if etcd refused it.
+
+use std::error::Error as _;
+use std::io;
+
+use etcd_client::Error;
+
+use crate::error::StoreError;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Meaning {
+    /// This member cannot be reached, and was sent nothing.
+    NotSent,
+    /// etcd has refused the request. Another member would say the same.
+    Refused,
+    /// The request may have been done.
+    Unknown,
+}
+
+/// The codes of gRPC with which etcd refuses a request: invalid argument, not found, permission denied, resource
+/// exhausted, failed precondition, out of range, unimplemented, unauthenticated. The driver has the same codes for some
+/// connections that broke, but only its own statuses have a cause.
+const REFUSALS: [i32; 8] = [3, 5, DENIED, 8, 9, 11, 12, 16];
+const DENIED: i32 = 7;
+/// etcd looks at its quota before a change, and again while it makes the change. Then it says this though it is done.
+const FULL: &str = "etcdserver: mvcc: database space exceeded";
+
+pub(super) fn meaning(error: &Error) -> Meaning {
+    match error {
+        // A member that does not vote yet says this, and the others do not.
+        Error::GRpcStatus(status) if status.message() == "etcdserver: rpc not supported for learner" => {
+            Meaning::NotSent
+        }
+        Error::GRpcStatus(status) if status.message() == FULL => Meaning::Unknown,
+        Error::GRpcStatus(status)
+            if status.source().is_none() && REFUSALS.contains(&(status.code() as i32)) =>
+        {
+            Meaning::Refused
+        }
+        Error::GRpcStatus(status) if is_of_connecting(status) => Meaning::NotSent,
+        Error::TransportError(error) if is_of_connecting(error) => Meaning::NotSent,
+        Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => Meaning::Refused,
+        _ => Meaning::Unknown,
+    }
+}
+
+/// Whether etcd has refused a request because users or roles have changed since the login. Its tokens of the kind `jwt`
+/// are not valid any more then.
+pub(super) fn is_outdated(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: revision of auth store is old")
+}
+
+/// Whether a connection could not be made. One that breaks later may have carried the request.
+fn is_of_connecting(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| (**error).source());
+    causes.any(|cause| {
+        let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+        matches!(kind, Some(io::ErrorKind::ConnectionRefused | io::ErrorKind::HostUnreachable))
+            || cause.to_string().contains("connect error")
+            || cause.to_string().contains("dns error")
+    })
+}
+
+/// The text for people, with the last cause, which says most.
+pub(super) fn text(error: &Error) -> String {
+    match error {
+        Error::GRpcStatus(status) if status.message() == FULL => format!(
+            "{FULL}; free it with `etcdctl compact`, `defrag` and `alarm disarm`, and start etcd with \
+             `--auto-compaction-retention=1`"
+        ),
+        Error::GRpcStatus(status) => {
+            let last = std::iter::successors(status.source(), |error| (**error).source()).last();
+            let cause = last.map(|cause| format!(": {cause}")).unwrap_or_default();
+            format!("{}{cause}", status.message())
+        }
+        Error::TransportError(error) => {
+            let last = std::iter::successors(error.source(), |error| (**error).source()).last();
+            last.map_or_else(|| error.to_string(), ToString::to_string)
+        }
+        error => error.to_string(),
+    }
+}
+
+/// Whether the user has no right to it. Logins that have run out have other codes.
+fn is_denied(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == DENIED)
+}
+
+pub(super) fn of_request(error: &Error) -> StoreError {
+    match meaning(error) {
+        Meaning::Unknown => StoreError::unknown(text(error)),
+        Meaning::Refused if is_denied(error) => StoreError::refused(text(error)).lasting(),
+        Meaning::NotSent | Meaning::Refused => StoreError::refused(text(error)),
+    }
+}

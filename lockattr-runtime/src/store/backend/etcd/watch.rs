@@ -1,0 +1,43 @@
+//! Hears when marks go, by a watch on all of them.
+//!
+//! Invariant: the server sends only removals, so that renewals and new holders disturb nobody.
+
+use std::sync::Arc;
+
+use etcd_client::{Error, WatchFilterType, WatchOptions};
+
+use super::codec::Names;
+use super::connection::Link;
+use super::error::text;
+use crate::error::StoreError;
+use crate::store::support::broadcast::Hints;
+
+/// Sends hints until the stream fails, and returns the reason.
+pub(super) async fn listen(link: Arc<Link>, names: Names, hints: Hints) -> StoreError {
+    let member = link.current();
+    let ended = receive(&link, member, &names, &hints).await;
+    link.leave(member);
+    StoreError::refused(match ended {
+        Ok(reason) => reason,
+        Err(error) => text(&error),
+    })
+}
+
+async fn receive(link: &Link, member: usize, names: &Names, hints: &Hints) -> Result<String, Error> {
+    let client = link.client(member).await?;
+    let (first, end) = names.all_marks();
+    let options = WatchOptions::new().with_range(end).with_filters([WatchFilterType::NoPut]);
+    let mut stream = client.watch_client().watch(first, Some(options)).await?;
+    while let Some(message) = stream.message().await? {
+        if message.created() {
+            // The stream does not report earlier releases. This makes every waiter ask once.
+            hints.miss();
+        }
+        if message.canceled() {
+            return Ok(format!("etcd has ended the watch: {}", message.cancel_reason()));
+        }
+        let removed = message.events().iter().filter_map(|event| names.marked(event.kv()?.key()));
+        removed.for_each(|(key, _)| hints.send(&Arc::from(key)));
+    }
+    Ok("the watch has ended".to_owned())
+}

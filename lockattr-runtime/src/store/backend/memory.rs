@@ -1,0 +1,264 @@
+//! The memory store: the reference implementation of the contract, for one process.
+//!
+//! Its records are entries of a map behind one mutex. Leases expire by this machine's boot-time clock; the
+//! wall clock is the system's. Clones share their records, so two lockers over clones compete for the same
+//! keys.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::error::StoreError;
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+    Waiting,
+};
+use crate::store::contract::{Audit, Feature, Finding, Level, Store, Wake, Watch};
+use crate::store::rules::clock::{Clock, Reading};
+use crate::store::rules::entry::Entry;
+use crate::store::rules::ops::{
+    self, Acquire, Force, Join, News, Open, Release, Renew, Reopen, Request, step,
+};
+use crate::store::support::broadcast::Hints;
+#[cfg(feature = "testing")]
+use crate::time::Moment;
+
+type Records = BTreeMap<Arc<str>, Entry>;
+
+/// Keeps leases in this process. Use it for tests and single-process programs. It is also the reference for
+/// what a store does.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::{Locker, store::MemoryStore};
+///
+/// let locker = Locker::new(MemoryStore::new());
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct MemoryStore {
+    records: Arc<Mutex<Records>>,
+    hints: Hints,
+    clock: Clock,
+}
+
+impl MemoryStore {
+    /// An empty store.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// An empty store that reads its time from `clock`: first the steady time, then the wall clock since
+    /// 1970.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn with_clock(clock: impl Fn() -> (Moment, Duration) + Send + Sync + 'static) -> Self {
+        Self { clock: Clock::Given(Arc::new(clock)), ..Self::default() }
+    }
+
+    /// Forgets every record, like a server without persistence that restarts.
+    #[cfg(feature = "testing")]
+    pub fn forget_all(&self) {
+        self.records().clear();
+    }
+
+    fn records(&self) -> MutexGuard<'_, Records> {
+        // Every step leaves the map consistent, so a panic elsewhere does not damage it.
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn step<R: Request>(&self, key: &Arc<str>, request: R) -> Result<R::Answer, StoreError> {
+        let (mut records, at) = (self.records(), self.clock.read());
+        let (answer, news) = change(&mut records, key, request, at)?;
+        self.tell(&mut records, news, at);
+        Ok(answer)
+    }
+
+    /// Runs a step on the records of several keys.
+    fn step_many<T>(
+        &self,
+        leases: &[Lease],
+        step: impl FnOnce(&mut [Entry], Reading) -> Result<(T, Vec<News>), StoreError>,
+    ) -> Result<T, StoreError> {
+        let (mut records, at) = (self.records(), self.clock.read());
+        let known = |lease: &Lease| records.get(&lease.key).cloned().unwrap_or_default();
+        let mut changed: Vec<_> = leases.iter().map(known).collect();
+        let (answer, news) = step(&mut changed, at)?;
+        for (lease, record) in leases.iter().zip(changed) {
+            if record != Entry::default() {
+                records.insert(Arc::clone(&lease.key), record);
+            }
+        }
+        for news in news {
+            self.tell(&mut records, Some(news), at);
+        }
+        Ok(answer)
+    }
+
+    fn tell(&self, records: &mut Records, mut news: Option<News>, at: Reading) {
+        while let Some(one) = news.take() {
+            match one {
+                News::Freed(key) => self.hints.send(&key),
+                News::Wanted(key, watch) => self.hints.tell_others(watch, &Wake::Wanted(key)),
+                News::Granted(watch, turn) => {
+                    // The lease of a watch that is gone goes to the next waiter.
+                    if let Err(Wake::Granted(turn)) = self.hints.tell(watch, Wake::Granted(turn)) {
+                        let lease = turn.into_lease();
+                        news = change(records, &lease.key, Release(&lease, None), at)
+                            .ok()
+                            .and_then(|(_, news)| news);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Runs a step on the record of `key`. A record that was never used is not kept.
+fn change<R: Request>(
+    records: &mut Records,
+    key: &Arc<str>,
+    request: R,
+    at: Reading,
+) -> Result<(R::Answer, Option<News>), StoreError> {
+    if let Some(record) = records.get_mut(key) {
+        return step(record, request, at);
+    }
+    let mut record = Entry::default();
+    let done = step(&mut record, request, at)?;
+    if record != Entry::default() {
+        records.insert(Arc::clone(key), record);
+    }
+    Ok(done)
+}
+
+impl Store for MemoryStore {
+    fn name(&self) -> &'static str {
+        "memory"
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        matches!(feature, Feature::AtomicMany | Feature::Watch | Feature::Queue) || feature.is_of_records()
+    }
+
+    fn offsets_windows(&self) -> bool {
+        true
+    }
+
+    /// No request comes later than this within a process, and its memory is to follow the keys in use.
+    fn retention(&self) -> Duration {
+        Duration::from_hours(1)
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        self.step(&lease.key, Acquire(lease))
+    }
+
+    async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
+        self.step(&lease.key, Join(lease, waiting))
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        self.step(&lease.key, Renew(lease))
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        self.step(&lease.key, Release(lease, keep))
+    }
+
+    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+        let answer = self.step_many(leases, |records, at| ops::acquire_many(records, leases, at))?;
+        if let AcquiredMany::Taken { index, .. } = answer
+            && !leases[index].waits.is_zero()
+        {
+            self.step(&leases[index].key, Open(&leases[index].key))?;
+        }
+        Ok(answer)
+    }
+
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        self.step_many(leases, |records, at| ops::release_many(records, leases, keep, at))
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        let (records, now) = (self.records(), self.clock.read().now);
+        Ok(records.get_key_value(key).map(|(key, record)| record.shown(Arc::clone(key), now)))
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        let (records, now) = (self.records(), self.clock.read().now);
+        let start = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        Ok(records
+            .range::<str, _>((start, Bound::Unbounded))
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .map(|(key, record)| record.shown(Arc::clone(key), now))
+            .filter(|record| record.state != RecordState::Free)
+            .take(limit)
+            .collect())
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        let key = Arc::from(key);
+        self.step(&key, Force(&key, token))
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        self.step(&key.into(), Reopen(token))
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        let (mut records, at) = (self.records(), self.clock.read());
+        let idle = records.iter().filter(|(_, record)| record.is_idle(retention, at));
+        let idle: Vec<_> = idle.map(|(key, _)| Arc::clone(key)).take(limit).collect();
+        for key in &idle {
+            records.remove(key);
+        }
+        Ok(idle.len())
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        let store = self.clone();
+        Some(self.hints.watch_turns(move |turn| {
+            let lease = turn.into_lease();
+            // A release on records in memory cannot fail.
+            store.step(&lease.key, Release(&lease, None)).ok();
+        }))
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        Ok(Audit::new(
+            Level::P2,
+            vec![Finding::new(
+                Level::P2,
+                "locks are kept in this process alone: other processes do not see them",
+            )],
+        ))
+    }
+}
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use super::*;
+    use crate::lease::Owner;
+
+    #[tokio::test]
+    async fn a_wall_clock_that_jumps_ahead_collects_no_lease() {
+        const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
+        let wall = Arc::new(Mutex::new(MONTH));
+        let read = Arc::clone(&wall);
+        let store = MemoryStore::with_clock(move || (Moment::from_nanos(1), *read.lock().unwrap()));
+        let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
+        store.acquire(&lease).await.unwrap();
+        *wall.lock().unwrap() += MONTH;
+        assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 0);
+        assert!(matches!(store.renew(&lease).await.unwrap(), Renewed::Renewed { .. }));
+    }
+}

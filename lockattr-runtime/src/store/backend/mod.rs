@@ -1,0 +1,18 @@
+//! The stores. They use the same file names, which ARCHITECTURE.md lists, and none imports another.
+
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;
+pub(crate) mod memory;
+#[cfg(feature = "mongodb")]
+pub(crate) mod mongodb;
+#[cfg(feature = "mysql")]
+pub(crate) mod mysql;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
+pub(crate) mod quorum;
+#[cfg(feature = "redis")]
+pub(crate) mod redis;
+#[cfg(feature = "sqlite")]
+pub(crate) mod sqlite;
+#[cfg(feature = "zookeeper")]
+pub(crate) mod zookeeper;

@@ -1,0 +1,271 @@
+//! Asks the servers and the collection about themselves, and judges what they guarantee.
+
+use mongodb::Collection;
+use mongodb::bson::{Bson, Document, doc};
+use mongodb::error::Error;
+
+use super::error;
+use crate::store::contract::{Audit, Finding, Level};
+
+/// The answers to the questions that the user may ask.
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    pub(super) hello: Document,
+    pub(super) build: Option<Document>,
+    /// The options of the collection; empty if it does not exist.
+    pub(super) options: Option<Document>,
+    /// The fields with a TTL index.
+    pub(super) expiring: Option<Vec<String>>,
+    /// The commands whose response had an unknown shape.
+    pub(super) unreadable: Vec<&'static str>,
+    /// The names of the hosts. They give away some services that are not MongoDB.
+    pub(super) hosts: Vec<String>,
+}
+
+/// Services that claim to be MongoDB, and the ends of their hosts' names.
+const OTHERS: [(&str, &str); 4] = [
+    (".docdb.amazonaws.com", "Amazon DocumentDB"),
+    (".mongo.cosmos.azure.com", "Azure Cosmos DB"),
+    (".docdb-elastic.amazonaws.com", "Amazon DocumentDB"),
+    (".mongocluster.cosmos.azure.com", "Azure Cosmos DB"),
+];
+
+/// Asks the server, and skips questions that the user has no right to ask.
+pub(super) async fn ask(collection: &Collection<Document>, hosts: &[String]) -> Result<Server, Error> {
+    let admin = collection.client().database("admin");
+    let own = collection.client().database(&collection.namespace().db);
+    let hello = admin.run_command(doc! {"hello": 1}).await?;
+    let build = allowed(admin.run_command(doc! {"buildInfo": 1}).await)?;
+    let name = collection.name();
+    let is_it = doc! {"name": name};
+    let found = allowed(own.run_command(doc! {"listCollections": 1, "filter": is_it}).await)?;
+    let mut server = Server { hello, build, hosts: hosts.to_vec(), ..Server::default() };
+    server.options = found.map(|found| server.read("listCollections", options(&found)));
+    server.expiring = match own.run_command(doc! {"listIndexes": name}).await {
+        Err(error) if error::is_absent(&error) => Some(Vec::new()),
+        answer => allowed(answer)?.map(|found| server.read("listIndexes", expiring(&found))),
+    };
+    Ok(server)
+}
+
+/// `None` if the user may not ask this, or the server does not know the command.
+fn allowed(answer: Result<Document, Error>) -> Result<Option<Document>, Error> {
+    match answer {
+        Ok(answer) => Ok(Some(answer)),
+        Err(error) if error::is_forbidden(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// One batch is enough: it holds more indexes than a collection can have.
+fn first_batch(answer: &Document) -> Option<Vec<&Document>> {
+    let batch = answer.get_document("cursor").and_then(|cursor| cursor.get_array("firstBatch"));
+    batch.ok()?.iter().map(Bson::as_document).collect()
+}
+
+fn options(answer: &Document) -> Option<Document> {
+    match first_batch(answer)?.first() {
+        Some(collection) => collection.get_document("options").ok().cloned(),
+        None => Some(Document::new()),
+    }
+}
+
+fn expiring(answer: &Document) -> Option<Vec<String>> {
+    let indexes = first_batch(answer)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
+    indexes.map(|index| index.get_document("key").ok()?.keys().next().cloned()).collect()
+}
+
+impl Server {
+    /// The decoded response to `command`. Records it if there is none.
+    fn read<T: Default>(&mut self, command: &'static str, decoded: Option<T>) -> T {
+        self.unreadable.extend(decoded.is_none().then_some(command));
+        decoded.unwrap_or_default()
+    }
+
+    pub(super) fn audit(&self) -> Audit {
+        let mut findings = Vec::new();
+        let mut note = |level, text: String| findings.push(Finding::new(level, text));
+        if let Some(other) = self.other() {
+            note(
+                Level::None,
+                format!(
+                    "it is not MongoDB but {other}; it is unknown whether that keeps locks over a crash or a \
+                     fail-over"
+                ),
+            );
+        }
+        for command in &self.unreadable {
+            let text = format!(
+                "the response to `{command}` has an unknown format, so the collection may remove held locks; check that it \
+                 is not capped and has no TTL index"
+            );
+            note(Level::None, text);
+        }
+        // The documented minimum permissions do not include these commands, so they leave the level as it is.
+        for (is_forbidden, command, question) in [
+            (self.build.is_none(), "buildInfo", "the server is MongoDB itself"),
+            (self.options.is_none(), "listCollections", "the collection is capped or has a collation"),
+            (self.expiring.is_none(), "listIndexes", "the collection has a TTL index"),
+        ] {
+            if is_forbidden {
+                note(
+                    Level::P2,
+                    format!(
+                        "not checked whether {question}: `{command}` is forbidden or unsupported; allow it"
+                    ),
+                );
+            }
+        }
+        for field in self.expiring.iter().flatten() {
+            note(
+                Level::None,
+                format!(
+                    "the TTL index on `{field}` removes held locks, or the last token of a key; drop it, \
+                     because lockattr removes old records itself"
+                ),
+            );
+        }
+        let options = self.options.clone().unwrap_or_default();
+        if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
+            note(
+                Level::None,
+                "the collection is capped: when it is full, it removes held locks; give the store a collection of \
+                 its own"
+                    .to_owned(),
+            );
+        }
+        if options.contains_key("collation") {
+            note(
+                Level::None,
+                "the collection has a collation, which treats different keys as one; give the store a collection \
+                 of its own"
+                    .to_owned(),
+            );
+        }
+        if self.hello.get_str("msg").is_ok_and(|said| said == "isdbgrid") {
+            note(
+                Level::P1,
+                "the cluster is sharded, and each router ends leases by its own clock; set `lock_delay` to more \
+                 than the difference between their clocks, about a second. The collection itself must be sharded by \
+                 `_id` only, or not at all: otherwise two shards may each grant a new key"
+                    .to_owned(),
+            );
+        } else if !self.hello.contains_key("setName") {
+            note(
+                Level::P2,
+                "it is a single server, and no replica set: nobody gets a lock while it is down, and if its disk \
+                 is lost, so are all locks"
+                    .to_owned(),
+            );
+        }
+        note(
+            Level::P2,
+            "leases end by the wall clock of the primary: they end early if it is set forward, or if the next \
+             primary's clock is ahead; set `lock_delay` to more than the difference between the clocks"
+                .to_owned(),
+        );
+        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
+        Audit::new(level, findings)
+    }
+
+    /// The name of the server if it is not MongoDB.
+    fn other(&self) -> Option<String> {
+        for (end, name) in OTHERS {
+            if self.hosts.iter().any(|host| host.split(':').next().is_some_and(|host| host.ends_with(end))) {
+                return Some(name.to_owned());
+            }
+        }
+        // MongoDB names the commit from which it was built, or says that it was built from an archive. Other servers
+        // have an extra field with their own version.
+        let build = self.build.as_ref()?;
+        // FerretDB reports a commit too.
+        if build.keys().any(|name| name.starts_with("ferretdb")) {
+            return Some("FerretDB".to_owned());
+        }
+        let is_commit = |text: &str| text.len() == 40 && text.bytes().any(|byte| byte != b'0');
+        if build.get_str("gitVersion").is_ok_and(|text| is_commit(text) || text == "nogitversion") {
+            return None;
+        }
+        let own = build.keys().filter_map(|name| name.strip_suffix("Version")).find(|name| *name != "git");
+        let is_word = |name: &&str| name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        Some(
+            own.filter(is_word)
+                .map_or_else(|| "a server that speaks its protocol".to_owned(), |name| format!("`{name}`")),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mongodb::bson::doc;
+
+    use super::*;
+
+    fn server() -> Server {
+        Server {
+            hello: doc! {"setName": "rs0", "isWritablePrimary": true},
+            build: Some(doc! {"version": "8.0.4", "gitVersion": "bc35ab4305d9920d9d0491c1c9ef9b72383d31f9"}),
+            options: Some(Document::new()),
+            expiring: Some(Vec::new()),
+            unreadable: Vec::new(),
+            hosts: vec!["db.internal:27017".to_owned()],
+        }
+    }
+
+    #[test]
+    fn a_replica_set_reaches_all() {
+        let audit = server().audit();
+        assert_eq!((audit.level, audit.findings.len()), (Level::P2, 1), "{audit:?}");
+        let packaged = Server { build: Some(doc! {"gitVersion": "nogitversion"}), ..server() };
+        assert_eq!(packaged.audit().level, Level::P2, "conda-forge builds it so");
+        let alone = Server { hello: doc! {"isWritablePrimary": true}, ..server() };
+        assert_eq!((alone.audit().level, alone.audit().findings.len()), (Level::P2, 2));
+    }
+
+    #[test]
+    fn a_response_of_an_unknown_shape_is_not_safe() {
+        for response in [doc! {"ok": 1}, doc! {"cursor": {"firstBatch": [{"expireAfterSeconds": 1}]}}] {
+            let mut server = server();
+            server.read("listCollections", options(&response));
+            server.read("listIndexes", expiring(&response));
+            assert_eq!((server.audit().level, server.unreadable.len()), (Level::None, 2), "{response}");
+        }
+    }
+
+    #[test]
+    fn what_may_forget_reaches_nothing_and_is_named() {
+        let built = |build| Server { build: Some(build), ..server() };
+        let sharded = Server { hello: doc! {"msg": "isdbgrid"}, ..server() };
+        let documentdb =
+            Server { hosts: vec!["c.cluster-x.eu-west-1.docdb.amazonaws.com:27017".to_owned()], ..server() };
+        for (server, level, word) in [
+            (
+                Server { expiring: Some(vec!["expires_at".to_owned()]), ..server() },
+                Level::None,
+                "`expires_at`",
+            ),
+            (Server { options: Some(doc! {"capped": true}), ..server() }, Level::None, "capped"),
+            (
+                Server { options: Some(doc! {"collation": {"locale": "en"}}), ..server() },
+                Level::None,
+                "collation",
+            ),
+            (sharded, Level::P1, "sharded"),
+            (documentdb, Level::None, "Amazon"),
+            (built(doc! {"gitVersion": "0".repeat(40), "fooVersion": "1"}), Level::None, "`foo`"),
+            (built(doc! {"version": "5.0.0"}), Level::None, "protocol"),
+            (Server { expiring: None, ..server() }, Level::P2, "listIndexes"),
+            (Server { options: None, ..server() }, Level::P2, "listCollections"),
+            (Server { build: None, ..server() }, Level::P2, "buildInfo"),
+            (Server { options: Some(doc! {"capped": 1}), ..server() }, Level::None, "capped"),
+            (built(doc! {"gitVersion": "a".repeat(40), "ferretdb": {}}), Level::None, "FerretDB"),
+        ] {
+            let audit = server.audit();
+            assert_eq!(audit.level, level, "{audit:?}");
+            assert!(
+                audit.findings.iter().any(|found| found.level == level && found.text.contains(word)),
+                "{audit:?}"
+            );
+        }
+    }
+}

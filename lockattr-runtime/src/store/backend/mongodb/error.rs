@@ -1,0 +1,266 @@
+//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//!
+//! Invariant: no message shows a password, an owner or a key. The server's messages repeat whole requests, so
+//! only its error codes and their names are passed on.
+
+use mongodb::error::{Error, ErrorKind, WriteFailure};
+
+use crate::error::StoreError;
+
+/// The actions on the collection that the store's user needs.
+pub(super) const RIGHTS: &str = "`find`, `insert`, `update` and `remove` on its collection";
+
+const DUPLICATE_KEY: i32 = 11000;
+const WRITE_CONFLICT: i32 = 112;
+const UNAUTHORIZED: i32 = 13;
+const NAMESPACE_NOT_FOUND: i32 = 26;
+const COMMAND_NOT_FOUND: i32 = 59;
+const ON_A_VIEW: i32 = 166;
+const ON_A_TIME_SERIES: i32 = 7_314_600;
+const NOT_VALID: i32 = 121;
+const AUTHENTICATION_FAILED: i32 = 18;
+/// The server is not the primary, or stops being it while it works on the request.
+const NOT_PRIMARY: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
+/// The server finds these errors before it writes: wrong values, unknown commands and options, failed
+/// conversions.
+const NOTHING_DONE: [i32; 13] = [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 241, 40415];
+
+/// The replica set may be electing a new primary, so the same request may succeed in a moment.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NoPrimary(&'static str);
+
+/// Why the server does not let the user in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadLogin {
+    /// It has refused user and password.
+    #[error("{PASSWORD}")]
+    Refused,
+    /// It has forgotten the connection's login, because the user was removed or made anew. Another connection may log in.
+    #[error(
+        "the MongoDB server asks for a login: the URL names no user, or the user was removed after the program had logged in"
+    )]
+    Forgotten,
+}
+
+pub(super) fn of_login(error: &StoreError) -> Option<BadLogin> {
+    std::error::Error::source(error)?.downcast_ref().copied()
+}
+
+pub(super) fn is_of_an_election(error: &StoreError) -> bool {
+    std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<NoPrimary>)
+}
+
+/// Whether other callers were faster, so that this request did nothing.
+pub(super) fn is_conflict(error: &Error) -> bool {
+    matches!(code(error), Some((DUPLICATE_KEY | WRITE_CONFLICT, _)))
+}
+
+/// Whether the name service does not name the servers of a `mongodb+srv:` URL.
+pub(super) fn is_of_lookup(error: &Error) -> bool {
+    matches!(*error.kind, ErrorKind::DnsResolve { .. })
+}
+
+/// Whether the connection broke. Another one may work.
+pub(super) fn is_broken(error: &Error) -> bool {
+    matches!(*error.kind, ErrorKind::Io(_) | ErrorKind::ConnectionPoolCleared { .. })
+}
+
+/// Whether the collection does not exist.
+pub(super) fn is_absent(error: &Error) -> bool {
+    matches!(code(error), Some((NAMESPACE_NOT_FOUND, _)))
+}
+
+/// Whether the user may not ask this, or the server does not know the command.
+pub(super) fn is_forbidden(error: &Error) -> bool {
+    matches!(code(error), Some((UNAUTHORIZED | COMMAND_NOT_FOUND, _))) && !is_logged_out(error)
+}
+
+fn is_logged_out(error: &Error) -> bool {
+    matches!(&*error.kind, ErrorKind::Command(command) if command.message.ends_with("requires authentication"))
+}
+
+pub(super) fn of_request(error: &Error) -> StoreError {
+    if let ErrorKind::Write(WriteFailure::WriteConcernError(concern)) = &*error.kind {
+        return StoreError::unknown(format!(
+            "the primary of MongoDB wrote it, but a majority of the replica set did not confirm it in time ({}); are \
+             enough members up?",
+            name(&concern.code_name, concern.code)
+        ));
+    }
+    if is_logged_out(error) {
+        return StoreError::refused(BadLogin::Forgotten);
+    }
+    if let Some((code, code_name)) = code(error) {
+        return of_server(code, code_name);
+    }
+    match &*error.kind {
+        ErrorKind::Authentication { .. } => StoreError::refused(BadLogin::Refused),
+        ErrorKind::ServerSelection { message, .. } => of_selection(message),
+        // The driver also reports this for a request on its way, when it gives the server up.
+        ErrorKind::ConnectionPoolCleared { .. } => {
+            StoreError::unknown("the connections to the MongoDB server broke; the driver connects again")
+        }
+        ErrorKind::DnsResolve { .. } => {
+            StoreError::refused("the name of the MongoDB server cannot be resolved")
+        }
+        ErrorKind::InvalidTlsConfig { .. } => StoreError::refused(
+            "the TLS settings of the connection to MongoDB cannot be used; check the files that they name",
+        ),
+        ErrorKind::IncompatibleServer { .. } => {
+            StoreError::refused("the MongoDB server is too old or too new for this driver")
+        }
+        ErrorKind::InvalidArgument { .. } => {
+            StoreError::refused("the driver of MongoDB does not accept the settings of the client")
+        }
+        ErrorKind::Shutdown => {
+            StoreError::refused("the client of MongoDB was shut down by the application; make a new store")
+        }
+        ErrorKind::Io(error) => StoreError::unknown(format!(
+            "the connection to the MongoDB server broke before its answer came ({})",
+            error.kind()
+        )),
+        _ => StoreError::unknown("the MongoDB server's answer cannot be read"),
+    }
+}
+
+const PASSWORD: &str = "the MongoDB server does not accept the user name and password; the user may belong to another \
+                        database, which the URL names with `authSource=`";
+
+fn of_server(code: i32, code_name: &str) -> StoreError {
+    if NOT_PRIMARY.contains(&code) {
+        // The driver may have sent the request before, to a server that was the primary then and whose answer
+        // was lost.
+        return StoreError::unknown(NoPrimary(
+            "the MongoDB server is not the primary, or the replica set has none yet; name all its members in the \
+             URL, and leave out `directConnection`",
+        ));
+    }
+    match code {
+        UNAUTHORIZED => StoreError::refused(format!(
+            "the MongoDB user does not have all the rights it needs, or the URL names no user: it needs {RIGHTS}"
+        ))
+        .lasting(),
+        AUTHENTICATION_FAILED => StoreError::refused(BadLogin::Refused),
+        ON_A_VIEW | ON_A_TIME_SERIES | NOT_VALID => StoreError::refused(format!(
+            "the MongoDB collection is a view or a time series, or has rules for its documents ({}); give the store a \
+             collection of its own",
+            name(code_name, code)
+        )),
+        DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
+            "other callers changed the same lock each time this request was tried; if that goes on, the MongoDB \
+             collection has a collation or a unique index that a collection of the store must not have",
+        ),
+        _ if NOTHING_DONE.contains(&code) => StoreError::refused(format!(
+            "the MongoDB server does not support a request of the store ({}); is it older than 4.4, or a server \
+             other than MongoDB?",
+            name(code_name, code)
+        )),
+        _ => StoreError::unknown(format!("the MongoDB server failed: {}", name(code_name, code))),
+    }
+}
+
+/// The driver has found no server that can be written to. Its text says what it knows of each.
+fn of_selection(message: &str) -> StoreError {
+    // The driver takes a server that has refused a login for one that is out of reach, until it looks again. So a replica set
+    // seems to have no primary then.
+    let text = message.to_ascii_lowercase();
+    if text.contains("authentication failed") || text.contains("authenticationfailed") {
+        StoreError::refused(BadLogin::Refused)
+    } else if is_electing(message) {
+        StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment"))
+    } else {
+        StoreError::refused(out_of_reach(message))
+    }
+}
+
+/// Whether a member that could become the primary answers. The driver may still believe that there is one.
+fn is_electing(message: &str) -> bool {
+    message.contains("Type: ReplicaSet") && message.contains("Type: RsSecondary")
+}
+
+/// The driver's text contains only addresses and names, but it is long. This picks the reason.
+fn out_of_reach(message: &str) -> String {
+    let says = |words: &str| message.contains(words);
+    let why = if says("Connection refused") || says("ConnectionRefused") {
+        "nothing listens there: the connection was refused"
+    } else if says("failed to lookup address") || says("Name or service") {
+        "its name cannot be resolved"
+    } else if says(" wire version ") {
+        "it is too old for this driver, which needs MongoDB 4.4, or too new"
+    } else if says("certificate") {
+        "the certificate of the server is not trusted; `tlsCAFile=` in the URL names one that is"
+    } else if says("wire protocol") {
+        "its answer is not in MongoDB's protocol; is it a MongoDB server?"
+    } else if says("ReplicaSetNoPrimary") && !says("Servers:") {
+        "none of them is a member of the replica set that the URL names"
+    } else if says("ReplicaSetNoPrimary") {
+        "the replica set has no primary at the moment"
+    } else {
+        "no server that can be written to answers, or only one side wants TLS"
+    };
+    format!("no MongoDB server can be used: {why}")
+}
+
+fn code(error: &Error) -> Option<(i32, &str)> {
+    match &*error.kind {
+        ErrorKind::Command(command) => Some((command.code, &command.code_name)),
+        ErrorKind::Write(WriteFailure::WriteError(write)) => {
+            Some((write.code, write.code_name.as_deref().unwrap_or_default()))
+        }
+        _ => None,
+    }
+}
+
+/// The name of a code is a single word. Anything else is not passed on.
+fn name(code_name: &str, code: i32) -> String {
+    if !code_name.is_empty()
+        && code_name.len() < 64
+        && code_name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    {
+        return format!("{code_name}, code {code}");
+    }
+    format!("code {code}")
+}
+
+/// The error of a request that was tried before, perhaps with an effect.
+pub(super) fn after_unknown(error: StoreError) -> StoreError {
+    match std::error::Error::source(&error) {
+        Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()),
+        _ => error,
+    }
+}
+
+/// Explains the failure of a request that only reads, and so has changed nothing.
+pub(super) fn of_read(error: &Error) -> StoreError {
+    let failed = of_request(error);
+    match std::error::Error::source(&failed) {
+        Some(why) if failed.is_unknown() => match why.downcast_ref() {
+            Some(NoPrimary(why)) => StoreError::refused(NoPrimary(why)),
+            None => StoreError::refused(why.to_string()),
+        },
+        _ => failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_primary_that_refuses_a_login_is_not_taken_for_an_election() {
+        let of = |primary: &str| {
+            of_selection(&format!(
+                "Server selection timeout: None of the available servers suitable for criteria ReadPreference(Primary). \
+                 Topology: {{ Type: ReplicaSetNoPrimary, Set Name: rs0, Servers: [ {{ Address: a:27017, Type: Unknown, \
+                 Error: Kind: {primary}, labels: {{}} }}, {{ Address: b:27017, Type: RsSecondary }} ] }}"
+            ))
+        };
+        for refusal in
+            ["SCRAM failure: Authentication failed.", "SCRAM failure: bad auth : authentication failed"]
+        {
+            assert_eq!(of_login(&of(refusal)), Some(BadLogin::Refused), "{refusal}");
+        }
+        assert!(is_of_an_election(&of("I/O error: connection refused")));
+    }
+}

@@ -1,0 +1,304 @@
+//! How a MongoDB store is opened: URL and options.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mongodb::Client;
+use mongodb::options::{ClientOptions, ConnectionString};
+
+use super::connection::Connection;
+use super::connection::client::Clients;
+use super::{MongoDbStore, error};
+use crate::error::{LockError, Step, StoreError};
+use crate::rt::keeper::Keeper;
+use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::url::{leave_out, parameters, unknown};
+
+/// How long a request waits for a server that can be written to. It is less than every time-out of the core, which
+/// then tries again.
+const SELECTION: Duration = Duration::from_millis(900);
+const CONNECT: Duration = Duration::from_secs(5);
+/// How many connections the driver makes at most, by default.
+const POOL: u32 = 10;
+/// How often a request is tried again, after a longer pause each time, if the server makes no new connection for it. One
+/// that the store has already is free by then.
+const RETRIES: u32 = 4;
+
+/// How a [`MongoDbStore`] is opened.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::store::MongoDbOptions;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// // Nothing listens on port 1, and the error says so.
+/// let options = MongoDbOptions::new().collection("locks");
+/// let error = options.connect("mongodb://app:secret@127.0.0.1:1/app").await.unwrap_err();
+/// assert!(error.to_string().contains("refused") && !error.to_string().contains("secret"));
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct MongoDbOptions {
+    database: Option<String>,
+    collection: String,
+    notify: bool,
+    giver: Option<Giver>,
+}
+
+impl Default for MongoDbOptions {
+    fn default() -> Self {
+        Self { database: None, collection: "lockattr_lock".to_owned(), notify: false, giver: None }
+    }
+}
+
+impl MongoDbOptions {
+    /// The defaults: the collection `lockattr_lock` in the database that the URL names, or in `lockattr`.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The database of the collection. By default it is the one that the URL or the client's options name, or
+    /// `lockattr`.
+    pub fn database(mut self, name: impl Into<String>) -> Self {
+        self.database = Some(name.into());
+        self
+    }
+
+    /// The name of the collection, `lockattr_lock` by default. Nothing else may use the collection.
+    pub fn collection(mut self, name: impl Into<String>) -> Self {
+        self.collection = name.into();
+        self
+    }
+
+    /// Notifies waiters as soon as a lock is free, by a change stream on the collection. Off by default. Waiters poll
+    /// at least once a second in any case, also if the stream cannot be opened.
+    ///
+    /// Switch it on in the processes that wait; those that only release do not need it. While there are waiters,
+    /// their process has one more connection, for which the server reads its whole log of changes and sends the keys
+    /// that were released. The stream needs a replica set or a sharded cluster, and the right to `changeStream` on
+    /// the collection, which the role `readWrite` has.
+    pub fn notify(mut self, notify: bool) -> Self {
+        self.notify = notify;
+        self
+    }
+
+    /// Asks `give` for user and password, for a password that changes or a token that expires.
+    ///
+    /// The driver keeps the password that it was given. So `give` is asked at the start, and again when the server refuses a
+    /// login, but at most once a second. It runs on the store's background thread and must not block it; it has five seconds.
+    /// If it fails, its error is part of the lock's error. A client of the application keeps its own password.
+    ///
+    /// ```no_run
+    /// # extern crate lockattr_runtime as lockattr;
+    /// use lockattr::store::{Credentials, MongoDbOptions};
+    ///
+    /// # async fn from_vault() -> Result<(String, String), std::io::Error> { Ok(Default::default()) }
+    /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+    /// let store = MongoDbOptions::new()
+    ///     .credentials(|| async { from_vault().await.map(|(user, password)| Credentials::new(user, password)) })
+    ///     .connect("mongodb://db.internal/app?authSource=admin")
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn credentials<F, W, E>(mut self, give: F) -> Self
+    where
+        F: Fn() -> W + Send + Sync + 'static,
+        W: Future<Output = Result<Credentials, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        self.giver = Some(Giver::new(give));
+        self
+    }
+
+    /// Opens the store on the servers of `settings`. It sends nothing yet, so problems show with the first request.
+    ///
+    /// Unless `settings` say otherwise, a request waits at most 900 milliseconds for a server that can be written to,
+    /// and connecting takes at most five seconds. The store ignores their read preference and write concern: it reads
+    /// from the primary, and waits until a majority has journaled each write.
+    #[must_use]
+    pub fn open(self, mut settings: ClientOptions) -> MongoDbStore {
+        settings.server_selection_timeout.get_or_insert(SELECTION);
+        settings.connect_timeout.get_or_insert(CONNECT);
+        settings.max_adaptive_retries.get_or_insert(RETRIES);
+        // The change stream has a connection to itself. Zero means no limit.
+        if self.notify && settings.max_pool_size != Some(0) {
+            settings.max_pool_size = Some(settings.max_pool_size.unwrap_or(POOL).saturating_add(1));
+        }
+        self.with(settings, None)
+    }
+
+    /// Opens the store with a client of the application. It sends nothing yet.
+    ///
+    /// The client's connections live on the application's runtime. While that runtime is blocked, or after it has
+    /// ended, leases are lost. [`open`](Self::open) makes a client that does not depend on it.
+    #[must_use]
+    pub fn from_client(self, client: &Client) -> MongoDbStore {
+        let mut settings = ClientOptions::default();
+        // Only the database's name is used.
+        settings.default_database = client.default_database().map(|database| database.name().to_owned());
+        settings.hosts.clear();
+        self.with(settings, Some(client.clone()))
+    }
+
+    fn with(self, settings: ClientOptions, client: Option<Client>) -> MongoDbStore {
+        let database = self.database.or_else(|| settings.default_database.clone());
+        let database = database.unwrap_or_else(|| "lockattr".to_owned());
+        let giver = self.giver.filter(|_| client.is_none());
+        let clients = Clients::new(settings, giver, client);
+        let connection = Arc::new(Connection::new(clients, database, self.collection));
+        MongoDbStore { connection, listener: self.notify.then(Arc::default) }
+    }
+
+    /// Connects to the servers that `url` names and checks them. [`MongoDbStore::connect`] has the form of the URL.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if no server can be reached or used. The error
+    /// says why, and never shows a password.
+    pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
+        let url = self.read(url).map_err(|reason| LockError::Setup { reason })?;
+        let settings = servers(url).await?;
+        let store = self.open(settings);
+        match store.check().await {
+            Ok(()) => Ok(store),
+            Err(source) => {
+                Err(LockError::of_store(&store.connection.place(), Step::Connect, "mongodb", source))
+            }
+        }
+    }
+
+    /// Errors must not repeat any part of the URL: the password may be anywhere in it.
+    pub(crate) fn read(&mut self, url: &str) -> Result<ConnectionString, String> {
+        let (url, ours) = parameters(url)?;
+        for (name, value) in ours {
+            match (name.as_str(), value.as_str()) {
+                ("lockattr_collection", name) if is_plain(name) => name.clone_into(&mut self.collection),
+                ("lockattr_notify", "true") => self.notify = true,
+                ("lockattr_notify", "false") => self.notify = false,
+                _ => {
+                    return Err(unknown(
+                        "`lockattr_collection=` with a name of letters, digits and underscores, `lockattr_notify=true` \
+                         or `=false`, and the driver's own, such as `replicaSet=`",
+                    ));
+                }
+            }
+        }
+        if cfg!(not(feature = "mongodb-srv")) && url.starts_with("mongodb+srv:") {
+            return Err("`mongodb+srv:` needs the Cargo feature `mongodb-srv` of lockattr, which this build does not have; \
+                        the long form, `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`, names the \
+                        same servers without it"
+                .to_owned());
+        }
+        let url = leave_out(&url, |name| OF_OTHERS.contains(&name)).into_owned();
+        let names_user = url.split('?').next().is_some_and(|url| url.contains('@'));
+        if self.giver.is_none() || names_user {
+            return ConnectionString::parse(url).map_err(|_| WRONG.to_owned());
+        }
+        // The driver reads `authSource=` only beside a user. The application's function names the right one.
+        let url = url.replacen("://", "://user@", 1);
+        let mut read = ConnectionString::parse(url).map_err(|_| WRONG.to_owned())?;
+        if let Some(credential) = &mut read.credential {
+            credential.username = None;
+        }
+        Ok(read)
+    }
+}
+
+const WRONG: &str = "the URL of the MongoDB server cannot be used, or has a parameter that the driver does not know; it is \
+                     written as in `mongodb://user:password@host:27017/database?authSource=admin`, with `%` before the \
+                     hexadecimal code of each special character in a name or password";
+/// Parameters of MongoDB's other drivers, above all of that for Node.js. This one refuses a URL that has them.
+const OF_OTHERS: [&str; 11] = [
+    "autoreconnect", "family", "keepalive", "poolsize", "timeoutms", "usecreateindex", "usefindandmodify",
+    "usenewurlparser", "useunifiedtopology", "waitqueuemultiple", "waitqueuetimeoutms",
+];
+
+/// Asks the name service for the servers if the URL is of the short form. On the keeper, since that needs tokio.
+async fn servers(url: ConnectionString) -> Result<ClientOptions, LockError> {
+    let failed = |source| LockError::of_store("mongodb+srv:", Step::Connect, "mongodb", source);
+    let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
+    let found = keeper.spawn(async move { ClientOptions::parse(url).await }).await;
+    match found.map_err(|error| failed(StoreError::refused(error)))? {
+        Ok(settings) => Ok(settings),
+        Err(error) if error::is_of_lookup(&error) => Err(failed(StoreError::refused(
+            "the name service does not answer, or names no MongoDB servers for the host of the URL",
+        ))),
+        Err(_) => Err(LockError::Setup { reason: WRONG.to_owned() }),
+    }
+}
+
+fn is_plain(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn urls_are_read() {
+        let mut options = MongoDbOptions::new();
+        let url = "mongodb://ann:p%40ss@one:7000,two/app?lockattr_collection=locks&lockattr_notify=true&replicaSet=rs0";
+        let settings = servers(options.read(url).unwrap()).await.unwrap();
+        assert_eq!(
+            settings.hosts.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            ["one:7000", "two:27017"]
+        );
+        assert_eq!((options.collection.as_str(), settings.repl_set_name.as_deref()), ("locks", Some("rs0")));
+        let shown = format!("{:?}", options.open(settings));
+        assert!(
+            shown.contains("one:7000") && shown.contains("app.locks") && !shown.contains("p@ss"),
+            "{shown}"
+        );
+        let settings = servers(MongoDbOptions::new().read("mongodb://host").unwrap()).await.unwrap();
+        assert!(MongoDbOptions::new().open(settings).connection.place().ends_with("lockattr.lockattr_lock"));
+    }
+
+    /// What follows, the question to the name service, is the driver's.
+    #[cfg(feature = "mongodb-srv")]
+    #[test]
+    fn the_short_form_names_one_host_to_ask_for() {
+        use mongodb::options::{HostInfo, Tls};
+
+        let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
+        let read = MongoDbOptions::new().read(url).unwrap();
+        assert_eq!(read.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
+        assert!(matches!(read.tls, Some(Tls::Enabled(_))) && read.default_database.as_deref() == Some("app"));
+        for wrong in
+            ["mongodb+srv://a.example.net,b.example.net/app", "mongodb+srv://a.example.net:27017/app"]
+        {
+            assert!(MongoDbOptions::new().read(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_source_of_users_is_read_without_a_user() {
+        let mut options =
+            MongoDbOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "x")) });
+        let read = options.read("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
+        assert_eq!((read.username, read.source.as_deref()), (None, Some("people")));
+    }
+
+    #[test]
+    fn wrong_urls_are_explained_and_not_shown() {
+        for (url, word) in [
+            ("mongodb://ann:hunter2@host:port/app", "special character"),
+            ("mongodb://ann:hunt@er2:hunter2@host/app", "special character"),
+            ("mongodb://ann:hunter2@host/app?replicaSte=hunter2", "special character"),
+            ("mongodb://ann:hunter2@host/app?lockattr_colection=hunter2", "lockattr_collection"),
+            ("mongodb://ann:hunter2@host/app?lockattr_collection=a.hunter2$", "lockattr_collection"),
+            #[cfg(not(feature = "mongodb-srv"))]
+            ("mongodb+srv://ann:hunter2@host.net/app", "`mongodb-srv`"),
+        ] {
+            let why = MongoDbOptions::new().read(url).unwrap_err();
+            assert!(
+                why.contains(word) && !why.contains("hunter2") && !why.contains("host.net"),
+                "{url}: {why}"
+            );
+        }
+    }
+}

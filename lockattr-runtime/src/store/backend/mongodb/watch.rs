@@ -1,0 +1,53 @@
+//! Hears of releases by other processes, from a change stream on the collection.
+//!
+//! Invariant: the server sends only releases, and only their keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mongodb::bson::{Document, doc};
+
+use super::connection::Connection;
+use super::error;
+use super::records::LEFT_AT;
+use crate::error::StoreError;
+use crate::store::support::broadcast::Hints;
+
+/// How long the server delays an answer when there is nothing to report.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// Sends hints until the stream fails, and returns the reason. After a passing failure the driver resumes the
+/// stream by itself, and misses nothing.
+pub(super) async fn listen(connection: Arc<Connection>, hints: Hints) -> StoreError {
+    match receive(&connection, &hints).await {
+        Ok(()) => StoreError::refused("the change stream has ended"),
+        Err(error) => error,
+    }
+}
+
+async fn receive(connection: &Connection, hints: &Hints) -> Result<(), StoreError> {
+    let collection = connection.collection().await?;
+    let stream = collection.watch().pipeline(releases()).max_await_time(SILENCE).await;
+    let mut stream = stream.map_err(|error| error::of_read(&error))?.with_type::<Document>();
+    // The stream does not report earlier releases. This makes every waiter ask once.
+    hints.miss();
+    while stream.is_alive() {
+        let change = stream.next_if_any().await.map_err(|error| error::of_read(&error))?;
+        let key =
+            change.as_ref().and_then(|change| change.get_document("documentKey").ok()?.get_str("_id").ok());
+        if let Some(key) = key {
+            hints.send(&Arc::from(key));
+        }
+    }
+    Ok(())
+}
+
+/// The server reports a change by the fields that have changed, or by the whole document if that is shorter.
+fn releases() -> [Document; 2] {
+    let freed = [
+        doc! {"operationType": "update", format!("updateDescription.updatedFields.{LEFT_AT}"): {"$type": "date"}},
+        doc! {"operationType": "update", "updateDescription.updatedFields.expires_at": {"$type": "null"}},
+        doc! {"operationType": "replace", "fullDocument.expires_at": {"$type": "null"}},
+    ];
+    [doc! {"$match": {"$or": freed.to_vec()}}, doc! {"$project": {"documentKey": 1}}]
+}

@@ -1,0 +1,252 @@
+//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//!
+//! Invariant: no message shows a password, an owner or a key. Only the server's main message is passed on, and only
+//! for errors that do not repeat a value or a part of the statement.
+
+use std::io::ErrorKind;
+
+use sqlx::error::DatabaseError;
+use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlDatabaseError};
+
+use super::queries;
+use crate::error::StoreError;
+use crate::store::support::sql::{Failed, Server, Table};
+
+/// The message about a server that takes no writes.
+pub(super) const READ_ONLY: &str = "the MySQL server is read-only, as replicas are, and servers whose disk is nearly full; \
+                                    give the address of the primary";
+
+const DEADLOCK: u16 = 1213;
+const LOCK_WAIT_TIMEOUT: u16 = 1205;
+/// MySQL answers this at once where MariaDB answers `LOCK_WAIT_TIMEOUT`.
+const LOCKED: u16 = 3572;
+const NO_TABLE: u16 = 1146;
+const NO_DATABASE: u16 = 1046;
+const SNAPSHOT: u16 = 1020;
+
+/// The server was started with an option that forbids the statement, usually `read_only`.
+const NOT_WITH_THIS_OPTION: u16 = 1290;
+
+fn is_read_only(number: u16) -> bool {
+    matches!(number, NOT_WITH_THIS_OPTION | 1792 | 1836 | 1874)
+}
+
+impl Server for MySql {
+    const PRODUCT: &'static str = "MySQL";
+    const GREETING: Option<&'static str> = Some(queries::GREETING);
+    // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
+    const STUCK_COMMITS: &'static str = "\
+        select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
+        and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
+        and exists (select 1 from information_schema.processlist \
+        where state like 'Waiting for semi-sync ACK%' and time >= 5 and info is not null)";
+
+    fn of_connecting(error: &sqlx::Error) -> String {
+        of_connecting(error)
+    }
+
+    fn is_greeted(refusal: &dyn DatabaseError) -> bool {
+        // With `secure_timestamp`, MariaDB lets nobody set the time.
+        number(refusal) == NOT_WITH_THIS_OPTION
+    }
+
+    fn adapt(options: MySqlConnectOptions) -> MySqlConnectOptions {
+        options
+    }
+
+    fn log_in(options: MySqlConnectOptions, user: Option<&str>, password: &str) -> MySqlConnectOptions {
+        let options = options.password(password);
+        if let Some(user) = user { options.username(user) } else { options }
+    }
+
+    fn ends(error: &dyn DatabaseError) -> bool {
+        let number = number(error);
+        // An error that is not in the list may have ended the session. If a server is read-only, another may be the
+        // primary. A right that is granted may count only for new sessions.
+        is_read_only(number) || lacks_right(number) || !is_refusal(number)
+    }
+}
+
+fn number(error: &dyn DatabaseError) -> u16 {
+    error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number)
+}
+
+/// Whether the server undid the statement because of a deadlock with another transaction.
+pub(super) fn is_deadlock(failed: &Failed) -> bool {
+    failed.database_error().is_some_and(|error| number(error) == DEADLOCK)
+}
+
+/// Whether the user may not run the statement, or the server or a proxy does not implement it.
+pub(super) fn is_forbidden(failed: &Failed) -> bool {
+    let number = failed.database_error().map_or(0, number);
+    lacks_right(number) || matches!(number, 1064 | 1109 | NO_TABLE | 1148 | 1235)
+}
+
+/// Whether another transaction has the record locked.
+pub(super) fn is_locked(failed: &Failed) -> bool {
+    failed.database_error().is_some_and(|error| matches!(number(error), LOCKED | LOCK_WAIT_TIMEOUT))
+}
+
+/// With these errors no statement of the message has changed anything (MySQL's manual, "Server Error Message
+/// Reference"): they come before the one statement that changes a record, or from it.
+fn is_refusal(number: u16) -> bool {
+    let passes = matches!(number, LOCK_WAIT_TIMEOUT | LOCKED | DEADLOCK | 1021 | 1114 | 1206);
+    passes || is_lasting(number) || is_read_only(number) || matches!(number, 1049 | 1064 | 1305 | 1690)
+}
+
+/// Explains the failure of a request.
+pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
+    let said = match failed.said::<MySql>() {
+        Ok(said) => said,
+        Err(error) => return error,
+    };
+    let number = number(&*said);
+    let text = explained(number, said.message(), table);
+    match number {
+        _ if is_lasting(number) => StoreError::refused(text).lasting(),
+        _ if is_refusal(number) => StoreError::refused(text),
+        _ => StoreError::unknown(text),
+    }
+}
+
+/// Explains why the table was not created.
+pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
+    let said = failed.database_error().filter(|said| lacks_right(number(*said)));
+    let Some(message) = said.map(|said| said.message().to_owned()) else { return of_request(failed, table) };
+    StoreError::refused(format!(
+        "the MySQL user may not create the table `{}`: {message}; {}",
+        table.plain(),
+        table.for_administrator(queries::ddl)
+    ))
+    .lasting()
+}
+
+/// Whether it stays as it is until somebody changes the table, the rights or the URL.
+fn is_lasting(number: u16) -> bool {
+    matches!(number, NO_TABLE | NO_DATABASE) || lacks_right(number) || is_of_shape(number)
+}
+
+/// Whether the user may not do this.
+fn lacks_right(number: u16) -> bool {
+    matches!(number, 1044 | 1142 | 1143 | 1227 | 1370)
+}
+
+/// Whether a table of that name has another shape.
+fn is_of_shape(number: u16) -> bool {
+    matches!(number, 1048 | 1054 | 1264 | 1292 | 1364 | 1366 | 1406)
+}
+
+/// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no such
+/// table.
+pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
+    match error.as_database_error().map(number) {
+        Some(NO_TABLE | NO_DATABASE) => None,
+        Some(SNAPSHOT) => Some(StoreError::refused(
+            "the transaction's snapshot is older than the last renewal of the lock; use `read committed`, or \
+             pin in its first statement, and try again",
+        )),
+        _ => Some(of_request(Failed::Said(error), table)),
+    }
+}
+
+fn explained(number: u16, message: &str, table: &Table) -> String {
+    let name = table.plain();
+    match number {
+        NO_TABLE => format!(
+            "there is no table `{name}` in the MySQL database: `MySqlStore::migrate`, or `lockattr_migrate=true` in the \
+             URL, {}",
+            table.shown(queries::ddl)
+        ),
+        number if lacks_right(number) => format!(
+            "the MySQL user does not have all the rights it needs: {message}; run `grant select, insert, update, \
+             delete on {name}` for it"
+        ),
+        NO_DATABASE => "the URL of the MySQL server names no database".to_owned(),
+        number if is_read_only(number) => READ_ONLY.to_owned(),
+        number if is_of_shape(number) => format!(
+            "the table `{name}` is not one of this store (error {number}); give the store a table of its own with \
+             `lockattr_table`"
+        ),
+        DEADLOCK => "the MySQL server undid the request, because it conflicted with another transaction".to_owned(),
+        LOCK_WAIT_TIMEOUT | LOCKED => {
+            "another transaction has locked the record or the table; `pin` late in a transaction, and commit at once. Or an \
+             earlier request has not ended, as while a replica that has to confirm it is away"
+                .to_owned()
+        }
+        1021 | 1114 => "the MySQL server's disk or table is full".to_owned(),
+        1053 | 1077 | 1927 | 4031 => "the MySQL server ended the connection".to_owned(),
+        1064 => {
+            "the MySQL server does not understand the statement; is it MySQL 5.7 or MariaDB 10.3 or later?"
+                .to_owned()
+        }
+        _ => format!("the MySQL server says error {number}"),
+    }
+}
+
+fn of_connecting(error: &sqlx::Error) -> String {
+    let with_tls = if cfg!(feature = "mysql-tls") {
+        "write `ssl-mode=required` in the URL"
+    } else {
+        "add the Cargo feature `mysql-tls` of lockattr"
+    };
+    if let Some(said) = error.as_database_error() {
+        return match number(said) {
+            1044 | 1045 | 1698 => format!(
+                "the MySQL server does not accept the user name and password, or not from here, or only with TLS; for TLS, \
+                 {with_tls}"
+            ),
+            1049 => "the MySQL server has no database of that name".to_owned(),
+            1040 => "the MySQL server has no connection left (`max_connections`)".to_owned(),
+            1203 | 1226 => {
+                "the MySQL server has no connection left for this user (`max_user_connections`)".to_owned()
+            }
+            3159 => format!("the MySQL server takes only connections with TLS: {with_tls}"),
+            1129 | 1130 => "the MySQL server takes no connection from this host".to_owned(),
+            number => format!("the MySQL server says error {number}"),
+        };
+    }
+    match error {
+        sqlx::Error::Io(error) => match error.kind() {
+            ErrorKind::ConnectionRefused => "nothing listens there: the connection was refused".to_owned(),
+            ErrorKind::NotFound => "there is no such socket".to_owned(),
+            ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
+            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
+                "it closed the connection at once; is it a MySQL server?".to_owned()
+            }
+            ErrorKind::InvalidData => format!(
+                "the TLS connection failed: {error}; `ssl-ca=file` in the URL names a certificate to trust"
+            ),
+            _ => error.to_string(),
+        },
+        sqlx::Error::Tls(error) => format!(
+            "the TLS connection failed: {error}; TLS needs the Cargo feature `mysql-tls` of lockattr, and \
+             `ssl-mode=disabled` in the URL switches it off"
+        ),
+        sqlx::Error::Protocol(why) if why.contains("authentication") => {
+            "the server checks this user by a method that the driver does not have; give the locks a user with \
+             `mysql_native_password` or `caching_sha2_password`"
+                .to_owned()
+        }
+        sqlx::Error::Protocol(_) => "its answer is not in MySQL's protocol".to_owned(),
+        sqlx::Error::Configuration(error) if error.to_string().starts_with("RSA") => {
+            format!("the server checks the user's password by `caching_sha2_password`, which needs TLS: {with_tls}")
+        }
+        // The text of a configuration error may repeat the settings, with the password.
+        _ => "the connection's settings cannot be used".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_that_needs_tls_is_said_to() {
+        // The driver's text when it is built without RSA.
+        let error = sqlx::Error::Configuration("RSA auth backend disabled; …".into());
+        let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
+        assert!(of_connecting(&error).contains(remedy));
+        let other = sqlx::Error::Configuration("hunter2 is no number".into());
+        assert!(!of_connecting(&other).contains("hunter2"));
+    }
+}

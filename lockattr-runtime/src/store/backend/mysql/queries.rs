@@ -1,0 +1,269 @@
+//! The texts of the statements. The server carries out those of one message one after the other, each in a
+//! transaction of its own.
+//!
+//! An `update` makes its assignments from left to right, and later ones see the values that earlier ones have set
+//! (MySQL's manual, "UPDATE Statement"). So `owner` and `expires_at` come last. All times are `utc_timestamp(6)`, the
+//! start of the statement, which does not depend on the session's time zone.
+
+use std::time::Duration;
+
+use crate::lease::{Lease, Owner};
+use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::support::sql::{Table, hexadecimal, micros};
+
+/// The first statement on every connection. The pool or the server may have other settings for new sessions. Then
+/// nobody would see a grant, because its transaction stays open; a time that was set by hand would be the clock; a
+/// value that is too long would be cut without an error; nothing could be written; and requests that wait for a locked
+/// record or table would use up the connections.
+///
+/// The time comes last, because some servers let nobody set it.
+pub(super) const GREETING: &str = "\
+set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
+session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1; \
+set session transaction read write; set session timestamp = default";
+
+const CLOCK: &str = "utc_timestamp(6)";
+pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
+
+/// Whether the statement before it has changed a record.
+pub(super) const DONE: &str = "select cast(row_count() as signed) as done";
+
+/// The columns of a record, in the form that `Row` reads.
+pub(super) fn columns() -> String {
+    format!(
+        "hex(lock_key) as lock_key, hex(owner) as owner, hex(last_owner) as last_owner, token, \
+         {} as expires_us, ttl_us, {} as granted_us, {} as window_us, {} as idle_us, \
+         hex(host) as host, pid, hex(label) as label, {} as at_us",
+        since_1970("expires_at"),
+        since_1970("granted_at"),
+        since_1970("window_until"),
+        since_1970("idle_since"),
+        since_1970(CLOCK),
+    )
+}
+
+/// Creates the table. Error messages also tell people to run this text.
+pub(super) fn ddl(table: &Table) -> String {
+    let table = table.quoted();
+    format!(
+        "create table if not exists {table} (\n  \
+           lock_key varbinary(512) not null primary key,\n  \
+           owner binary(16),\n  \
+           last_owner binary(16),\n  \
+           token bigint not null,\n  \
+           ttl_us bigint not null,\n  \
+           expires_at datetime(6),\n  \
+           granted_at datetime(6) not null,\n  \
+           window_until datetime(6),\n  \
+           idle_since datetime(6) not null,\n  \
+           host mediumblob not null,\n  \
+           pid bigint not null,\n  \
+           label mediumblob not null\n\
+         ) engine = InnoDB"
+    )
+}
+
+/// Fails if the table is missing, has another shape or may not be read.
+pub(super) fn check(table: &Table) -> String {
+    format!("select {} from {} limit 0", columns(), table.quoted())
+}
+
+/// Whether the server takes writes, and the table's engine.
+pub(super) fn server(table: &Table) -> String {
+    let (schema, name) = table.plain().rsplit_once('.').unwrap_or(("", table.plain()));
+    let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
+    format!(
+        "select cast(@@global.read_only as char) as is_read_only, cast(version() as char) as product, (select cast(engine as char) from \
+         information_schema.tables where table_schema = {schema} and table_name = '{name}') as engine"
+    )
+}
+
+pub(super) fn bytes(words: &str) -> String {
+    // `x''` is an error in this dialect.
+    if words.is_empty() { "''".to_owned() } else { format!("x'{}'", hexadecimal(words.as_bytes())) }
+}
+
+pub(super) fn uuid(owner: Owner) -> String {
+    format!("x'{}'", hexadecimal(owner.as_uuid().as_bytes()))
+}
+
+pub(super) fn since_1970(time: &str) -> String {
+    format!("timestampdiff(microsecond, {EPOCH}, {time})")
+}
+
+fn after(micros: i64) -> String {
+    format!("{CLOCK} + interval {micros} microsecond")
+}
+
+/// Reads the record, creates it if it is missing, and grants it if it was given back or never used and its last owner was
+/// another. The last row has in `granted` the last token that was given out, or zero. If the record existed before, an
+/// earlier row shows it as it was.
+///
+/// It reads first. If the record is not free, the statements write nothing and wait for no lock of another
+/// transaction. `@lockattr_free` is null if there is no record, and the server checks a condition on it before it
+/// looks for a row.
+pub(super) fn take(table: &Table, lease: &Lease) -> String {
+    let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid(lease.owner));
+    let is_plain = format!(
+        "expires_at is null and not (last_owner <=> {owner}) and token <= {}",
+        LARGEST_TOKEN - tokens
+    );
+    format!(
+        "set @lockattr_free = nullif(last_insert_id(0), 0); \
+         select {columns} from {table} where lock_key = {key}; \
+         select if({is_plain}, 1, 0) into @lockattr_free from {table} where lock_key = {key}; \
+         {making}\
+         update {table} set token = last_insert_id(greatest(token + {tokens}, {now} + {more})), \
+         ttl_us = {ttl}, granted_at = {CLOCK}, idle_since = {moved}, host = {host}, pid = {pid}, \
+         label = {label}, expires_at = {moved}, owner = {owner} \
+         where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_plain}; \
+         select cast(last_insert_id() as signed) as granted",
+        columns = columns(),
+        making = make(table, &lease.key, " where @lockattr_free is null"),
+        table = table.quoted(),
+        key = bytes(&lease.key),
+        now = since_1970(CLOCK),
+        more = tokens - 1,
+        ttl = micros(lease.ttl),
+        moved = after(micros(lease.ttl)),
+        host = bytes(&lease.holder.host),
+        pid = lease.holder.pid,
+        label = bytes(&lease.holder.label),
+    )
+}
+
+/// The last row has in `done` whether it moved the expiry of a live lease forward.
+pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
+    let moved = after(micros(lease.ttl));
+    format!(
+        "{locked}update {table} set idle_since = {moved}, ttl_us = {ttl}, expires_at = {moved} \
+         where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {moved}; {DONE}",
+        locked = lock(table, std::iter::once(&*lease.key)),
+        table = table.quoted(),
+        ttl = micros(lease.ttl),
+        key = bytes(&lease.key),
+        owner = uuid(lease.owner),
+    )
+}
+
+/// The last row has in `done` whether it ended a lease of this owner.
+pub(super) fn give_back(table: &Table, lease: &Lease) -> String {
+    format!(
+        "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
+         where lock_key = {key} and owner = {owner}; {DONE}",
+        table = table.quoted(),
+        key = bytes(&lease.key),
+        owner = uuid(lease.owner),
+    )
+}
+
+/// Between the searches for several records. With one search the server may read a small table from its first record to its
+/// last, and lock all that it reads.
+const AND: &str = " union all ";
+
+/// Locks the records of the keys, one for each `?`, to the end of the transaction. It reads the current rows, not the
+/// transaction's snapshot.
+pub(super) fn pin(table: &Table, count: usize) -> String {
+    let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
+    vec![one; count].join(AND)
+}
+
+/// Whether the owners hold `count` keys, as `is_held`, by the time after their rows were locked. Each key has a `?`,
+/// and another for its owner: the application may log the text of the statement.
+pub(super) fn pinned(table: &Table, count: usize) -> String {
+    let one = format!(
+        "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
+        table.quoted()
+    );
+    format!("select cast({} as signed) as is_held", vec![one; count].join(" and "))
+}
+
+/// Whether the owners have the records of all `leases`, as `is_owned`. Waits for no lock.
+pub(super) fn owned(table: &Table, leases: &[Lease]) -> String {
+    let is_own =
+        |lease: &Lease| format!("lock_key = {} and owner = {}", bytes(&lease.key), uuid(lease.owner));
+    format!(
+        "select cast(count(*) = {} as signed) as is_owned from {} where {}",
+        leases.len(),
+        table.quoted(),
+        leases.iter().map(is_own).collect::<Vec<_>>().join(" or ")
+    )
+}
+
+/// Locks records for a moment. Fails at once if another transaction has one of them locked: to wait for it would keep a
+/// connection from the renewals of other leases. MySQL reads the first `nowait`, from 8.0.1 on, and MariaDB the second.
+pub(super) fn lock<'a>(table: &Table, keys: impl Iterator<Item = &'a str>) -> String {
+    let table = table.quoted();
+    let one = |key| {
+        format!(
+            "(select 1 from {table} where lock_key = {} for update /*!80001 nowait */ /*M!100300 nowait */)",
+            bytes(key)
+        )
+    };
+    keys.map(one).collect::<Vec<_>>().join(AND) + "; "
+}
+
+/// Creates a free record if there is none and `condition` allows it.
+pub(super) fn make(table: &Table, key: &str, condition: &str) -> String {
+    format!(
+        "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
+         select {key}, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from dual{condition} \
+         on duplicate key update lock_key = {key}; ",
+        table = table.quoted(),
+        key = bytes(key),
+    )
+}
+
+pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usize) -> String {
+    let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes(after)));
+    // No UTF-8 text contains this byte, so the range has exactly the keys that begin with the prefix.
+    let end = hexadecimal(&[prefix.as_bytes(), &[0xFF]].concat());
+    format!(
+        "select {} from {} where lock_key >= {} and lock_key < x'{end}'{after} and expires_at > {CLOCK} \
+         order by {table}.lock_key limit {limit}",
+        columns(),
+        table.quoted(),
+        bytes(prefix),
+        table = table.quoted(),
+    )
+}
+
+fn is_idle(retention: Duration) -> String {
+    format!(
+        "idle_since <= {CLOCK} - interval {} microsecond and (expires_at is null or expires_at <= {CLOCK}) \
+         and (window_until is null or window_until <= {CLOCK})",
+        micros(retention)
+    )
+}
+
+/// The keys of records that may be removed. A `delete` that searched for them itself would lock every row it sees.
+pub(super) fn idle(table: &Table, retention: Duration, limit: usize) -> String {
+    format!(
+        "select hex(lock_key) as lock_key from {} where {} limit {limit}",
+        table.quoted(),
+        is_idle(retention)
+    )
+}
+
+/// Removes those of `keys`, in hexadecimal digits, that may still be removed. The limit makes the server use the
+/// index even for a small table, so that it locks no other rows.
+pub(super) fn collect(table: &Table, retention: Duration, keys: &[String]) -> String {
+    let keys: Vec<_> = keys.iter().map(|key| format!("x'{key}'")).collect();
+    format!(
+        "delete from {} where lock_key in ({}) and {} limit {}; select cast(row_count() as signed) as removed",
+        table.quoted(),
+        keys.join(", "),
+        is_idle(retention),
+        keys.len()
+    )
+}
+
+/// Some settings and states of the server by name, of which the server may lack some, and a row with the number of
+/// replicas that the user may see. Backups and processes that capture changes read the same log, and count as replicas.
+pub(super) const AUDIT: &str = "\
+show global variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', \
+'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled'); \
+show global status where variable_name in ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status'); \
+select count(*) as replicas, (select count(*) from information_schema.user_privileges where privilege_type = 'PROCESS' \
+and cast(replace(grantee, '''', '') as binary) = cast(current_user() as binary)) as sees_replicas \
+from information_schema.processlist where command like 'Binlog Dump%'";

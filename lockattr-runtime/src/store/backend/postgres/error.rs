@@ -1,0 +1,231 @@
+//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//!
+//! Invariant: no message shows a password, an owner or a key. Only the server's main message is passed on,
+//! which names tables and roles; the values of a row are in its detail.
+
+use std::io::ErrorKind;
+
+use sqlx::error::DatabaseError;
+use sqlx::postgres::{PgConnectOptions, Postgres};
+
+use super::queries;
+use crate::error::StoreError;
+use crate::store::support::sql::{Failed, Server, Table};
+
+const NO_RIGHT: &str = "42501";
+const NO_TABLE: &str = "42P01";
+const NO_SCHEMA: &str = "3F000";
+const SNAPSHOT: &str = "40001";
+const ABORTED: &str = "25P02";
+const READ_ONLY: &str = "25006";
+/// The server has ended the session, and the transaction with it.
+const TOOK_TOO_LONG: [&str; 2] = ["25P03", "25P04"];
+const OVERTAKEN: &str = "22P02";
+const LOCKED: &str = "55P03";
+
+/// Whether other callers took one of several keys first, see `step_all`.
+pub(super) fn is_overtaken(failed: &Failed) -> bool {
+    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == OVERTAKEN)
+}
+
+/// Whether the server, or this user of it, takes no writes.
+pub(super) fn is_read_only(failed: &Failed) -> bool {
+    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == READ_ONLY)
+}
+
+/// The error of a user whose transactions are read-only on a server that takes writes.
+pub(super) fn of_read_only_user() -> StoreError {
+    StoreError::refused(
+        "the transactions of this PostgreSQL user are read-only (`default_transaction_read_only`), and locks are written; \
+         `alter role` changes that",
+    )
+    .lasting()
+}
+
+/// The error of a server that takes writes at other times.
+pub(super) fn of_read_only_primary() -> StoreError {
+    StoreError::refused(
+        "the PostgreSQL server is the primary, and takes no writes now (`default_transaction_read_only`), as where its disk \
+         is nearly full",
+    )
+}
+
+/// Whether another transaction has a record locked.
+pub(super) fn is_locked(failed: &Failed) -> bool {
+    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCKED)
+}
+
+impl Server for Postgres {
+    const PRODUCT: &'static str = "PostgreSQL";
+    const GREETING: Option<&'static str> = None;
+    // The server truncates the text, so the store's statements are recognised by how they begin.
+    const STUCK_COMMITS: &'static str = "\
+        select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
+        and query like 'set transaction isolation level read committed; set local lock_timeout%'";
+
+    fn of_connecting(error: &sqlx::Error) -> String {
+        of_connecting(error)
+    }
+
+    fn ends(error: &dyn DatabaseError) -> bool {
+        // Either the server ends the session, or another server may be the primary by now, or an administrator mends a setting
+        // that counts only for new sessions.
+        error.code().is_some_and(|code| {
+            is_fatal(&code)
+                || TOOK_TOO_LONG.contains(&&*code)
+                || [READ_ONLY, NO_TABLE, NO_SCHEMA].contains(&&*code)
+        })
+    }
+
+    fn is_greeted(_: &dyn DatabaseError) -> bool {
+        false
+    }
+
+    fn adapt(options: PgConnectOptions) -> PgConnectOptions {
+        // The driver would send this setting as well, and a proxy may refuse it.
+        options.extra_float_digits(None)
+    }
+
+    fn log_in(options: PgConnectOptions, user: Option<&str>, password: &str) -> PgConnectOptions {
+        let options = options.password(password);
+        if let Some(user) = user { options.username(user) } else { options }
+    }
+}
+
+/// The classes "connection exception", "operator intervention" and "system error" (PostgreSQL's manual,
+/// "PostgreSQL Error Codes"), and 40003, after which nobody knows whether the transaction was committed.
+fn is_fatal(code: &str) -> bool {
+    ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
+}
+
+/// Explains the failure of a request.
+pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
+    let said = match failed.said::<Postgres>() {
+        Ok(said) => said,
+        Err(error) => return error,
+    };
+    let code = said.code().unwrap_or_default();
+    if is_fatal(&code) {
+        return StoreError::unknown(format!("the PostgreSQL server says: {}", said.message()));
+    }
+    let error = StoreError::refused(explained(&code, said.message(), table));
+    if is_lasting(&code) { error.lasting() } else { error }
+}
+
+/// Explains why the table was not created.
+pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
+    let said = failed.database_error().filter(|said| said.code().is_some_and(|code| code == NO_RIGHT));
+    let Some(message) = said.map(|said| said.message().to_owned()) else { return of_request(failed, table) };
+    StoreError::refused(format!(
+        "the PostgreSQL user may not create the table `{}`: {message}; {}",
+        table.plain(),
+        table.for_administrator(queries::ddl)
+    ))
+    .lasting()
+}
+
+/// Whether it stays as it is until somebody changes the table, the rights or the database.
+fn is_lasting(code: &str) -> bool {
+    matches!(code, NO_TABLE | NO_SCHEMA | NO_RIGHT | "22P05" | "22021") || is_of_shape(code)
+}
+
+/// Whether a table of that name has another shape.
+fn is_of_shape(code: &str) -> bool {
+    matches!(code, "42703" | "42804" | "42809" | "42883" | "42P10" | "23502")
+}
+
+/// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no
+/// such table.
+pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
+    let code = error.as_database_error().and_then(DatabaseError::code);
+    Some(StoreError::refused(match code.as_deref() {
+        Some(NO_TABLE | NO_SCHEMA) => return None,
+        Some(SNAPSHOT) => {
+            "the transaction's snapshot is older than the last renewal of the lock; use `read committed`, or \
+             pin in its first statement, and try again"
+        }
+        Some(ABORTED) => "an earlier statement of the transaction has failed; roll it back",
+        Some(READ_ONLY) => "the transaction is read-only, or its server is",
+        _ => return Some(of_request(Failed::Said(error), table)),
+    }))
+}
+
+pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
+    let name = table.plain();
+    match code {
+        NO_TABLE | NO_SCHEMA => format!(
+            "there is no table `{name}` in the PostgreSQL database: `PostgresStore::migrate`, or \
+             `lockattr_migrate=true` in the URL, {}",
+            table.shown(queries::ddl)
+        ),
+        NO_RIGHT => format!(
+            "the PostgreSQL user does not have all the rights it needs: {message}; run `grant select, insert, \
+             update, delete on {name}` for it, and `grant usage on schema` for the table's schema"
+        ),
+        READ_ONLY => "the PostgreSQL server is a read-only standby, or its user's transactions are read-only; give the \
+                      address of the primary"
+            .to_owned(),
+        _ if is_of_shape(code) => format!(
+            "the table `{name}` is not one of this store ({message}); give the store a table of its own with \
+             `lockattr_table`"
+        ),
+        "40001" | "40P01" => "the PostgreSQL server undid the request, because it conflicted with another \
+         transaction".to_owned(),
+        LOCKED => "another transaction has locked the record or the table; `pin` late in a transaction, and commit at once. \
+                   Or an earlier request has not ended, as while a replica that has to confirm it is away"
+            .to_owned(),
+        "22P05" | "22021" => "the database's encoding lacks a character of the key or of the holder's name; use a \
+                              database in UTF8"
+            .to_owned(),
+        _ if TOOK_TOO_LONG.contains(&code) => {
+            "the PostgreSQL server ended the transaction, which took longer than `transaction_timeout` allows".to_owned()
+        }
+        "53100" => "the PostgreSQL server's disk is full".to_owned(),
+        _ => format!("the PostgreSQL server says: {message} ({code})"),
+    }
+}
+
+fn of_connecting(error: &sqlx::Error) -> String {
+    if let Some(said) = error.as_database_error() {
+        return match said.code().as_deref() {
+            Some("28P01") => "the PostgreSQL server does not accept the user name and password".to_owned(),
+            Some("28000") => {
+                let remedy = if cfg!(feature = "postgres-tls") {
+                    "write `sslmode=require` in the URL"
+                } else {
+                    "add the Cargo feature `postgres-tls` of lockattr"
+                };
+                format!(
+                    "the PostgreSQL server does not accept this user, or not from here, or only with TLS; for TLS, {remedy}"
+                )
+            }
+            Some("3D000") => "the PostgreSQL server has no database of that name".to_owned(),
+            Some("53300") => "the PostgreSQL server has no connection left (`max_connections`)".to_owned(),
+            Some("57P03") => "the PostgreSQL server is still starting, or shutting down".to_owned(),
+            _ => format!("the PostgreSQL server says: {}", said.message()),
+        };
+    }
+    match error {
+        sqlx::Error::Io(error) => match error.kind() {
+            ErrorKind::ConnectionRefused => "nothing listens there: the connection was refused".to_owned(),
+            ErrorKind::NotFound => "there is no such socket".to_owned(),
+            ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
+            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
+                "it closed the connection at once; is it a PostgreSQL server?".to_owned()
+            }
+            _ => error.to_string(),
+        },
+        sqlx::Error::Tls(error) => format!(
+            "the TLS connection failed: {error}; TLS needs the Cargo feature `postgres-tls` of lockattr, and \
+             `sslmode=disable` in the URL switches it off"
+        ),
+        sqlx::Error::Protocol(why) if why.contains("authentication") => {
+            "the server checks this user by a method that the driver does not have, such as GSSAPI; give the locks a user \
+             with a password, by `scram-sha-256` in the server's `pg_hba.conf`"
+                .to_owned()
+        }
+        sqlx::Error::Protocol(_) => "its answer is not in PostgreSQL's protocol".to_owned(),
+        // The text of a configuration error may repeat the settings, with the password.
+        _ => "the connection's settings cannot be used".to_owned(),
+    }
+}

@@ -1,0 +1,254 @@
+//! The PostgreSQL store: one row per key, in a table of the application's database.
+//!
+//! Invariant: a verb is one transaction in one message, and so one atomic step that no proxy can tear apart.
+
+mod codec;
+mod error;
+mod options;
+mod pin;
+mod queries;
+mod records;
+mod url;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::Row as _;
+use sqlx::postgres::{PgPool, PgRow, Postgres};
+use tracing::warn;
+
+use self::codec::{unexpected, unreadable};
+pub use self::options::PostgresOptions;
+use crate::error::{LockError, Step, StoreError};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+};
+use crate::store::adapter::cas;
+use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::rules::ops::{Force, Reopen};
+use crate::store::support::listener::Listener;
+use crate::store::support::sql::{Connections, Failed, Row, Table, Urgency};
+
+/// The oldest version that the statements allow, as `server_version_num`.
+const OLDEST: i64 = 110_000;
+/// Programs with PostgreSQL's protocol that lack what the statements need, by a word of their `version()`.
+const OTHERS: [(&str, &str); 3] =
+    [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
+
+/// Keeps leases in a table of a PostgreSQL database, version 11 or later, for all processes that reach the same
+/// primary.
+///
+/// ```no_run
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::{Locker, store::PostgresStore};
+///
+/// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+/// let store = PostgresStore::connect("postgres://app:password@db.internal/app").await?;
+/// let locker = Locker::new(store);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// If the application has a pool of sqlx or `SeaORM`, use [`PostgresStore::from_pool(&pool)`](Self::from_pool).
+/// Clones share their connections. The [guide] says what the server must be, which rights the user needs, and what was
+/// tested.
+///
+/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/index.html#postgresql
+#[derive(Clone, Debug)]
+pub struct PostgresStore(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    connections: Arc<Connections<Postgres>>,
+    table: Table,
+    notifies: bool,
+    listener: Listener,
+}
+
+impl PostgresStore {
+    /// Connects to the server that `url` names, and checks it and its table, with the default [`PostgresOptions`].
+    ///
+    /// The form is `postgres://user:password@host:5432/database` or `postgresql://…`, and for a socket on this
+    /// machine `postgres:///database?host=/run/postgresql&user=name`. Parts that are missing come from the
+    /// environment variables of PostgreSQL's own programs. After the `?`, `lockattr_migrate=true` is
+    /// [`PostgresOptions::migrate`], `lockattr_notify=true` is [`PostgresOptions::notify`], `lockattr_table=name` is
+    /// [`PostgresOptions::table`], and `sslmode=` is PostgreSQL's own. TLS needs the Cargo feature `postgres-tls`.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if the server cannot be reached or used:
+    /// nothing listens, the password is wrong, a right is missing, the database does not exist, the server is a
+    /// standby, or the table is missing or has another shape. Neither error shows a password.
+    pub async fn connect(url: &str) -> Result<Self, LockError> {
+        PostgresOptions::new().connect(url).await
+    }
+
+    /// Opens a store with the connection settings of the application's pool, and the default [`PostgresOptions`]. It
+    /// sends nothing yet, so a problem with the server or the table shows with the first request.
+    ///
+    /// ```no_run
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+    /// use lockattr::{Locker, store::PostgresStore};
+    ///
+    /// let pool = sqlx::PgPool::connect("postgres://app:password@db.internal/app").await?;
+    /// let locker = Locker::new(PostgresStore::from_pool(&pool));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn from_pool(pool: &PgPool) -> Self {
+        PostgresOptions::new().from_pool(pool)
+    }
+
+    /// Creates the table if there is none. An existing table stays as it is.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Store`] if the server cannot be reached, the user may not create tables, or a table of that name
+    /// has another shape.
+    pub async fn migrate(&self) -> Result<(), LockError> {
+        let made = async {
+            self.create().await?;
+            self.check().await
+        };
+        made.await
+            .map_err(|source| LockError::of_store(self.0.table.plain(), Step::Connect, "postgres", source))
+    }
+
+    /// The statement that creates the table, for a migration of your own.
+    #[must_use]
+    pub fn ddl(&self) -> String {
+        queries::ddl(&self.0.table)
+    }
+
+    async fn ask(&self, urgency: Urgency, text: String) -> Result<Vec<PgRow>, Failed> {
+        self.0.connections.ask(urgency, text).await
+    }
+
+    async fn run(&self, urgency: Urgency, text: String) -> Result<Vec<PgRow>, StoreError> {
+        match self.ask(urgency, text).await {
+            Ok(rows) => Ok(rows),
+            Err(failed) => Err(self.explain(failed).await),
+        }
+    }
+
+    async fn explain(&self, failed: Failed) -> StoreError {
+        let is_read_only = error::is_read_only(&failed);
+        let error = error::of_request(failed, &self.0.table);
+        if !is_read_only {
+            return error;
+        }
+        // The connection that said so is closed, and a new one leads to the server that is the primary now.
+        let server = self.ask(Urgency::First, queries::SERVER.to_owned()).await.ok();
+        let is = |column| server.as_ref().and_then(|rows| rows.first()?.try_get::<bool, _>(column).ok());
+        match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
+            (Some(false), Some(true), Some(true)) => error::of_read_only_user(),
+            (Some(false), Some(true), Some(false)) => error::of_read_only_primary(),
+            _ => error,
+        }
+    }
+
+    async fn check(&self) -> Result<(), StoreError> {
+        self.0.table.show();
+        let rows = self.run(Urgency::InLine, queries::PRODUCT.to_owned()).await?;
+        let product: &str = rows.first().ok_or_else(unexpected)?.try_get("product").map_err(unreadable)?;
+        if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
+            return Err(StoreError::refused(format!(
+                "the server is {name}, which speaks PostgreSQL's protocol, but lacks what the locks need; use another store"
+            )));
+        }
+        let rows = self.run(Urgency::InLine, queries::SERVER.to_owned()).await?;
+        let row = rows.first().ok_or_else(unexpected)?;
+        if row.try_get("is_standby").map_err(unreadable)? {
+            return Err(StoreError::refused(
+                "the PostgreSQL server is a read-only standby; give the address of the primary",
+            ));
+        }
+        if row.try_get::<i64, _>("version").map_err(unreadable)? < OLDEST {
+            return Err(StoreError::refused("the PostgreSQL server is older than version 11"));
+        }
+        if row.try_get("is_read_only").map_err(unreadable)? {
+            warn!("the PostgreSQL user's transactions are read-only: locks can be listed, and not acquired");
+        }
+        self.run(Urgency::InLine, queries::check(&self.0.table)).await.map(drop)
+    }
+}
+
+impl Store for PostgresStore {
+    fn name(&self) -> &'static str {
+        "postgres"
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::AtomicMany => true,
+            Feature::Watch => self.0.notifies,
+            _ => feature.is_of_records(),
+        }
+    }
+
+    fn offsets_windows(&self) -> bool {
+        true
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        cas::acquire(&(self, Urgency::Acquire(lease.owner)), lease).await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        cas::renew(&(self, Urgency::First), lease).await
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        cas::release(&(self, Urgency::Release(lease.owner)), lease, keep).await
+    }
+
+    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+        self.acquire_all(leases).await
+    }
+
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        self.release_all(leases, keep).await
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        let seen = self.look(Urgency::InLine, &[key]).await?.pop().ok_or_else(unexpected)?;
+        Ok(seen.version.is_some().then(|| seen.record.shown(key.into(), seen.at.now)))
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        let rows = self.run(Urgency::InLine, queries::page(&self.0.table, prefix, after, limit)).await?;
+        rows.iter().map(|row| Row::read(row).map(Row::into_record)).collect()
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        cas::step(&(self, Urgency::InLine), key, Force(&key.into(), token)).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        cas::step(&(self, Urgency::InLine), key, Reopen(token)).await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        Ok(self.run(Urgency::InLine, queries::collect(&self.0.table, retention, limit)).await?.len())
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        if !self.0.notifies || self.0.connections.is_forked() {
+            return None;
+        }
+        let (connections, table) = (Arc::clone(&self.0.connections), self.0.table.clone());
+        self.0.listener.watch(move |hints| watch::listen(Arc::clone(&connections), table.clone(), hints))
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        let rows = self.run(Urgency::InLine, queries::audit(&self.0.table)).await?;
+        codec::audit(rows.first().ok_or_else(unexpected)?)
+    }
+}

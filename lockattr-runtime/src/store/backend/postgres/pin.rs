@@ -1,0 +1,41 @@
+//! Pins the records of a lock in a transaction of the application.
+
+use sqlx::postgres::PgConnection;
+use sqlx::{AssertSqlSafe, Executor as _, Row as _};
+
+use super::codec::{unexpected, unreadable};
+use super::{PostgresStore, error, queries};
+use crate::error::StoreError;
+use crate::lease::{FencingToken, Lease};
+use crate::store::contract::pin::Pins;
+use crate::store::support::sql::Urgency;
+
+impl Pins for PostgresStore {
+    type Connection = PgConnection;
+
+    async fn keep(&self, leases: &[Lease], transaction: &mut PgConnection) -> Result<bool, StoreError> {
+        let text = AssertSqlSafe(queries::pin(&self.0.table, leases.len()));
+        // A proxy does not change connections within a transaction, so the statement may be prepared.
+        let mut query = sqlx::query(text).persistent(false);
+        for lease in leases {
+            query = query.bind(&*lease.key).bind(lease.owner.as_uuid().as_bytes().as_slice());
+        }
+        match transaction.fetch_one(query).await {
+            Ok(row) => row.try_get("is_held").map_err(unreadable),
+            Err(error) => error::of_pin(error, &self.0.table).map_or(Ok(false), Err),
+        }
+    }
+
+    async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
+        let rows = self.run(Urgency::First, queries::is_kept(&self.0.table, leases)).await?;
+        rows.first().ok_or_else(unexpected)?.try_get("is_kept").map_err(unreadable)
+    }
+}
+
+impl PostgresStore {
+    /// A statement that fails unless leases with these last tokens hold all keys. If it succeeds, that stays true
+    /// until the transaction ends.
+    pub(crate) fn keeping(&self, keys: &[(&str, FencingToken)]) -> String {
+        queries::pin_or_fail(&self.0.table, keys)
+    }
+}

@@ -1,0 +1,279 @@
+//! The texts of the statements.
+//!
+//! Each is one transaction of its own, except `pin`, which runs in the application's. A transaction first sets two
+//! things for itself. Under its isolation level, a statement that waited for a row goes on with the newest version of
+//! that row. And it waits for a locked row only for a while: a long transaction that pins a record must not use up
+//! the connections. All times are `clock_timestamp()`, because `now()` is the start of the transaction, which may be
+//! long ago.
+
+use std::time::Duration;
+
+use crate::lease::{FencingToken, Lease, Owner};
+use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::support::sql::{Table, hexadecimal, micros};
+
+pub(super) const ALONE: &str =
+    "set transaction isolation level read committed; set local lock_timeout = 2000; ";
+/// An acquisition waits no longer than this for a transaction that pins its record. It is below all time-outs of the core.
+pub(super) const LONGEST_WAIT_TO_ACQUIRE: Duration = Duration::from_millis(500);
+/// A renewal waits no longer than this for a transaction that pins its record. It would keep a connection from the
+/// renewals of other leases, and it is repeated anyway while the lease lasts.
+const LONGEST_WAIT_TO_RENEW: Duration = Duration::from_millis(100);
+const CLOCK: &str = "clock_timestamp()";
+
+/// The columns of a record `l`, in the form that `Row` reads.
+pub(super) const COLUMNS: &str = "\
+encode(convert_to(l.lock_key, 'UTF8'), 'hex') as lock_key, encode(uuid_send(l.owner), 'hex') as owner, \
+encode(uuid_send(l.last_owner), 'hex') as last_owner, l.token, \
+(extract(epoch from l.expires_at) * 1000000)::bigint as expires_us, l.ttl_us, \
+(extract(epoch from l.granted_at) * 1000000)::bigint as granted_us, \
+(extract(epoch from l.window_until) * 1000000)::bigint as window_us, \
+(extract(epoch from l.idle_since) * 1000000)::bigint as idle_us, \
+encode(convert_to(l.host, 'UTF8'), 'hex') as host, l.pid, encode(convert_to(l.label, 'UTF8'), 'hex') as label, \
+(extract(epoch from clock_timestamp()) * 1000000)::bigint as at_us";
+
+/// Creates the table. Error messages also tell people to run this text.
+pub(super) fn ddl(table: &Table) -> String {
+    let table = table.quoted();
+    format!(
+        "create table if not exists {table} (\n  \
+           lock_key text collate \"C\" primary key check (octet_length(lock_key) between 1 and 512),\n  \
+           owner uuid,\n  \
+           last_owner uuid,\n  \
+           token bigint not null,\n  \
+           ttl_us bigint not null,\n  \
+           expires_at timestamptz,\n  \
+           granted_at timestamptz not null,\n  \
+           window_until timestamptz,\n  \
+           idle_since timestamptz not null,\n  \
+           host text not null,\n  \
+           pid bigint not null,\n  \
+           label text not null\n\
+         ) with (fillfactor = 50)"
+    )
+}
+
+/// Fails if the table is missing, has another shape or may not be read.
+pub(super) fn check(table: &Table) -> String {
+    format!("{ALONE}select {COLUMNS}, pg_is_in_recovery() as is_standby from {} l limit 0", table.quoted())
+}
+
+/// The name of the server's program. Others speak PostgreSQL's protocol, too.
+pub(super) const PRODUCT: &str = "select version() as product";
+
+pub(super) const SERVER: &str = "\
+select pg_is_in_recovery() as is_standby, current_setting('transaction_read_only') = 'on' as is_read_only, \
+(select source in ('client', 'database user', 'user') from pg_settings where name = 'default_transaction_read_only') \
+ as is_of_user, current_setting('server_version_num')::bigint as version";
+
+/// The schema that has the table, or would get it.
+pub(super) fn schema(table: &Table) -> String {
+    format!(
+        "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
+         where c.oid = to_regclass('{}')), current_schema(), '')::text as schema",
+        table.quoted()
+    )
+}
+
+pub(super) fn text(words: &str) -> String {
+    format!("convert_from(decode('{}', 'hex'), 'UTF8')", hexadecimal(words.as_bytes()))
+}
+
+pub(super) fn uuid(owner: Owner) -> String {
+    format!("'{}'::uuid", owner.as_uuid())
+}
+
+/// Begins a transaction that waits no longer than this for a locked record.
+pub(super) fn alone(wait: Duration) -> String {
+    format!("{ALONE}set local lock_timeout = {}; ", wait.as_millis().max(1))
+}
+
+fn after(micros: i64) -> String {
+    format!("{CLOCK} + {micros} * interval '1 microsecond'")
+}
+
+/// Grants a key that was given back or never used to an owner that has not had it last.
+///
+/// Returns one row: in `granted` the last token, if it did, and the record as it was before, if there was one.
+pub(super) fn take(table: &Table, lease: &Lease) -> String {
+    let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
+    let (key, owner, end) = (text(&lease.key), uuid(lease.owner), after(ttl));
+    let is_plain = format!(
+        "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
+        LARGEST_TOKEN - tokens
+    );
+    format!(
+        "{alone}with seen as (select {COLUMNS}, l.xmin::text as version, {is_plain} as is_plain \
+           from {table} l where l.lock_key = {key}), \
+         granted as (insert into {table} as l (lock_key, owner, token, ttl_us, expires_at, granted_at, idle_since, \
+             host, pid, label) \
+           select {key}, {owner}, (extract(epoch from {CLOCK}) * 1000000)::bigint + {more}, {ttl}, {end}, {CLOCK}, {end}, \
+             {host}, {pid}, {label} where not exists (select from seen where not is_plain) \
+           on conflict (lock_key) do update set owner = excluded.owner, \
+             token = greatest(l.token + {tokens}, excluded.token), ttl_us = excluded.ttl_us, \
+             expires_at = excluded.expires_at, granted_at = excluded.granted_at, idle_since = excluded.idle_since, \
+             host = excluded.host, pid = excluded.pid, label = excluded.label where {is_plain} returning token) \
+         select g.token as granted, s.* from (select 1) one left join granted g on true left join seen s on true",
+        alone = alone(LONGEST_WAIT_TO_ACQUIRE),
+        table = table.quoted(),
+        more = tokens - 1,
+        host = text(&lease.holder.host),
+        pid = lease.holder.pid,
+        label = text(&lease.holder.label),
+    )
+}
+
+/// Moves the expiry of a live lease forward. Returns a row if it did.
+pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
+    let ttl = micros(lease.ttl);
+    format!(
+        "{alone}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
+         where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at <= {end} returning 1 as done",
+        alone = alone(LONGEST_WAIT_TO_RENEW.min(lease.ttl / 12)),
+        table = table.quoted(),
+        end = after(ttl),
+        key = text(&lease.key),
+        owner = uuid(lease.owner),
+    )
+}
+
+/// The beginning of the channel on which releases are notified. A table has the same channel whatever name a process
+/// has for it.
+pub(super) const CHANNEL: &str = "lockattr:";
+
+/// A setting that only a session opened for this store has from its beginning. No proxy passes it on, so it shows
+/// whether the session is the store's own.
+pub(super) const MARK: &str = "lockattr.listens";
+
+/// The name of the table's channel, as `channel`, and whether the session has the mark, as `is_own`.
+pub(super) fn channel(table: &Table) -> String {
+    format!(
+        "select '{CHANNEL}' || '{}'::regclass::oid as channel, \
+         coalesce(current_setting('{MARK}', true), '') = 'on' as is_own",
+        table.quoted()
+    )
+}
+
+/// An expression for the rows that a statement returns: notifies listeners of the key of `l`.
+pub(super) fn told(tells: bool) -> String {
+    let told = format!(", pg_notify('{CHANNEL}' || l.tableoid, l.lock_key)::text as told");
+    if tells { told } else { String::new() }
+}
+
+/// Ends a lease. Returns a row if it was this owner's.
+pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String {
+    format!(
+        "{ALONE}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
+         where l.lock_key = {} and l.owner = {} returning 1 as done{}",
+        table.quoted(),
+        text(&lease.key),
+        uuid(lease.owner),
+        told(notifies),
+    )
+}
+
+/// Locks the rows that `held` finds, to the end of the transaction. Returns in `is_held` whether there are `count`
+/// rows whose leases have not expired.
+///
+/// Locking may take a while, so the clock is read afterwards: a server never joins a query that locks rows with the one
+/// around it. The rows are locked in the order in which acquisitions
+/// write them, which prevents deadlocks.
+fn kept(table: &Table, held: &str, count: usize) -> String {
+    format!(
+        "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
+         select count(*) filter (where expires_at > {CLOCK}) = {count} as is_held from kept",
+        table.quoted(),
+    )
+}
+
+/// Whether the owners `$2`, `$4`, … hold the keys `$1`, `$3`, …. They are parameters because the application may log
+/// the text of the statement.
+pub(super) fn pin(table: &Table, count: usize) -> String {
+    let is_own = |n: usize| format!("l.lock_key = ${} and uuid_send(l.owner) = ${}", 2 * n + 1, 2 * n + 2);
+    kept(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
+}
+
+/// Fails unless leases with these last tokens hold all of `keys`. The text has tokens and no owners: nobody can
+/// release a lock with a token.
+pub(super) fn pin_or_fail(table: &Table, keys: &[(&str, FencingToken)]) -> String {
+    let is_own = |(key, token): &(&str, FencingToken)| {
+        format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text(key))
+    };
+    let held = keys.iter().map(is_own).collect::<Vec<_>>().join(" or ");
+    format!(
+        "select (case when is_held then '1' else 'lockattr: the lock is not held any more; roll the transaction back' \
+         end)::int as pinned from ({}) pin",
+        kept(table, &held, keys.len())
+    )
+}
+
+/// Whether the owners have the records of all `leases`, and another transaction has one of them locked. It waits for no
+/// lock, and changes nothing, so that the server need not wait for its disk or for a replica.
+pub(super) fn is_kept(table: &Table, leases: &[Lease]) -> String {
+    let is_own =
+        |lease: &Lease| format!("l.lock_key = {} and l.owner = {}", text(&lease.key), uuid(lease.owner));
+    let own = leases.iter().map(is_own).collect::<Vec<_>>().join(" or ");
+    format!(
+        "{ALONE}set local synchronous_commit = off; \
+         with free as (select 1 from {table} l where {own} for no key update skip locked) \
+         select (select count(*) from {table} l where {own}) = {count} and (select count(*) from free) < {count} \
+         as is_kept",
+        table = table.quoted(),
+        count = leases.len(),
+    )
+}
+
+pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usize) -> String {
+    let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text(after)));
+    format!(
+        "{ALONE}select {COLUMNS} from {} l where l.lock_key >= {prefix} and starts_with(l.lock_key, {prefix}){after} \
+         and l.expires_at > {CLOCK} order by l.lock_key limit {limit}",
+        table.quoted(),
+        prefix = text(prefix),
+    )
+}
+
+pub(super) fn collect(table: &Table, retention: Duration, limit: usize) -> String {
+    let table = table.quoted();
+    format!(
+        "{ALONE}delete from {table} where lock_key in (select l.lock_key from {table} l \
+         where l.idle_since <= {CLOCK} - {} * interval '1 microsecond' \
+         and (l.expires_at is null or l.expires_at <= {CLOCK}) \
+         and (l.window_until is null or l.window_until <= {CLOCK}) \
+         limit {limit} for update skip locked) returning 1 as removed",
+        micros(retention)
+    )
+}
+
+/// Neither a backup nor a process that captures changes is a replica, but the server lists them as such. The user may see
+/// their names, and without more rights not their states.
+pub(super) fn audit(table: &Table) -> String {
+    format!(
+        "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
+         current_setting('full_page_writes') as full_page_writes, \
+         current_setting('synchronous_standby_names') as standbys, \
+         current_setting('default_transaction_isolation') as isolation, \
+         (select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
+         and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
+         (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')) as replicas, \
+         t.relpersistence::text as persistence, t.relnamespace::regnamespace::text || '.' || t.relname::text as name, \
+         (select min(o.relnamespace::regnamespace::text) from pg_class o where {is_unqualified} and o.relname = t.relname \
+         and o.oid <> t.oid and o.relkind in ('r', 'p') and o.relpersistence <> 't') as other_schema \
+         from pg_class t where t.oid = '{}'::regclass",
+        table.quoted(),
+        is_unqualified = !table.plain().contains('.'),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// PostgreSQL has it from version 12 on, and 11 is accepted.
+    #[test]
+    fn no_pin_uses_a_word_that_older_servers_do_not_know() {
+        let table = Table::default('"');
+        let texts = [pin(&table, 2), pin_or_fail(&table, &[("k", FencingToken::new(7))])];
+        assert!(texts.iter().all(|text| !text.contains("materialized")), "{texts:?}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Asks all nodes at once, and explains the failure if too few have answered.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use super::round::{Late, Node, Request, Round};
+use super::votes::{Answers, majority};
+use super::{Quorum, options};
+use crate::error::StoreError;
+use crate::lease::{Lease, Released, Renewed};
+
+/// How long a node may take to answer a request that concerns no lease.
+const LOOK: Duration = Duration::from_secs(1);
+
+impl Quorum {
+    pub(super) fn majority(&self) -> usize {
+        majority(self.nodes.len())
+    }
+
+    /// How long a node may take to answer about a lease of `ttl`.
+    pub(super) fn limit(&self, ttl: Duration) -> Duration {
+        options::limit(self.node_timeout, ttl)
+    }
+
+    /// How long a node may take to answer a request that concerns no lease.
+    pub(super) fn look(&self) -> Duration {
+        self.node_timeout.unwrap_or(LOOK)
+    }
+
+    /// Asks all nodes, and waits at most `limit` for each.
+    pub(super) async fn ask<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        late: Late<T>,
+        request: impl Fn(Node) -> Request<T>,
+    ) -> Result<Vec<Result<T, StoreError>>, StoreError> {
+        if self.env.is_forked() {
+            return Err(StoreError::refused(
+                "this process was forked after the quorum was made; make it again in the child",
+            ));
+        }
+        let mut round = Round::new(&self.env, late);
+        for node in self.nodes.iter() {
+            round.add(node, &request);
+        }
+        Ok(round.answers(limit).await)
+    }
+
+    /// The failure of a request if too few nodes have answered, or too few as needed.
+    pub(super) fn failure<T>(&self, answers: &Answers<T>, what: &str) -> StoreError {
+        let mut text = format!("{} of the {} stores must {what}", self.majority(), self.nodes.len());
+        let (mut is_unknown, mut lasting) = (false, 0);
+        for (number, (node, answer)) in (1_usize..).zip(self.nodes.iter().zip(answers)) {
+            if let Err(error) = answer {
+                is_unknown |= error.is_unknown();
+                lasting += usize::from(error.is_lasting());
+                text.extend(["; number ", &number.to_string(), " (", node.name(), "): ", &why(error)]);
+            }
+        }
+        let error = if is_unknown { StoreError::unknown(text) } else { StoreError::refused(text) };
+        // The others are no majority.
+        if lasting > self.nodes.len() - self.majority() { error.lasting() } else { error }
+    }
+
+    /// The answers, if a majority has answered.
+    pub(super) fn enough<T>(&self, answers: Vec<Result<T, StoreError>>) -> Result<Vec<T>, StoreError> {
+        if answers.iter().filter(|answer| answer.is_ok()).count() < self.majority() {
+            return Err(self.failure(&answers, "answer"));
+        }
+        Ok(answers.into_iter().flatten().collect())
+    }
+}
+
+/// The reason alone, without the sentence in front of it.
+pub(super) fn why(error: &StoreError) -> String {
+    error.source().map_or_else(String::new, ToString::to_string)
+}
+
+pub(super) fn renew(node: Node, lease: Lease) -> Request<Renewed> {
+    Box::pin(async move { node.renew(&lease).await })
+}
+
+pub(super) fn release(node: Node, lease: Lease, keep: Option<Duration>) -> Request<Released> {
+    Box::pin(async move { node.release(&lease, keep).await })
+}

@@ -1,0 +1,294 @@
+//! The quorum: a store that consists of several independent stores, its nodes. A majority of them decides.
+//!
+//! It is the Redlock algorithm (redis.io, "Distributed Locks with Redis") with a second round that makes its tokens
+//! grow. Of the tokens that the nodes granted, the largest is written back to a majority before the caller gets it.
+//! Two majorities have a node in common. On that node, one of two grants of a key came after the other, so its token
+//! is larger than the one that the first holder had written there while it still held the key.
+//!
+//! Invariants: the nodes have all the state. A majority is always a majority of all nodes. If an acquisition comes
+//! to nothing, every node gets back what it may have granted, even if its answer comes late. For that, an owner
+//! whose acquisition failed or was refused is never used again (see [`Feature::OneStep`]): requests that are still
+//! on their way give back whatever that owner holds.
+
+mod fanout;
+mod grant;
+#[cfg(test)]
+mod model;
+mod options;
+mod records;
+mod round;
+#[cfg(all(test, feature = "testing"))]
+mod tests;
+pub(crate) mod votes;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::fanout::{release, renew, why};
+pub use self::options::QuorumOptions;
+use self::records::Agreed;
+use self::round::{Late, Node, Round};
+use self::votes::Answers;
+use crate::error::{LockError, StoreError};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
+use crate::rt::env::Env;
+use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange};
+
+/// How long a node may take to go through many keys.
+const SWEEP: Duration = Duration::from_secs(30);
+
+/// Keeps leases in several independent stores, of which a majority must agree. It works as long as fewer than half
+/// of them are down.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::{LockError, Locker, store::{MemoryStore, Quorum}};
+///
+/// # fn main() -> Result<(), LockError> {
+/// // Stores that share nothing: five servers, say, on five machines.
+/// let stores: [MemoryStore; 5] = Default::default();
+/// let locker = Locker::new(Quorum::new(stores)?);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// By URL it is `quorum:redis://one redis://two redis://three` in [`Locker::connect`](crate::Locker::connect), or
+/// [`Quorum::connect`].
+///
+/// **What it assumes.** A lock is held while a majority of the stores keep it, each by its own clock. The quorum
+/// promises one grant at a time ([`Level::P1`]) while
+/// * no store forgets. If some stores were down, a bare majority granted the lock, and one store that forgets it is
+///   enough for a second holder. Keep a store that lost its data out of the quorum for the longest `expires` in use;
+/// * the clocks run at the same rate within 1 %, and none is set forward: its store may have had the vote that
+///   counted;
+/// * the stores are independent of each other. The same server twice counts twice, and nothing notices.
+///
+/// Fencing tokens keep growing as on a single store, whichever majority granted them, unless a majority forgets
+/// while its clocks are behind. Rely on a [`FencingToken`] that the resource checks.
+///
+/// **What we recommend instead**, if a second holder would do harm: one store that replicates by consensus, a SQL
+/// database that waits for its standby (`PostgresStore`), or a row that is locked in the same transaction as the
+/// work. They assume less and need fewer requests: a quorum sends two to each store for a grant, and one more for a
+/// renewal or release. One of them is also less to run than five servers. A quorum is for independent servers of a
+/// kind that does not replicate safely, such as Redis, if locks should outlive one of them.
+///
+/// **What is different**: there is no `once_per`, waiters are not notified and poll, and several keys are taken one
+/// by one. Callers that ask at the same time may each get a minority; then all of them are told "taken" and ask
+/// again. A store that does not answer delays each step by the [time-out](QuorumOptions::node_timeout); a store that
+/// refuses connections delays nothing.
+pub struct Quorum {
+    nodes: Arc<[Node]>,
+    env: Env,
+    node_timeout: Option<Duration>,
+}
+
+impl Quorum {
+    /// A quorum of `stores`, with the default [`QuorumOptions`]. It sends nothing yet.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if there are fewer than three stores or an even number of them, if no ttl suits all of
+    /// them, or if one of them cannot raise a token to a floor ([`Feature::TokenFloor`]) or take a key in one step
+    /// ([`Feature::OneStep`]). A quorum cannot do the latter, so it cannot be part of another quorum.
+    pub fn new<S: Store>(stores: impl IntoIterator<Item = S>) -> Result<Self, LockError> {
+        stores.into_iter().fold(QuorumOptions::new(), QuorumOptions::store).open()
+    }
+
+    /// The same quorum with the clock, tasks and chance of another machine.
+    #[cfg(feature = "testing")]
+    pub(crate) fn on(self, env: Env) -> Self {
+        Self { env, ..self }
+    }
+
+    /// Each node's record of a key, or why the node did not answer.
+    async fn records(&self, key: &Arc<str>) -> Result<Vec<Result<Option<Record>, StoreError>>, StoreError> {
+        self.ask(self.look(), Late::Forget, |node| {
+            let key = Arc::clone(key);
+            Box::pin(async move { node.inspect(&key).await })
+        })
+        .await
+    }
+
+    fn agreed(
+        &self,
+        key: &Arc<str>,
+        answers: &Answers<Option<Record>>,
+    ) -> Result<Option<Record>, StoreError> {
+        let seen: Vec<_> = answers.iter().flatten().map(Option::as_ref).collect();
+        match records::agreed(key, &seen, self.nodes.len()) {
+            _ if seen.len() < self.majority() => Err(self.failure(answers, "answer")),
+            Agreed::Unclear => Err(self.failure(answers, "agree on who has it")),
+            Agreed::Nothing => Ok(None),
+            Agreed::Record(record) => Ok(Some(record)),
+        }
+    }
+}
+
+impl Store for Quorum {
+    fn name(&self) -> &'static str {
+        "quorum"
+    }
+
+    fn default_prefix(&self) -> &'static str {
+        self.nodes
+            .iter()
+            .map(|node| node.default_prefix())
+            .find(|prefix| !prefix.is_empty())
+            .unwrap_or_default()
+    }
+
+    fn ttl_range(&self) -> TtlRange {
+        options::ttl_range(&self.nodes)
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::TokenFloor => true,
+            Feature::Keep | Feature::TokenBlocks => self.nodes.iter().all(|node| node.supports(feature)),
+            _ => false,
+        }
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        self.grant(lease).await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        let sent = self.env.now();
+        let request = |node| renew(node, lease.clone());
+        let answers = self.ask(self.limit(lease.ttl), Late::Forget, request).await?;
+        match votes::renewed(&answers) {
+            Some(Renewed::Renewed { remaining }) => {
+                let remaining = remaining.saturating_sub(self.env.now().since(sent));
+                Ok(Renewed::Renewed { remaining })
+            }
+            Some(Renewed::Lost) => Ok(Renewed::Lost),
+            None => Err(self.failure(&answers, "renew it")),
+        }
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        let late = Late::Finish { until: self.env.now() + lease.ttl };
+        let request = |node| release(node, lease.clone(), keep);
+        let answers = self.ask(self.limit(lease.ttl), late, request).await?;
+        votes::released(&answers).ok_or_else(|| self.failure(&answers, "release it"))
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        let key = Arc::from(key);
+        let answers = self.records(&key).await?;
+        self.agreed(&key, &answers)
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        let (prefix, mut after): (Arc<str>, Option<Arc<str>>) = (prefix.into(), after.map(Arc::from));
+        let (is_whole, mut unclear) = (after.is_none(), Vec::new());
+        let mut records = Vec::new();
+        while records.len() < limit {
+            let answers = self
+                .ask(SWEEP, Late::Forget, |node| {
+                    let (prefix, after) = (Arc::clone(&prefix), after.clone());
+                    Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
+                })
+                .await?;
+            let page = records::page(&self.enough(answers)?, limit, self.nodes.len());
+            records.extend(page.records);
+            unclear.extend(page.unclear);
+            if page.next.is_none() {
+                break;
+            }
+            after = page.next;
+        }
+        let mut unclear = unclear.into_iter();
+        while is_whole
+            && records.is_empty()
+            && let Some(key) = unclear.next()
+        {
+            // An empty list would say that nothing is locked.
+            records.extend(self.inspect(&key).await?.filter(|record| record.state != RecordState::Free));
+        }
+        records.truncate(limit);
+        Ok(records)
+    }
+
+    /// Frees the key on every node that has it with this token or a smaller one. The token must be the one on which
+    /// a majority agrees.
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        let key = Arc::from(key);
+        let answers = self.records(&key).await?;
+        let record = self.agreed(&key, &answers)?;
+        if record.is_none_or(|record| record.token != token) {
+            return Ok(Forced::Changed);
+        }
+        // Each node compares its own token, and a node that the write-back did not reach has a smaller one.
+        let mut round = Round::new(&self.env, Late::Finish { until: self.env.now() + SWEEP });
+        for (node, answer) in self.nodes.iter().zip(answers) {
+            // An expired lease looks free, and still keeps out those who have a lock delay.
+            if let Ok(Some(record)) = answer
+                && record.token <= token
+            {
+                let key = Arc::clone(&key);
+                round.add(node, |node| Box::pin(async move { node.force_release(&key, record.token).await }));
+            }
+        }
+        let answers = round.answers(self.look()).await;
+        let forced = answers.iter().filter(|answer| matches!(answer, Ok(Forced::Released))).count();
+        if forced >= self.majority() {
+            return Ok(Forced::Released);
+        }
+        if forced == 0 && answers.iter().all(Result::is_ok) {
+            return Ok(Forced::Changed);
+        }
+        Err(StoreError::unknown(format!(
+            "only {forced} of the {} stores released it, which is no majority; inspect the key and try again",
+            self.nodes.len()
+        )))
+    }
+
+    /// Returns how many records the busiest node removed. Other nodes may have removed others, so there may be more.
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        let answers = self
+            .ask(SWEEP, Late::Forget, |node| Box::pin(async move { node.collect(retention, limit).await }))
+            .await?;
+        Ok(self.enough(answers)?.into_iter().max().unwrap_or_default())
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        let answers =
+            self.ask(self.look(), Late::Forget, |node| Box::pin(async move { node.audit().await })).await?;
+        let mut findings = vec![Finding::new(
+            Level::P1,
+            format!(
+                "leases end by the clocks of {} stores, of which a majority decides: a single store that forgets, \
+                 or whose clock is set forward, may allow a second holder; check fencing tokens",
+                self.nodes.len()
+            ),
+        )];
+        let mut level = Level::P1;
+        for (number, (node, answer)) in (1..).zip(self.nodes.iter().zip(&answers)) {
+            let of = format!("number {number} of the quorum ({})", node.name());
+            match answer {
+                Ok(audit) => {
+                    level = level.min(audit.level);
+                    let findings_here = audit.findings.iter();
+                    findings
+                        .extend(findings_here.map(|f| Finding { text: format!("{of}: {}", f.text), ..*f }));
+                }
+                Err(error) => {
+                    findings.push(Finding::new(Level::P1, format!("{of} cannot be asked: {}", why(error))));
+                }
+            }
+        }
+        self.enough(answers)?;
+        findings.retain(|finding| finding.level >= level);
+        Ok(Audit::new(level, findings))
+    }
+}
+
+impl fmt::Debug for Quorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = self.nodes.iter().map(|node| node.name()).collect();
+        f.debug_struct("Quorum").field("stores", &names).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,151 @@
+//! How a quorum is made: from which stores, and how long it waits for each.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Quorum;
+use super::round::Node;
+use crate::error::LockError;
+use crate::rt::env::Machine;
+use crate::store::contract::erased::erase;
+use crate::store::contract::{Feature, Store, TtlRange};
+
+const FEWEST: usize = 3;
+
+/// How a [`Quorum`] is made.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use std::time::Duration;
+/// use lockattr::store::{MemoryStore, QuorumOptions};
+///
+/// # fn main() -> Result<(), lockattr::LockError> {
+/// let quorum = QuorumOptions::new()
+///     .node_timeout(Duration::from_millis(200))
+///     .store(MemoryStore::new())
+///     .store(MemoryStore::new())
+///     .store(MemoryStore::new())
+///     .open()?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Default)]
+#[must_use]
+pub struct QuorumOptions {
+    pub(crate) nodes: Vec<Node>,
+    node_timeout: Option<Duration>,
+}
+
+impl QuorumOptions {
+    /// No stores yet, and the default time-out.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a store. It must share nothing with the others: no server, no machine, no disk.
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.nodes.push(erase(store));
+        self
+    }
+
+    /// How long one store may take to answer one request before it counts as down.
+    ///
+    /// The default is a twentieth of the lease's ttl, and at most 50 milliseconds; a store that hangs delays a
+    /// grant by that much. Set more if the stores are far away: the quorum does not wait for later answers, and
+    /// gives back what they granted. A grant takes two rounds. So the time-out is cut to a quarter of the ttl, and
+    /// to a third of the time that the locker gives one attempt (a second, and up to five for leases from 30
+    /// seconds).
+    pub fn node_timeout(mut self, limit: Duration) -> Self {
+        self.node_timeout = Some(limit);
+        self
+    }
+
+    /// Makes the quorum. It sends nothing yet.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`], see [`Quorum::new`].
+    pub fn open(self) -> Result<Quorum, LockError> {
+        check(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
+        Ok(Quorum {
+            nodes: self.nodes.into(),
+            env: Arc::new(Machine::new()),
+            node_timeout: self.node_timeout,
+        })
+    }
+}
+
+impl fmt::Debug for QuorumOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QuorumOptions")
+            .field("stores", &self.nodes.len())
+            .field("node_timeout", &self.node_timeout)
+            .finish()
+    }
+}
+
+fn check(nodes: &[Node]) -> Result<(), String> {
+    let count = nodes.len();
+    if count < FEWEST || count.is_multiple_of(2) {
+        return Err(format!(
+            "a quorum has an odd number of stores, at least {FEWEST}, and this has {count}: with an even number, \
+             one more store can fail, but the quorum survives no more failures"
+        ));
+    }
+    for (number, node) in (1..).zip(nodes) {
+        let lacks = [
+            (Feature::TokenFloor, "raise a token to a floor, without which a quorum's tokens would not grow"),
+            (
+                Feature::OneStep,
+                "take a key in one step; nor can a quorum, so it cannot be part of another one",
+            ),
+        ];
+        for (feature, what) in lacks {
+            if !node.supports(feature) {
+                return Err(format!("number {number} of the quorum ({}) cannot {what}", node.name()));
+            }
+        }
+    }
+    let range = ttl_range(nodes);
+    if range.min > range.max {
+        return Err(format!(
+            "no `expires` suits all stores of the quorum: one needs at least {:?}, another keeps at most {:?}",
+            range.min, range.max
+        ));
+    }
+    Ok(())
+}
+
+/// The ttls that all nodes can keep.
+pub(super) fn ttl_range(nodes: &[Node]) -> TtlRange {
+    let ranges = || nodes.iter().map(|node| node.ttl_range());
+    let all = TtlRange::default();
+    TtlRange::new(
+        ranges().map(|range| range.min).max().unwrap_or(all.min),
+        ranges().map(|range| range.max).min().unwrap_or(all.max),
+    )
+}
+
+/// How long a node may take to answer about a lease of `ttl`.
+pub(super) fn limit(wanted: Option<Duration>, ttl: Duration) -> Duration {
+    let usual = (ttl / 20).min(Duration::from_millis(50));
+    // One attempt of the core has to fit two rounds, and a third that gives back.
+    let attempt = (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
+    wanted.unwrap_or(usual).min(attempt / 3).min(ttl / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_gets_a_part_of_the_ttl() {
+        let millis = Duration::from_millis;
+        assert_eq!(limit(None, millis(100)), millis(5));
+        assert_eq!(limit(None, millis(60_000)), millis(50));
+        assert_eq!(limit(Some(millis(200)), millis(60_000)), millis(200));
+        assert_eq!(limit(Some(millis(200)), millis(400)), millis(100));
+        assert!(limit(Some(millis(60_000)), millis(60_000)) < millis(1_700));
+    }
+}

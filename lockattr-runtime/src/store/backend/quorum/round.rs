@@ -1,0 +1,125 @@
+//! Sends one request to each of several nodes, all at once, and waits for a limited time.
+//!
+//! Invariant: a request that takes or gives back a lease is never dropped on its way. If its caller stops
+//! waiting, the keeper goes on with it. A node may cancel an acquisition that it has not sent yet.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::rt::env::Env;
+use crate::rt::future::Boxed;
+use crate::store::contract::erased::ErasedStore;
+use crate::store::support::task;
+use crate::time::Moment;
+
+pub(super) type Node = Arc<dyn ErasedStore>;
+pub(super) type Request<T> = Boxed<'static, Result<T, StoreError>>;
+
+/// What happens to a request when its caller has stopped waiting.
+pub(super) enum Late<T> {
+    /// It is dropped, because it only reads, or because nothing depends on it.
+    Forget,
+    /// It goes on, until this time at the latest.
+    Finish { until: Moment },
+    /// It goes on likewise, and if `if_it` says so about its answer, the lease is given back.
+    GiveBack { until: Moment, lease: Lease, if_it: Judge<T> },
+}
+
+type Judge<T> = fn(&Result<T, StoreError>) -> bool;
+
+struct Flight<T> {
+    place: usize,
+    node: Node,
+    request: Request<T>,
+}
+
+pub(super) struct Round<T: Send + 'static> {
+    env: Env,
+    flights: Vec<Flight<T>>,
+    late: Late<T>,
+}
+
+impl<T: Send + 'static> Round<T> {
+    /// A round without requests.
+    pub(super) fn new(env: &Env, late: Late<T>) -> Self {
+        Self { env: Arc::clone(env), flights: Vec::new(), late }
+    }
+
+    /// Adds a request. It is sent when [`answers`](Self::answers) is polled.
+    pub(super) fn add(&mut self, node: &Node, request: impl FnOnce(Node) -> Request<T>) {
+        let (place, request) = (self.flights.len(), request(Arc::clone(node)));
+        self.flights.push(Flight { place, node: Arc::clone(node), request });
+    }
+
+    /// The answers in the order of the requests. If one does not come within `limit`, its outcome is unknown.
+    pub(super) async fn answers(mut self, limit: Duration) -> Vec<Result<T, StoreError>> {
+        let mut answers: Vec<_> = self.flights.iter().map(|_| None).collect();
+        let (mut over, started) = (None, self.env.now());
+        poll_fn(|cx| {
+            self.flights.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
+                Poll::Ready(answer) => {
+                    answers[flight.place] = Some(answer);
+                    false
+                }
+                Poll::Pending => true,
+            });
+            if self.flights.is_empty() {
+                return Poll::Ready(());
+            }
+            over.get_or_insert_with(|| self.env.sleep_until(started + limit)).as_mut().poll(cx)
+        })
+        .await;
+        let missing = || Err(StoreError::unknown(format!("no answer within {limit:?}")));
+        answers.into_iter().map(|answer| answer.unwrap_or_else(missing)).collect()
+    }
+}
+
+impl<T: Send + 'static> Drop for Round<T> {
+    fn drop(&mut self) {
+        let (until, lease) = match &self.late {
+            Late::Forget => return,
+            Late::Finish { until } => (*until, None),
+            Late::GiveBack { until, lease, if_it } => (*until, Some((lease, *if_it))),
+        };
+        // In a forked child nothing would run them.
+        if self.env.is_forked() {
+            return;
+        }
+        for flight in self.flights.drain(..) {
+            let (env, lease) = (Arc::clone(&self.env), lease.map(|(lease, if_it)| (lease.clone(), if_it)));
+            self.env.spawn(Box::pin(async move {
+                let rest = pin!(finish(flight, lease));
+                first(env.sleep_until(until), rest).await;
+            }));
+        }
+    }
+}
+
+async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
+    let answer = if undo.is_some() { task::abandoned(flight.request).await } else { flight.request.await };
+    if let Some((lease, if_it)) = undo
+        && if_it(&answer)
+        && let Err(error) = flight.node.release(&lease, None).await
+    {
+        tracing::debug!(
+            store = flight.node.name(),
+            %error,
+            why = super::fanout::why(&error),
+            "a store of the quorum granted a lease too late and did not take it back; the lease ends when it expires"
+        );
+    }
+}
+
+/// Waits until `work` ends or `over` does.
+async fn first(mut over: Boxed<'static, ()>, mut work: Pin<&mut impl Future<Output = ()>>) {
+    poll_fn(|cx| match work.as_mut().poll(cx) {
+        Poll::Ready(()) => Poll::Ready(()),
+        Poll::Pending => over.as_mut().poll(cx),
+    })
+    .await;
+}

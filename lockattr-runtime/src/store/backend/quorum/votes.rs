@@ -1,0 +1,245 @@
+//! Decides what the answers of the nodes mean. No I/O.
+//!
+//! Invariant: only a majority of all nodes can grant, renew, lose or release a lease, however many nodes have
+//! answered. Too few answers never mean "taken".
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::StoreError;
+use crate::lease::{Acquired, FencingToken, Holder, Released, Renewed};
+
+/// The answers of the nodes that were asked, in the order of the nodes. A node that did not answer in time has an
+/// error.
+pub(crate) type Answers<T> = [Result<T, StoreError>];
+
+/// How many of `nodes` are a majority. Two majorities have a node in common.
+pub(crate) const fn majority(nodes: usize) -> usize {
+    nodes / 2 + 1
+}
+
+/// What the nodes' answers to `acquire` mean together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A majority granted it, and its records carry this token.
+    Granted {
+        token: FencingToken,
+        remaining: Duration,
+    },
+    /// A majority granted the lease, but with different tokens. The largest, this one, must reach a majority before
+    /// the caller gets it. Otherwise a later majority without its node would give out a smaller one.
+    WriteBack {
+        token: FencingToken,
+    },
+    Taken {
+        remaining: Duration,
+        holder: Option<Arc<Holder>>,
+    },
+    Spent,
+    /// Fewer than a majority answered.
+    Failed,
+}
+
+pub(crate) fn acquired(answers: &Answers<Acquired>) -> Verdict {
+    let majority = majority(answers.len());
+    let (mut granted, mut taken, mut spent) = (Vec::new(), Vec::new(), 0);
+    for answer in answers.iter().flatten() {
+        match answer {
+            Acquired::Granted { token, remaining } => granted.push((*token, *remaining)),
+            Acquired::Taken { remaining, holder, .. } => taken.push((*remaining, holder.clone())),
+            Acquired::OtherMode { holder, .. } => taken.push((Duration::ZERO, holder.clone())),
+            Acquired::Spent => spent += 1,
+        }
+    }
+    if granted.len() >= majority {
+        return grant(&granted, majority);
+    }
+    if granted.len() + taken.len() + spent < majority {
+        return Verdict::Failed;
+    }
+    if spent > 0 {
+        return Verdict::Spent;
+    }
+    if taken.is_empty() {
+        return Verdict::Failed;
+    }
+    let needed = majority - granted.len();
+    let mut left: Vec<_> = taken.iter().map(|(remaining, _)| *remaining).collect();
+    left.sort();
+    Verdict::Taken { remaining: left[needed.min(left.len()) - 1], holder: most_frequent(&taken) }
+}
+
+fn grant(granted: &[(FencingToken, Duration)], majority: usize) -> Verdict {
+    let largest = granted.iter().map(|(token, _)| *token).max().unwrap_or(FencingToken::new(0));
+    let carries =
+        |token: FencingToken| granted.iter().filter(|(other, _)| *other == token).count() >= majority;
+    // If a majority has the same token, that is the one that the owner was given before. A node that granted the
+    // lease late may have a larger one.
+    let Some((token, _)) = granted.iter().find(|(token, _)| carries(*token)) else {
+        return Verdict::WriteBack { token: largest };
+    };
+    let same = granted.iter().filter(|(other, _)| other == token).map(|(_, remaining)| *remaining);
+    Verdict::Granted { token: *token, remaining: lasting(same, majority).unwrap_or_default() }
+}
+
+/// How long a majority of these leases lasts; `None` if they are fewer than a majority.
+fn lasting(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option<Duration> {
+    let mut remaining: Vec<_> = remaining.collect();
+    remaining.sort_by(|one, other| other.cmp(one));
+    remaining.get(majority - 1).copied()
+}
+
+/// The holder on most nodes. Among holders with equally many nodes, the first.
+fn most_frequent(taken: &[(Duration, Option<Arc<Holder>>)]) -> Option<Arc<Holder>> {
+    let frequency = |holder: &Option<Arc<Holder>>| taken.iter().filter(|(_, other)| other == holder).count();
+    let most = taken.iter().map(|(_, holder)| frequency(holder)).max()?;
+    taken.iter().find(|(_, holder)| frequency(holder) == most)?.1.clone()
+}
+
+/// What the nodes' answers to `renew` mean together; `None` if there is no majority for a renewal nor for a loss.
+pub(crate) fn renewed(answers: &Answers<Renewed>) -> Option<Renewed> {
+    let majority = majority(answers.len());
+    if let Some(remaining) = confirmed(answers, majority) {
+        return Some(Renewed::Renewed { remaining });
+    }
+    let lost = answers.iter().filter(|answer| matches!(answer, Ok(Renewed::Lost))).count();
+    (lost >= majority).then_some(Renewed::Lost)
+}
+
+/// How long a majority of nodes keeps the lease; `None` if too few of those that were asked have renewed it.
+pub(crate) fn confirmed(answers: &Answers<Renewed>, majority: usize) -> Option<Duration> {
+    let remaining = answers.iter().flatten().filter_map(|answer| match answer {
+        Renewed::Renewed { remaining } => Some(*remaining),
+        Renewed::Lost => None,
+    });
+    lasting(remaining, majority)
+}
+
+/// What the nodes' answers to `release` mean together; `None` if fewer than a majority answered.
+pub(crate) fn released(answers: &Answers<Released>) -> Option<Released> {
+    let majority = majority(answers.len());
+    let count = |wanted| answers.iter().flatten().filter(|answer| **answer == wanted).count();
+    let (released, already, not_held) =
+        (count(Released::Released), count(Released::AlreadyReleased), count(Released::NotHeld));
+    let silent = answers.len() - released - already - not_held;
+    if silent >= majority {
+        return None;
+    }
+    // The nodes that did not answer may have held the lease as well.
+    if released > 0 && released + silent >= majority {
+        return Some(Released::Released);
+    }
+    Some(if already >= not_held { Released::AlreadyReleased } else { Released::NotHeld })
+}
+
+/// Whether a node that gave this answer to `acquire` may hold the lease.
+pub(crate) fn may_hold(answer: &Result<Acquired, StoreError>) -> bool {
+    match answer {
+        Ok(Acquired::Granted { .. }) => true,
+        Ok(Acquired::Taken { .. } | Acquired::OtherMode { .. } | Acquired::Spent) => false,
+        Err(error) => error.is_unknown(),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unnecessary_wraps, reason = "answers of nodes are results")]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn granted(token: u64) -> Result<Acquired, StoreError> {
+        Ok(Acquired::Granted { token: FencingToken::new(token), remaining: SECOND })
+    }
+
+    fn taken(seconds: u32, label: &str) -> Result<Acquired, StoreError> {
+        let holder = Some(Arc::new(Holder::new("host", 1, label)));
+        Ok(Acquired::Taken { remaining: SECOND * seconds, holder, queued: false })
+    }
+
+    fn spent() -> Result<Acquired, StoreError> {
+        Ok(Acquired::Spent)
+    }
+
+    fn dead<T>() -> Result<T, StoreError> {
+        Err(StoreError::refused("dead"))
+    }
+
+    fn renewal(seconds: u32) -> Result<Renewed, StoreError> {
+        Ok(Renewed::Renewed { remaining: SECOND * seconds })
+    }
+
+    #[test]
+    fn a_majority_is_of_all_and_not_of_those_that_answered() {
+        assert_eq!([3, 5, 7].map(majority), [2, 3, 4]);
+        assert_eq!(
+            acquired(&[granted(7), granted(7), dead()]),
+            Verdict::Granted { token: FencingToken::new(7), remaining: SECOND }
+        );
+        assert_eq!(acquired(&[granted(7), dead(), dead()]), Verdict::Failed);
+        assert_eq!(renewed(&[renewal(1), dead(), dead()]), None);
+        assert_eq!(renewed(&[Ok(Renewed::Lost), dead(), dead()]), None);
+        assert_eq!(released(&[Ok(Released::Released), dead(), dead()]), None);
+    }
+
+    #[test]
+    fn the_largest_token_is_written_back_unless_a_majority_has_the_same() {
+        let largest = Verdict::WriteBack { token: FencingToken::new(9) };
+        assert_eq!(acquired(&[granted(7), granted(9), granted(8), dead(), dead()]), largest);
+        assert_eq!(acquired(&[granted(9), granted(9), granted(8), granted(8), dead()]), largest);
+        let settled = acquired(&[granted(12), granted(7), granted(7), granted(9), granted(7)]);
+        assert_eq!(settled, Verdict::Granted { token: FencingToken::new(7), remaining: SECOND });
+    }
+
+    #[test]
+    fn a_vote_that_is_split_is_taken_and_one_that_too_few_gave_has_failed() {
+        let split = acquired(&[granted(1), granted(2), taken(9, "a"), taken(4, "b"), taken(6, "b")]);
+        let Verdict::Taken { remaining, holder } = split else { panic!("{split:?}") };
+        assert_eq!((remaining, holder.unwrap().label.as_str()), (4 * SECOND, "b"));
+        assert!(matches!(
+            acquired(&[taken(9, "a"), taken(8, "a"), taken(7, "a"), dead(), dead()]),
+            Verdict::Taken { remaining, .. } if remaining == 9 * SECOND
+        ));
+        assert_eq!(acquired(&[taken(9, "a"), taken(8, "a"), dead(), dead(), dead()]), Verdict::Failed);
+        assert_eq!(acquired(&[dead(), dead(), dead()]), Verdict::Failed);
+    }
+
+    #[test]
+    fn an_owner_that_is_over_anywhere_is_over_unless_a_majority_grants_it() {
+        assert_eq!(acquired(&[spent(), taken(1, "a"), granted(1)]), Verdict::Spent);
+        assert!(matches!(acquired(&[spent(), granted(1), granted(1)]), Verdict::Granted { .. }));
+        assert_eq!(acquired(&[spent(), dead(), dead()]), Verdict::Failed);
+    }
+
+    #[test]
+    fn it_lasts_as_long_as_a_majority_does() {
+        let answers = [renewal(9), renewal(2), renewal(5), Ok(Renewed::Lost), dead()];
+        assert_eq!(renewed(&answers), Some(Renewed::Renewed { remaining: 2 * SECOND }));
+        let answers = [renewal(9), renewal(2), renewal(5), renewal(7), dead()];
+        assert_eq!(renewed(&answers), Some(Renewed::Renewed { remaining: 5 * SECOND }));
+    }
+
+    #[test]
+    fn an_error_is_not_a_loss() {
+        let (lost, one) = (|| Ok(Renewed::Lost), || renewal(1));
+        assert_eq!(renewed(&[lost(), lost(), one(), one(), dead()]), None);
+        assert_eq!(renewed(&[lost(), lost(), lost(), one(), dead()]), Some(Renewed::Lost));
+    }
+
+    #[test]
+    fn a_release_is_what_the_majority_says_and_the_silent_are_not_counted_against_it() {
+        use Released::{AlreadyReleased as Already, NotHeld, Released as Done};
+        for (answers, wanted) in [
+            ([Some(Done), Some(Done), Some(Done), Some(NotHeld), Some(NotHeld)], Some(Done)),
+            ([Some(Done), Some(Done), Some(Already), Some(Already), None], Some(Done)),
+            ([Some(Done), Some(Done), Some(Already), Some(Already), Some(Already)], Some(Already)),
+            ([Some(Done), Some(Done), Some(NotHeld), Some(NotHeld), Some(NotHeld)], Some(NotHeld)),
+            ([Some(NotHeld), Some(NotHeld), Some(NotHeld), None, None], Some(NotHeld)),
+            ([Some(Already), Some(Already), Some(Already), None, None], Some(Already)),
+            ([Some(Done), Some(Done), None, None, None], None),
+        ] {
+            let given: Vec<_> = answers.iter().map(|answer| answer.map_or_else(dead, Ok)).collect();
+            assert_eq!(released(&given), wanted, "{answers:?}");
+        }
+    }
+}

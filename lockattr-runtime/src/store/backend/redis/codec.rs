@@ -1,0 +1,267 @@
+//! Arguments for the scripts and their answers, in the form that the scripts' first comments describe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, RedisWrite as _, Value};
+use uuid::Uuid;
+
+use crate::error::StoreError;
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, Released, Remark, Renewed, Turn, Waiting,
+};
+use crate::store::contract::Wake;
+use crate::store::rules::group;
+use crate::time::Moment;
+
+pub(super) fn put_owner(command: &mut Cmd, owner: Owner) {
+    let mut text = [0; 32];
+    command.arg(&*owner.as_uuid().simple().encode_lower(&mut text));
+}
+
+/// Appends what the request for one lease needs.
+pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
+    put_owner(command, lease.owner);
+    command.arg(micros(lease.ttl));
+    put_holder(command, &lease.holder);
+    let (delay, tokens) = (micros_up(lease.lock_delay), lease.tokens.max(1));
+    let floor = lease.token_floor.unwrap_or_default();
+    let window = lease.once_per.map_or(0, |window| micros(window).max(1));
+    if (delay, tokens, floor, window) == (0, 1, 0, 0) {
+        command.arg("");
+    } else if lease.window_offset.is_zero() {
+        command.write_arg_fmt(format_args!("{delay} {tokens} {floor} {window}"));
+    } else {
+        let offset = micros(lease.window_offset);
+        command.write_arg_fmt(format_args!("{delay} {tokens} {floor} {window} {offset}"));
+    }
+}
+
+pub(super) fn micros(span: Duration) -> u64 {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Rounds up: a time that keeps other holders out must not become shorter.
+pub(super) fn micros_up(span: Duration) -> u64 {
+    u64::try_from(span.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX)
+}
+
+/// Host, process and label, one per line. Only the label, which comes last, may have line breaks.
+pub(super) fn put_holder(command: &mut Cmd, holder: &Holder) {
+    let Holder { host, pid, label } = holder;
+    if host.contains('\n') {
+        command.write_arg_fmt(format_args!("{}\n{pid}\n{label}", host.replace('\n', " ")));
+    } else {
+        command.write_arg_fmt(format_args!("{host}\n{pid}\n{label}"));
+    }
+}
+
+pub(super) fn read(text: &str) -> Arc<Holder> {
+    let mut lines = text.splitn(3, '\n');
+    let mut next = || lines.next().unwrap_or_default();
+    let (host, pid, label) = (next(), next(), next());
+    Arc::new(Holder::new(host, pid.parse().unwrap_or_default(), label))
+}
+
+pub(super) fn acquired(answer: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+    if let (Value::Int(token @ 1..), [lease]) = (answer, leases) {
+        let tokens = vec![FencingToken::new(positive(*token)?)];
+        return Ok(AcquiredMany::Granted { tokens, remaining: Duration::from_micros(micros(lease.ttl)) });
+    }
+    let items = array(answer)?;
+    let index = |items: &[Value]| {
+        size(number(items, 1)?)?.checked_sub(1).filter(|index| *index < leases.len()).ok_or_else(unexpected)
+    };
+    match first(items)? {
+        1 => {
+            let end = leases.len() + 2;
+            let tokens: Result<_, StoreError> =
+                (2..end).map(|at| number(items, at).map(FencingToken::new)).collect();
+            for (lease, at) in leases.iter().zip(end..items.len()) {
+                if let Some(before) = known(items, at)? {
+                    lease.remark(Remark::TakenOver(before));
+                }
+            }
+            Ok(AcquiredMany::Granted { tokens: tokens?, remaining: span(items, 1)? })
+        }
+        0 => {
+            let holder = Some(text(items, 3)?).filter(|text| !text.is_empty());
+            if let (Some(lease), 6) = (leases.get(index(items)?), items.len()) {
+                lease.remark(Remark::WindowUsed(known(items, 5)?));
+            }
+            Ok(AcquiredMany::Taken {
+                index: index(items)?,
+                remaining: span(items, 2)?,
+                holder: holder.as_deref().map(read),
+            })
+        }
+        -1 => Ok(AcquiredMany::Spent { index: index(items)? }),
+        -2 => Err(not_ours()),
+        -3 => Err(StoreError::refused(
+            "the next fencing token would be above 2^53, and Redis cannot count further exactly",
+        )),
+        _ => Err(unexpected()),
+    }
+}
+
+/// The holder whose text this is, if there is one.
+fn known(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
+    let text = text(items, at)?;
+    Ok(if text.is_empty() { None } else { group::holder(&read(&text)) })
+}
+
+/// Whether the refused owner has a place in the queue.
+pub(super) fn is_queued(answer: &Value) -> bool {
+    matches!(answer, Value::Array(items) if items.get(4) == Some(&Value::Int(1)))
+}
+
+/// Appends the channel and the watch on which the waiter hears of its turn, and how long it waits.
+pub(super) fn put_waiting(command: &mut Cmd, channel: &str, waiting: Waiting) {
+    let Waiting { watch, asked, stays, .. } = waiting;
+    command.arg(channel);
+    command.write_arg_fmt(format_args!("{watch} {}", asked.as_nanos()));
+    command.arg(micros(stays));
+}
+
+/// Reads a message about the queue: the number of the watch that it is for, and what it says.
+pub(crate) fn told(message: &str) -> Option<(u64, Wake)> {
+    let (kind, rest) = message.split_once(' ')?;
+    let (watch, rest) = rest.split_once(' ')?;
+    let wake = match kind {
+        "w" => Wake::Wanted(Arc::from(rest)),
+        "t" => {
+            let mut parts = rest.splitn(5, ' ');
+            let asked = Moment::from_nanos(parts.next()?.parse().ok()?);
+            let owner = Owner::from_uuid(Uuid::try_parse(parts.next()?).ok()?);
+            let token = FencingToken::new(parts.next()?.parse().ok()?);
+            let others_wait = parts.next()? == "1";
+            let mut turn = Turn::new(Arc::from(parts.next()?), owner, token, asked);
+            turn.others_wait = others_wait;
+            Wake::Granted(turn)
+        }
+        _ => return None,
+    };
+    Some((watch.parse().ok()?, wake))
+}
+
+pub(super) fn renewed(answer: &Value) -> Result<Renewed, StoreError> {
+    match answer {
+        Value::Int(-1) => Ok(Renewed::Lost),
+        Value::Int(left) => Ok(Renewed::Renewed { remaining: Duration::from_micros(positive(*left)?) }),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(super) fn released_all(answer: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
+    let codes = Some(array(answer)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected)?;
+    codes.iter().map(released).collect()
+}
+
+pub(super) fn released(code: &Value) -> Result<Released, StoreError> {
+    match code {
+        Value::Int(1) => Ok(Released::Released),
+        Value::Int(2) => Ok(Released::AlreadyReleased),
+        Value::Int(0) => Ok(Released::NotHeld),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(super) fn count(answer: &Value) -> Result<usize, StoreError> {
+    match answer {
+        Value::Int(count) => size(positive(*count)?),
+        _ => Err(unexpected()),
+    }
+}
+
+/// The cursor and the keys of a `SCAN`. A key that is not UTF-8 is not one of this store.
+pub(super) fn scanned(answer: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
+    let [Value::BulkString(cursor), Value::Array(keys)] = array(answer)? else { return Err(unexpected()) };
+    let keys = keys
+        .iter()
+        .filter_map(|key| match key {
+            Value::BulkString(bytes) => std::str::from_utf8(bytes).ok().map(Arc::from),
+            _ => None,
+        })
+        .collect();
+    Ok((cursor.clone(), keys))
+}
+
+pub(super) fn not_ours() -> StoreError {
+    StoreError::refused(
+        "its key in Redis has something else, not a lock; give the locker a prefix of its own",
+    )
+}
+
+/// The answer to a request for a single lease.
+pub(super) fn one(answer: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
+    Ok(match answer {
+        AcquiredMany::Granted { tokens, remaining } => {
+            let token = tokens.first().copied().ok_or_else(unexpected)?;
+            Acquired::Granted { token, remaining }
+        }
+        AcquiredMany::Taken { remaining, holder, .. } => Acquired::Taken { remaining, holder, queued },
+        AcquiredMany::OtherMode { mode, holder, .. } => Acquired::OtherMode { mode, holder },
+        AcquiredMany::Spent { .. } => Acquired::Spent,
+    })
+}
+
+/// The answer makes no sense, so nobody knows what the server has done.
+pub(super) fn unexpected() -> StoreError {
+    StoreError::unknown("the Redis server's answer does not fit the script; does a proxy change it?")
+}
+
+pub(super) fn array(value: &Value) -> Result<&[Value], StoreError> {
+    match value {
+        Value::Array(items) => Ok(items),
+        _ => Err(unexpected()),
+    }
+}
+
+fn first(items: &[Value]) -> Result<i64, StoreError> {
+    match items.first() {
+        Some(Value::Int(number)) => Ok(*number),
+        _ => Err(unexpected()),
+    }
+}
+
+fn number(items: &[Value], at: usize) -> Result<u64, StoreError> {
+    match items.get(at) {
+        Some(Value::Int(number)) => positive(*number),
+        _ => Err(unexpected()),
+    }
+}
+
+fn positive(number: i64) -> Result<u64, StoreError> {
+    u64::try_from(number).map_err(|_| unexpected())
+}
+
+fn size(number: u64) -> Result<usize, StoreError> {
+    usize::try_from(number).map_err(|_| unexpected())
+}
+
+fn span(items: &[Value], at: usize) -> Result<Duration, StoreError> {
+    number(items, at).map(Duration::from_micros)
+}
+
+fn text(items: &[Value], at: usize) -> Result<String, StoreError> {
+    match items.get(at) {
+        Some(Value::BulkString(bytes)) => Ok(String::from_utf8_lossy(bytes).into_owned()),
+        _ => Err(unexpected()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_that_no_script_gives_is_an_error() {
+        let leases = [Lease::new("k", Owner::random(), Duration::from_secs(1))];
+        let list = |numbers: &[i64]| Value::Array(numbers.iter().copied().map(Value::Int).collect());
+        for response in [Value::Nil, Value::Int(0), list(&[]), list(&[1, 5]), list(&[-1, 0]), list(&[-1, 2])]
+        {
+            assert!(acquired(&response, &leases).is_err_and(|error| error.is_unknown()), "{response:?}");
+        }
+        assert!(released_all(&list(&[1]), 2).is_err());
+    }
+}

@@ -1,0 +1,199 @@
+//! Reads and replaces whole records, for `inspect` and `list` and for the steps of `rules::ops`.
+
+pub(crate) mod scan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+use uuid::Uuid;
+
+use super::codec::{self, array, unexpected};
+use super::connection::Connection;
+use super::put_keys;
+use super::queries::{GRANT, LOOK, REPLACE};
+use crate::error::StoreError;
+use crate::lease::{Owner, Record};
+use crate::store::adapter::cas::{Lines, Records, Replaced, Seen};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::store::rules::group;
+use crate::store::rules::ops::{News, Relies};
+use crate::store::rules::queue::Queue;
+use crate::time::Moment;
+
+/// The records that exist among `keys`.
+pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Result<Vec<Record>, StoreError> {
+    let mut records = Vec::new();
+    for keys in connection.batches(keys).await? {
+        let fill = |command: &mut Cmd, _: &Connection| put_keys(command, keys.iter().map(|key| &**key));
+        let (entries, at) = looked(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
+        let entries = keys.iter().zip(entries);
+        records.extend(entries.filter_map(|(key, entry)| Some(entry?.shown(Arc::clone(key), at.now))));
+    }
+    Ok(records)
+}
+
+/// Reads the entry of each key, and the server's time.
+fn looked(answer: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading), StoreError> {
+    let Some((at, records)) = array(answer)?.split_last().filter(|(_, records)| records.len() == keys) else {
+        return Err(unexpected());
+    };
+    let at = number(at)?;
+    let reading = Reading { now: moment(at), wall: Duration::from_micros(at) };
+    let entries = records.iter().map(|record| match record {
+        Value::Nil => Ok(None),
+        record => entry(array(record)?).map(Some),
+    });
+    Ok((entries.collect::<Result<_, _>>()?, reading))
+}
+
+pub(crate) fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
+    let [token, owner, previous, expires, ttl, granted, window, holder] = fields else {
+        return Err(unexpected());
+    };
+    let owner = as_owner(owner)?;
+    let expires = text(expires)?;
+    let is_free = expires.starts_with('-');
+    let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected())?;
+    let granted = number(granted)?;
+    // Without a holder, a minimum hold keeps the key, and nobody owns it.
+    let (owner, last_owner) =
+        if is_free || *holder == Value::Nil { (None, owner) } else { (owner, as_owner(previous)?) };
+    Ok(Entry {
+        owner,
+        last_owner,
+        token: number(token)?,
+        expires: (!is_free).then(|| moment(end)),
+        ttl: Duration::from_micros(number(ttl)?),
+        granted: moment(granted),
+        granted_wall: Duration::from_micros(granted),
+        window_end: if *window == Value::Nil {
+            Duration::ZERO
+        } else {
+            Duration::from_micros(number(window)?)
+        },
+        idle_since: Duration::from_micros(end),
+        holder: if *holder == Value::Nil { Arc::default() } else { codec::read(text(holder)?) },
+        queue: Queue::default(),
+    })
+}
+
+fn text(value: &Value) -> Result<&str, StoreError> {
+    match value {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).map_err(|_| unexpected()),
+        _ => Err(unexpected()),
+    }
+}
+
+fn number(value: &Value) -> Result<u64, StoreError> {
+    text(value)?.parse().map_err(|_| unexpected())
+}
+
+fn as_owner(value: &Value) -> Result<Option<Owner>, StoreError> {
+    let digits = text(value)?;
+    if digits.is_empty() {
+        return Ok(None);
+    }
+    Uuid::try_parse(digits).map(|owner| Some(Owner::from_uuid(owner))).map_err(|_| unexpected())
+}
+
+fn moment(micros: u64) -> Moment {
+    Moment::default() + Duration::from_micros(micros)
+}
+
+fn micros(moment: Moment) -> u64 {
+    moment.as_nanos().div_ceil(1000)
+}
+
+fn put_owner(command: &mut Cmd, owner: Option<Owner>) {
+    match owner {
+        Some(owner) => codec::put_owner(command, owner),
+        None => {
+            command.arg("");
+        }
+    }
+}
+
+impl Records for Arc<Connection> {
+    /// Token, owner, expiry and holder as they were read; empty if the key has no record.
+    type Version = [Vec<u8>; 4];
+
+    const WINDOW: Duration = Duration::from_micros(1);
+
+    fn lines(&self) -> &Lines {
+        &self.groups
+    }
+
+    /// What is repeated was perhaps never copied to the replicas: a grant, or the minimum hold of a member that has left.
+    fn must_write(&self, _: &str, seen: &Seen<Self::Version>, relies: Relies) -> bool {
+        self.replicas() > 0
+            && match relies {
+                Relies::Time => true,
+                Relies::Silence => group::keeps_a_place(&seen.record, seen.at.now),
+                Relies::Record => false,
+            }
+    }
+
+    async fn read(&self, key: &str) -> Result<Seen<Self::Version>, StoreError> {
+        let answer = self.run(key, &LOOK, |command, _| put_keys(command, [key])).await?.value;
+        let (mut records, at) = looked(&answer, 1)?;
+        let fields = array(&answer)?.first().and_then(|record| array(record).ok()).unwrap_or_default();
+        let version = [0, 1, 3, 7].map(|field| match fields.get(field) {
+            Some(Value::BulkString(bytes)) => bytes.clone(),
+            _ => Vec::new(),
+        });
+        Ok(Seen { record: records.pop().flatten().unwrap_or_default(), version, at })
+    }
+
+    async fn replace(
+        &self,
+        key: &str,
+        seen: &Seen<Self::Version>,
+        after: &Entry,
+        news: Option<&News>,
+    ) -> Result<Replaced, StoreError> {
+        let fill = |command: &mut Cmd, node: &Connection| {
+            put_keys(command, [key]);
+            node.put_ending(command);
+            for field in &seen.version {
+                command.arg(field);
+            }
+            command.arg(after.token);
+            put_owner(command, after.owner.or(after.last_owner));
+            put_owner(command, after.owner.and(after.last_owner));
+            command.arg(after.expires.map(|end| micros(end).to_string()).unwrap_or_default());
+            command.arg(codec::micros_up(after.ttl)).arg(micros(after.granted));
+            if after.owner.is_none() && after.expires.is_some() {
+                // A minimum hold keeps the key, and nobody owns it.
+                command.arg("");
+            } else {
+                codec::put_holder(command, &after.holder);
+            }
+            // Processes of the first version leave no trace when they wait for permits of several keys.
+            let may_be_free = || {
+                after.expires.is_some_and(|end| end <= seen.at.now)
+                    || group::frees_a_place(&seen.record.holder, &after.holder)
+            };
+            let tells = matches!(news, Some(News::Freed(_))) && (self.is_cluster() || may_be_free());
+            command.arg(u8::from(tells));
+        };
+        let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
+        let answer = self.run(key, if grants { &GRANT } else { &REPLACE }, fill).await?;
+        match &answer.value {
+            Value::Int(1) => {
+                // A fail-over that forgets a release does no harm.
+                let before = &seen.record;
+                let is_release = matches!(news, Some(News::Freed(_)))
+                    || after.token == before.token && group::leaves(&before.holder, &after.holder);
+                if !is_release {
+                    answer.copied(after.ttl).await?;
+                }
+                Ok(Replaced::Done)
+            }
+            Value::Int(0) => Ok(Replaced::Overtaken),
+            Value::Int(-2) => Err(codec::not_ours()),
+            _ => Err(unexpected()),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Asks Sentinels which server is the primary.
+//!
+//! Invariant: a Sentinel that has missed a fail-over is outvoted by the others, if most of them answer.
+
+use std::fmt;
+use std::time::Duration;
+
+use redis::{AsyncConnectionConfig, Client, ErrorKind, RedisError, Value};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::error;
+use super::place::listed;
+
+/// How long a Sentinel may take to connect and answer.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The Sentinels that watch a primary.
+pub(super) struct Sentinels {
+    /// The primary's name among them.
+    name: String,
+    clients: Vec<Client>,
+}
+
+impl Sentinels {
+    pub(super) fn new(name: String, clients: Vec<Client>) -> Self {
+        Self { name, clients }
+    }
+
+    /// Host and port of the primary.
+    pub(super) async fn primary(&self) -> Result<(String, u16), String> {
+        self.named().await.map(|(primary, _)| primary)
+    }
+
+    /// Whether more than half of all Sentinels name another primary than that at `address`.
+    pub(super) async fn agree_on_another(&self, address: &str) -> bool {
+        let named = self.named().await;
+        named.is_ok_and(|((host, port), count)| {
+            count * 2 > self.clients.len() && format!("{host}:{port}") != address
+        })
+    }
+
+    async fn named(&self) -> Result<((String, u16), usize), String> {
+        self.most("GET-MASTER-ADDR-BY-NAME", |answer| redis::from_redis_value(answer).ok()).await
+    }
+
+    /// How many replicas there are, with those that are out of reach at the moment.
+    pub(super) async fn replicas(&self) -> Result<u32, String> {
+        self.most("REPLICAS", |answer| match answer {
+            Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
+            _ => None,
+        })
+        .await
+        .map(|(count, _)| count)
+    }
+
+    /// What most of the Sentinels say, and how many. Waits for all of them only if they do not agree.
+    async fn most<T: Eq + Send + 'static>(
+        &self,
+        question: &'static str,
+        read: fn(Value) -> Option<T>,
+    ) -> Result<(T, usize), String> {
+        let mut asked = JoinSet::new();
+        for client in &self.clients {
+            let (client, name) = (client.clone(), self.name.clone());
+            asked.spawn(async move {
+                let answer = timeout(PATIENCE, ask(&client, question, &name)).await;
+                let why = match answer {
+                    Ok(Ok(answer)) => match read(answer) {
+                        Some(answer) => return Ok(answer),
+                        None => format!("it watches no primary that is named `{name}`"),
+                    },
+                    Ok(Err(error)) => why(&error),
+                    Err(_) => format!("it does not answer within {PATIENCE:?}"),
+                };
+                Err(format!("the Sentinel at {}: {why}", client.get_connection_info().addr()))
+            });
+        }
+        let (mut answers, mut failure) = (Vec::<(T, usize)>::new(), None);
+        while let Some(answer) = asked.join_next().await {
+            match answer.map_err(|error| error.to_string()).flatten() {
+                Ok(answer) => {
+                    let known = answers.iter().position(|(known, _)| *known == answer);
+                    let at = known.unwrap_or(answers.len());
+                    if known.is_none() {
+                        answers.push((answer, 0));
+                    }
+                    answers[at].1 += 1;
+                    if answers[at].1 * 2 > self.clients.len() {
+                        return Ok(answers.swap_remove(at));
+                    }
+                }
+                Err(why) => failure = failure.or(Some(why)),
+            }
+        }
+        let most = answers.into_iter().max_by_key(|(_, count)| *count);
+        most.ok_or_else(|| failure.unwrap_or_else(|| "no Sentinel is named".to_owned()))
+    }
+}
+
+async fn ask(client: &Client, question: &str, name: &str) -> Result<Value, RedisError> {
+    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+    connection.send_packed_command(redis::cmd("SENTINEL").arg(question).arg(name)).await?.extract_error()
+}
+
+fn why(error: &RedisError) -> String {
+    if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH") {
+        return "it does not accept the user name and password, or needs them and got none; a URL has those of a Sentinel \
+                in `sentinel_username=` and `sentinel_password=`"
+            .to_owned();
+    }
+    if error.code() == Some("NOPERM") {
+        return "its user needs the rights `+sentinel|get-master-addr-by-name` and `+sentinel|replicas`"
+            .to_owned();
+    }
+    if error.detail().is_some_and(|text| text.contains("unknown command")) {
+        return "it is a Redis server and no Sentinel, which usually has the port 26379".to_owned();
+    }
+    error::of_connecting(error)
+}
+
+impl fmt::Display for Sentinels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = self.clients.iter().map(|client| client.get_connection_info().addr());
+        write!(f, "`{}`, the primary of the Sentinels {}", self.name, listed(addresses))
+    }
+}

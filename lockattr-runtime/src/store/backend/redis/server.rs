@@ -1,0 +1,169 @@
+//! What the server says about itself: whether the store can use it, and what it guarantees.
+
+use std::collections::HashMap;
+
+use redis::{RedisError, Value};
+
+use super::link::Link;
+
+/// Marks fields that came from `HELLO`. No field of `INFO` can have a colon in its name.
+const FROM_HELLO: &str = ":hello";
+
+/// The fields of `INFO`.
+#[derive(Debug)]
+pub(super) struct Server(HashMap<String, String>);
+
+fn is_forbidden(error: &RedisError) -> bool {
+    error.code() == Some("NOPERM") || error.detail().is_some_and(|text| text.starts_with("unknown command"))
+}
+
+impl Server {
+    /// Asks the server. If `INFO` is forbidden or disabled, `HELLO` tells less.
+    pub(super) async fn of(link: &Link) -> Result<Self, RedisError> {
+        match link.ask(&redis::cmd("INFO")).await {
+            Err(error) if is_forbidden(&error) => Ok(Self::greeted(link.ask(&redis::cmd("HELLO")).await?)),
+            info => Ok(Self::read(&redis::from_redis_value::<String>(info?)?)),
+        }
+    }
+
+    fn read(info: &str) -> Self {
+        let fields = info.lines().filter_map(|line| line.split_once(':'));
+        Self(fields.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect())
+    }
+
+    /// Reads the answer to `HELLO`, which has other names for some of the fields.
+    fn greeted(answer: Value) -> Self {
+        let Value::Map(fields) = answer else { return Self(HashMap::new()) };
+        let text = |value| redis::from_redis_value::<String>(value).unwrap_or_default();
+        let said: HashMap<_, _> = fields.into_iter().map(|(name, value)| (text(name), text(value))).collect();
+        let field = |name: &str| said.get(name).map_or("", String::as_str);
+        let role = if field("role") == "replica" { "slave" } else { "master" };
+        let cluster = if field("mode") == "cluster" { "1" } else { "0" };
+        let fields =
+            [("server_mode", field("mode")), ("role", role), ("cluster_enabled", cluster), (FROM_HELLO, "1")];
+        Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
+    }
+
+    pub(super) fn field(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        !matches!(self.field(name), "" | "0")
+    }
+
+    pub(super) fn is_from_hello(&self) -> bool {
+        self.is_on(FROM_HELLO)
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.is_on("cluster_enabled")
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.field("role") == "slave"
+    }
+
+    /// A number that the server draws when it starts.
+    pub(super) fn run(&self) -> &str {
+        self.field("run_id")
+    }
+
+    /// Why the reported policy may evict held locks. `None` if it cannot, or if the server reports no policy.
+    pub(super) fn eviction(&self) -> Option<String> {
+        let policy = self.field("maxmemory_policy");
+        let why = match (policy, self.field("maxmemory")) {
+            ("" | "noeviction", _) => return None,
+            _ if policy.starts_with("volatile-") => return None,
+            // A server with policies of its own may have limits of its own, whatever `maxmemory` says.
+            _ if !policy.starts_with("allkeys-") => ", which lockattr does not know",
+            (_, "0") => return None,
+            (_, "") => " and it does not report its memory limit",
+            _ => " and it has a memory limit",
+        };
+        Some(format!("the server's `maxmemory-policy` is `{policy}`{why}, so it may evict held locks"))
+    }
+
+    /// Whether a key TTL may expose a record to eviction.
+    pub(super) fn evicts_volatile(&self) -> bool {
+        let policy = self.field("maxmemory_policy");
+        policy != "noeviction" && !policy.starts_with("allkeys-")
+    }
+
+    /// Why the store must not use the server; `None` if it may.
+    pub(super) fn refusal(&self) -> Option<String> {
+        // Valkey has its own name for the field.
+        if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
+            return Some(
+                "it is a Sentinel, which stores no data; with its address the URL is written as in \
+                 `redis+sentinel://host:26379/mymaster`"
+                    .to_owned(),
+            );
+        }
+        if self.is_replica() && self.field("master_host").is_empty() {
+            return Some("it is a read-only replica; give the address of the primary".to_owned());
+        }
+        if self.is_replica() {
+            return Some(format!(
+                "it is a read-only replica of {}:{}; give the address of the primary",
+                self.field("master_host"),
+                self.field("master_port")
+            ));
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DURABLE: &str = "# Server\r\nredis_mode:standalone\r\nrole:master\r\nmaxmemory:0\r\n\
+         maxmemory_policy:noeviction\r\naof_enabled:1\r\naof_last_write_status:ok\r\nconnected_slaves:0\r\n\
+         cluster_enabled:0\r\n";
+
+    impl Server {
+        /// A single server that keeps its data, with these fields changed.
+        pub(crate) fn durable(changes: &[(&str, &str)]) -> Self {
+            let mut server = Self::read(DURABLE);
+            server.0.extend(changes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+            server
+        }
+    }
+
+    #[test]
+    fn what_a_greeting_does_not_say_is_not_promised() {
+        let text = |text: &str| Value::SimpleString(text.to_owned());
+        let greeted = |mode, role| {
+            Server::greeted(Value::Map(vec![
+                (text("mode"), text(mode)),
+                (text("role"), text(role)),
+                (text("modules"), Value::Array(Vec::new())),
+            ]))
+        };
+        let primary = greeted("standalone", "master");
+        assert_eq!((primary.refusal(), primary.is_cluster()), (None, false));
+        assert!(primary.evicts_volatile());
+        assert!(greeted("cluster", "master").is_cluster());
+        assert!(greeted("standalone", "replica").refusal().is_some_and(|why| why.contains("replica")));
+        assert!(greeted("sentinel", "master").refusal().is_some_and(|why| why.contains("Sentinel")));
+    }
+
+    #[test]
+    fn only_eviction_of_what_is_held_is_refused() {
+        let policy = |policy, limit| Server::durable(&[("maxmemory", limit), ("maxmemory_policy", policy)]);
+        for (name, limit) in
+            [("allkeys-lru", "1"), ("allkeys-lru", ""), ("optimistic-volatile", "1"), ("eviction", "0")]
+        {
+            assert!(policy(name, limit).eviction().is_some_and(|why| why.contains(name)), "{name} {limit}");
+        }
+        for (name, limit) in [("allkeys-lru", "0"), ("volatile-lru", "1"), ("noeviction", ""), ("", "")] {
+            assert_eq!(policy(name, limit).eviction(), None);
+        }
+        assert!(policy("optimistic-volatile", "1").evicts_volatile());
+        for mode in ["redis_mode", "server_mode"] {
+            assert!(Server::durable(&[(mode, "sentinel")]).refusal().is_some());
+        }
+        assert!(Server::durable(&[("role", "slave")]).refusal().is_some());
+    }
+}

@@ -1,0 +1,101 @@
+//! What a SQLite file guarantees, and what puts that at risk.
+
+use super::connection::file::{Connection, File, pragma};
+use super::connection::path::{is_inspectable, is_mounted, network};
+use super::records::{self, Here};
+use crate::error::StoreError;
+use crate::store::contract::{Audit, Finding, Level};
+
+impl File {
+    /// Says what the file system, SQLite and the connection's settings guarantee.
+    pub(super) async fn audit(
+        &self,
+        connection: &mut Connection,
+        here: &Here<'_>,
+    ) -> Result<Audit, StoreError> {
+        let sqlite = &mut connection.sqlite;
+        let mode: String = sqlx::query_scalar("pragma journal_mode")
+            .fetch_one(&mut *sqlite)
+            .await
+            .map_err(records::nothing_done)?;
+        let synchronous = pragma(sqlite, "pragma synchronous").await.map_err(records::nothing_done)?;
+        let mut findings = vec![Finding::new(
+            Level::P2,
+            format!(
+                "locks are kept on this machine alone, in {} (journal mode {mode}, synchronous {synchronous})",
+                self.path.display()
+            ),
+        )];
+        if let Some(kind) = network(&self.path) {
+            findings.push(Finding::new(
+                Level::None,
+                format!("its file system ({kind}) is shared between machines, and SQLite's locks do not hold there"),
+            ));
+        }
+        if is_mounted(&self.path) {
+            findings.push(Finding::new(
+                Level::None,
+                "it is mounted by itself: containers do not share the files beside it, so each may lock the same key; mount its \
+                 directory instead",
+            ));
+        }
+        if !cfg!(target_os = "linux") {
+            findings.push(Finding::new(
+                Level::P1,
+                "leases expire by the wall clock: setting it forward ends them early",
+            ));
+        }
+        let version: String = sqlx::query_scalar("select sqlite_version()")
+            .fetch_one(&mut *sqlite)
+            .await
+            .map_err(records::nothing_done)?;
+        if !is_sound(&version) {
+            findings.push(Finding::new(
+                Level::None,
+                format!(
+                    "SQLite {version} may damage the file if two processes begin its log again at the same time; \
+                     `cargo update libsqlite3-sys` brings 3.51.3 or later"
+                ),
+            ));
+        }
+        if records::has_other_boots(sqlite, here).await? {
+            findings.push(Finding::new(
+                Level::P1,
+                "processes with another boot id use the file: containers that have one of their own, whose leases end by \
+                 the wall clock, or another machine, where SQLite's locks do not hold; use a store with a server",
+            ));
+        }
+        if !is_inspectable(&self.path) {
+            findings.push(Finding::new(
+                Level::P2,
+                "not checked how the file is mounted, because this system does not tell; keep it on a local file system, and \
+                 mount its whole directory into containers",
+            ));
+        }
+        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::None);
+        Ok(Audit::new(level, findings))
+    }
+}
+
+/// Whether this version of SQLite lacks the fault of resetting the log (sqlite.org, "Write-Ahead Logging", "The WAL-Reset
+/// Bug").
+fn is_sound(version: &str) -> bool {
+    let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0_u32));
+    let mut next = || numbers.next().unwrap_or_default();
+    (next(), next(), next()) >= (3, 51, 3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_that_may_damage_the_file_are_known() {
+        for sound in ["3.51.3", "3.52.0", "4.0.0"] {
+            assert!(is_sound(sound), "{sound}");
+        }
+        for other in ["3.51.2", "3.46.1", "3.7.0"] {
+            assert!(!is_sound(other), "{other}");
+        }
+    }
+}

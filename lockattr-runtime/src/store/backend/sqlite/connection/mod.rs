@@ -1,0 +1,208 @@
+//! The process's connection to the file, and one transaction on it.
+//!
+//! Invariant: a connection is used only in the process that opened it, and only while the path still leads to
+//! the file that it opened. After a failure that may have left a transaction open, the connection is dropped,
+//! which rolls back.
+
+pub(crate) mod file;
+pub(crate) mod path;
+
+use std::fmt;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::Connection as _;
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
+
+use self::file::{Connection, File};
+use super::records::{self, Here};
+use super::watch::{Refused, notifier};
+use crate::error::StoreError;
+use crate::rt::fork::Process;
+use crate::store::rules::clock::{Clock, Reading};
+use crate::store::rules::entry::Entry;
+use crate::store::rules::group;
+use crate::store::rules::ops::News;
+use crate::store::support::listener::Listener;
+use crate::store::support::task::{Pending, unless_cancelled};
+
+/// The least time that a request waits for earlier requests of its process. They use the database one after
+/// another.
+const LEAST_QUEUE: Duration = Duration::from_secs(5);
+
+/// What the clones of a store share.
+pub(super) struct Shared {
+    pub(super) file: File,
+    pub(super) clock: Clock,
+    pub(super) boot: Box<str>,
+    pub(super) patience: Duration,
+    pub(super) process: Process,
+    pub(super) connection: Mutex<Option<Connection>>,
+    pub(super) pending: Pending,
+    pub(super) turns: Semaphore,
+    pub(super) refused: Refused,
+    pub(super) listener: Listener,
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").field("file", &self.file).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if self.process.is_forked() {
+            // The connection's thread stayed in the parent process. In this process its queue may be locked
+            // for ever.
+            std::mem::forget(self.connection.get_mut().take());
+        }
+    }
+}
+
+impl Shared {
+    /// Runs `rule` on the records of `keys` in one transaction. `outlasts`: what it writes has to outlast its holder.
+    pub(super) async fn step<T, N: IntoIterator<Item = News>>(
+        &self,
+        keys: &[Arc<str>],
+        outlasts: bool,
+        rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send,
+    ) -> Result<T, StoreError> {
+        let (mut slot, mut connection) = self.connection().await?;
+        connection.set_syncs(outlasts).await.map_err(records::nothing_done)?;
+        let rows = match records::begin(&mut connection.sqlite, keys).await {
+            Ok(rows) => rows,
+            Err(error) => {
+                if records::is_busy(&error) {
+                    *slot = Some(connection);
+                }
+                return Err(records::nothing_done(error));
+            }
+        };
+        let here = self.here();
+        let known = rows.into_entries(&here)?;
+        let before: Vec<_> = keys.iter().map(|key| known.get(key).cloned().unwrap_or_default()).collect();
+        let mut after = before.clone();
+        // Even if the rule changes nothing else, this is stored: a lease that is cut anew at each look never runs down.
+        for entry in &mut after {
+            entry.settle(here.at.now);
+        }
+        let done = rule(&mut after, here.at)
+            .map(|(answer, news)| (answer, news.into_iter().any(|news| matches!(news, News::Freed(_)))));
+        let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
+        let changes: Vec<_> = changes.map(|(change, _)| change).collect();
+        if done.is_err() || changes.is_empty() {
+            records::rollback(&mut connection.sqlite).await?;
+        } else {
+            records::save(&mut connection.sqlite, &changes, &here).await?;
+            if let Ok((_, true)) = done {
+                notifier::ring(connection.index());
+            }
+        }
+        self.put_back(&mut slot, connection)?;
+        done.map(|(answer, _)| answer)
+    }
+
+    /// Returns those of `keys` that were released. If a permit is enough for a key, a free permit counts too.
+    ///
+    /// Opens no file: a store that only listens must not create a deleted one again.
+    pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
+        let mut slot = self.in_time(self.connection.lock()).await?;
+        let Some(mut connection) = slot.take_if(|connection| self.file.is_at_its_path(connection)) else {
+            return Err(StoreError::refused("no connection to the file is open"));
+        };
+        let mut free = Vec::new();
+        for (key, permit) in keys {
+            let mut is_free = records::is_released(&mut connection.sqlite, &key).await?;
+            if permit && !is_free {
+                let row = records::look(&mut connection.sqlite, &key).await?;
+                let here = self.here();
+                let entries = row.into_entries(&here)?;
+                is_free = entries.values().any(|entry| group::has_place(entry, here.at.now));
+            }
+            if is_free {
+                free.push(key);
+            }
+        }
+        self.put_back(&mut slot, connection)?;
+        Ok(free)
+    }
+
+    /// Takes the connection out of its slot. A caller that does not put it back closes it.
+    pub(super) async fn connection(
+        &self,
+    ) -> Result<(MutexGuard<'_, Option<Connection>>, Connection), StoreError> {
+        let mut slot = self.in_time(self.connection.lock()).await?;
+        let connection = match slot.take() {
+            Some(connection) if self.file.is_at_its_path(&connection) => connection,
+            old => {
+                if let Some(old) = old {
+                    // Waits for the end: until then SQLite would share what it knows of the old log with a new
+                    // connection.
+                    old.sqlite.close().await.ok();
+                }
+                self.file.open(self.patience).await?
+            }
+        };
+        Ok((slot, connection))
+    }
+
+    /// Waits for the earlier requests of this process.
+    pub(super) async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Result<T, StoreError> {
+        let turn = unless_cancelled(tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn)).await;
+        turn.map_err(StoreError::refused)?.map_err(|_| {
+            StoreError::refused(
+                "earlier requests of this process still wait for the database: something keeps it locked, or it \
+                 gets too many requests",
+            )
+        })
+    }
+
+    /// Puts the connection back. Fails if the file has lost its path, because then nobody sees what was done
+    /// on it.
+    pub(super) fn put_back(
+        &self,
+        slot: &mut Option<Connection>,
+        connection: Connection,
+    ) -> Result<(), StoreError> {
+        if !self.file.is_at_its_path(&connection) {
+            return Err(StoreError::unknown("the database file was replaced or deleted in the meantime"));
+        }
+        *slot = Some(connection);
+        Ok(())
+    }
+
+    pub(super) fn here(&self) -> Here<'_> {
+        Here { at: self.clock.read(), boot: &self.boot }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::SqliteStore;
+    use super::file::pragma;
+    use crate::lease::{Lease, Owner};
+    use crate::store::Store as _;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn what_outlasts_its_holder_reaches_the_disk() {
+        let path = std::env::temp_dir().join(format!("lockattr-{}.db", Owner::random().as_uuid()));
+        let store = SqliteStore::open(&path).await.expect("the directory may be written");
+        let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
+        let yearly = Lease { once_per: Some(Duration::from_hours(366 * 24)), ..lease.clone() };
+        for (lease, keep, expected) in [(&lease, None, 1), (&yearly, None, 2), (&lease, Some(lease.ttl), 2)] {
+            store.acquire(lease).await.expect("it answers");
+            if keep.is_some() {
+                store.release(lease, keep).await.expect("it answers");
+            }
+            let (_slot, mut connection) = store.0.connection().await.expect("it is open");
+            assert_eq!(pragma(&mut connection.sqlite, "pragma synchronous").await.ok(), Some(expected));
+        }
+        drop(store);
+        for end in ["", "-wal", "-shm"] {
+            std::fs::remove_file(format!("{}{end}", path.display())).ok();
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! The SQLite store: one file on one machine, for any number of its processes.
+//!
+//! A verb is one `BEGIN IMMEDIATE … COMMIT`. It reads the rows of its keys, runs the rules of `rules::ops` on them, and
+//! writes what changed. The clock is the machine's boot-time clock. It is read while the transaction has the write
+//! lock, so its readings follow the order of the transactions. A record says which boot it belongs to.
+//!
+//! Invariant: the driver runs on the keeper. So a verb ends even if its caller has gone, under any executor, and no
+//! connection depends on the application's runtime.
+
+mod audit;
+mod connection;
+mod options;
+mod pin;
+mod records;
+mod url;
+mod watch;
+
+use std::future::Future;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::sqlite::SqlitePool;
+
+use self::connection::Shared;
+pub use self::options::SqliteOptions;
+pub(crate) use self::url::read as read_url;
+use crate::error::{LockError, StoreError};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+};
+use crate::rt::keeper::Keeper;
+use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::store::rules::ops::{self, Acquire, Force, News, Release, Renew, Reopen, step};
+use crate::store::support::task::Kind;
+
+/// How many acquisitions and releases of a process may wait for its connection at once. A renewal waits behind no more
+/// than these, so many requests do not cost the leases that are held.
+const TURNS: usize = 4;
+
+/// Keeps leases in a SQLite file, for all processes of one machine.
+///
+/// The file belongs to the store alone. It is created if it is missing, and any other SQLite database is refused and
+/// left unchanged. Its directory must exist, on a file system of this machine.
+///
+/// Leases expire by the clock that counts from the machine's boot. So setting the time does not matter, and after a
+/// reboot every lock that was held before is free at once. On systems other than Linux, leases expire by the wall
+/// clock. Clones share one connection.
+///
+/// Waiters in other processes are told at once when a lock is free: the process that releases it touches the file
+/// `-shm` beside the database, and the kernel watches that file for the waiters. On Windows, and where this does not
+/// work, waiters ask again at least once a second.
+///
+/// If you delete the file, its locks are forgotten. Processes that have it open notice this at their next request, and
+/// continue with the file that is then at its path.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::{Locker, store::SqliteStore};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let directory = std::env::temp_dir().join(format!("lockattr-{}", std::process::id()));
+/// # std::fs::create_dir_all(&directory)?;
+/// let store = SqliteStore::open(directory.join("locks.db")).await?;
+/// let locker = Locker::new(store);
+/// # drop(locker);
+/// # std::fs::remove_dir_all(&directory)?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct SqliteStore(Arc<Shared>);
+
+impl SqliteStore {
+    /// Opens the store in the file at `path`, with the default [`SqliteOptions`]. Creates the file if it is missing.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if the file cannot be used, and [`LockError::Store`] if another process keeps it locked. The
+    /// error says what is wrong and what to do, and nothing was created or changed.
+    pub async fn open(path: impl AsRef<Path>) -> Result<Self, LockError> {
+        SqliteOptions::new().open(path).await
+    }
+
+    /// Opens the store in a file beside the database of the application's pool, which may be sqlx's or `SeaORM`'s,
+    /// with the default [`SqliteOptions`]. For `app.db` the file is `app.db.locks`. It is created if it is missing.
+    ///
+    /// # Errors
+    ///
+    /// As for [`open`](Self::open), and if the pool's database is not a file.
+    pub async fn beside(pool: &SqlitePool) -> Result<Self, LockError> {
+        SqliteOptions::new().beside(pool).await
+    }
+
+    async fn on_keeper<T, W>(
+        &self,
+        kind: Kind,
+        work: impl FnOnce(Arc<Shared>) -> W + Send,
+    ) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, StoreError>> + Send + 'static,
+    {
+        if self.0.process.is_forked() {
+            return Err(StoreError::refused(
+                "this process was forked after the store was opened; open it again in the child",
+            ));
+        }
+        let keeper = Keeper::get().map_err(StoreError::refused)?;
+        let request = self.0.pending.spawn(&keeper, kind, work(Arc::clone(&self.0)));
+        request.map_err(StoreError::refused)?.await.map_err(StoreError::unknown)?
+    }
+
+    /// Runs `rule` on the records of `keys` in one transaction, after the requests before it.
+    async fn step<T: Send + 'static, N: IntoIterator<Item = News>>(
+        &self,
+        kind: Kind,
+        keys: Vec<Arc<str>>,
+        outlasts: bool,
+        rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.on_keeper(kind, |shared| async move {
+            let _turn = shared.in_time(shared.turns.acquire()).await?.map_err(StoreError::refused)?;
+            shared.step(&keys, outlasts, rule).await
+        })
+        .await
+    }
+}
+
+impl Store for SqliteStore {
+    fn name(&self) -> &'static str {
+        "sqlite"
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::AtomicMany => true,
+            Feature::Watch => cfg!(unix),
+            _ => feature.is_of_records(),
+        }
+    }
+
+    fn offsets_windows(&self) -> bool {
+        true
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        let (lease, shared) = (lease.clone(), Arc::clone(&self.0));
+        let outlasts = lease.once_per.is_some();
+        self.step(Kind::Other, vec![Arc::clone(&lease.key)], outlasts, move |records, at| {
+            let done = step(&mut records[0], Acquire(&lease), at)?;
+            if let Acquired::Taken { .. } = done.0 {
+                shared.refused.note(&lease);
+            }
+            Ok(done)
+        })
+        .await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        let lease = lease.clone();
+        self.on_keeper(Kind::Renewal, |shared| async move {
+            let keys = [Arc::clone(&lease.key)];
+            shared.step(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at)).await
+        })
+        .await
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        let lease = lease.clone();
+        self.step(
+            Kind::Release,
+            vec![Arc::clone(&lease.key)],
+            keep.is_some() || lease.is_unused,
+            move |records, at| step(&mut records[0], Release(&lease, keep), at),
+        )
+        .await
+    }
+
+    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+        let (leases, shared) = (leases.to_vec(), Arc::clone(&self.0));
+        let outlasts = leases.iter().any(|lease| lease.once_per.is_some());
+        self.step(Kind::Other, keys(&leases), outlasts, move |records, at| {
+            let done = ops::acquire_many(records, &leases, at)?;
+            if let AcquiredMany::Taken { index, .. } = done.0 {
+                shared.refused.note(&leases[index]);
+            }
+            Ok(done)
+        })
+        .await
+    }
+
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        let leases = leases.to_vec();
+        self.step(Kind::Release, keys(&leases), keep.is_some(), move |records, at| {
+            ops::release_many(records, &leases, keep, at)
+        })
+        .await
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        let key: Arc<str> = Arc::from(key);
+        self.on_keeper(Kind::Other, |shared| async move {
+            let (mut slot, mut connection) = shared.connection().await?;
+            let row = records::look(&mut connection.sqlite, &key).await?;
+            let entries = row.into_entries(&shared.here())?;
+            shared.put_back(&mut slot, connection)?;
+            let now = shared.clock.read().now;
+            Ok(entries.into_iter().next().map(|(key, entry)| entry.shown(key, now)))
+        })
+        .await
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
+        self.on_keeper(Kind::Other, |shared| async move {
+            let (mut slot, mut connection) = shared.connection().await?;
+            let mut records = Vec::new();
+            while records.len() < limit {
+                let wanted = limit - records.len();
+                let rows = records::page(&mut connection.sqlite, &prefix, after.as_deref(), wanted).await?;
+                let here = shared.here();
+                let entries = rows.into_entries(&here)?;
+                let was_last = entries.len() < wanted;
+                after = entries.last_key_value().map(|(key, _)| key.to_string());
+                records.extend(
+                    entries
+                        .into_iter()
+                        .map(|(key, entry)| entry.shown(key, here.at.now))
+                        .filter(|record| record.state != RecordState::Free),
+                );
+                if was_last {
+                    break;
+                }
+            }
+            shared.put_back(&mut slot, connection)?;
+            Ok(records)
+        })
+        .await
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        let key: Arc<str> = Arc::from(key);
+        self.step(Kind::Other, vec![Arc::clone(&key)], false, move |records, at| {
+            step(&mut records[0], Force(&key, token), at)
+        })
+        .await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        self.step(Kind::Other, vec![key.into()], true, move |records, at| {
+            step(&mut records[0], Reopen(token), at)
+        })
+        .await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        self.on_keeper(Kind::Other, |shared| async move {
+            let (mut slot, mut connection) = shared.connection().await?;
+            let removed = records::collect(&mut connection.sqlite, &shared.here(), retention, limit).await?;
+            shared.put_back(&mut slot, connection)?;
+            Ok(removed)
+        })
+        .await
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        if !self.supports(Feature::Watch) || self.0.process.is_forked() {
+            return None;
+        }
+        let shared = Arc::clone(&self.0);
+        self.0.listener.watch(move |hints| watch::listen(Arc::clone(&shared), hints))
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        self.on_keeper(Kind::Other, |shared| async move {
+            let (mut slot, mut connection) = shared.connection().await?;
+            let audit = shared.file.audit(&mut connection, &shared.here()).await?;
+            shared.put_back(&mut slot, connection)?;
+            Ok(audit)
+        })
+        .await
+    }
+}
+
+fn keys(leases: &[Lease]) -> Vec<Arc<str>> {
+    leases.iter().map(|lease| Arc::clone(&lease.key)).collect()
+}

@@ -1,0 +1,238 @@
+//! How a SQLite store is opened, and what is checked before that.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use sqlx::sqlite::SqlitePool;
+use tokio::sync::{Mutex, Semaphore};
+
+use super::connection::file::{Closed, File};
+use super::connection::path::look_at_mount;
+use super::watch::Refused;
+use super::{Shared, SqliteStore, TURNS};
+use crate::error::{LockError, Step};
+use crate::rt::fork::Process;
+use crate::rt::keeper::Keeper;
+use crate::store::rules::clock::Clock;
+use crate::store::support::listener::Listener;
+use crate::store::support::task::Pending;
+#[cfg(feature = "testing")]
+use crate::time::Moment;
+
+/// The process that used SQLite first; zero before that.
+static FIRST_USED_IN: AtomicU32 = AtomicU32::new(0);
+
+/// How a [`SqliteStore`] is opened.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use std::time::Duration;
+/// use lockattr::store::SqliteOptions;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let options = SqliteOptions::new().busy_timeout(Duration::from_secs(10));
+/// assert!(options.open("/there/is/no/such/directory/locks.db").await.is_err());
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct SqliteOptions {
+    busy_timeout: Duration,
+    allow_network_file_system: bool,
+    clock: Clock,
+    boot: Option<Box<str>>,
+}
+
+impl Default for SqliteOptions {
+    fn default() -> Self {
+        Self {
+            busy_timeout: Duration::from_secs(5),
+            allow_network_file_system: false,
+            clock: if cfg!(target_os = "linux") { Clock::Machine } else { Clock::Wall },
+            boot: None,
+        }
+    }
+}
+
+impl SqliteOptions {
+    /// The defaults: a busy timeout of five seconds, and no network file systems.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// How long a request waits while another process has the database locked, before it is refused. Five seconds
+    /// by default; a day at most.
+    pub fn busy_timeout(mut self, busy_timeout: Duration) -> Self {
+        self.busy_timeout = busy_timeout.min(Duration::from_secs(24 * 60 * 60));
+        self
+    }
+
+    /// Allows a file on a file system that machines share (NFS, SMB, 9p, FUSE and the like).
+    ///
+    /// SQLite's locks do not work on most of them, and machines do not share a boot clock, so two callers may
+    /// hold one key. [`Store::audit`](crate::store::Store::audit) then reports
+    /// [`Level::None`](crate::store::Level::None).
+    pub fn allow_network_file_system(mut self, allow: bool) -> Self {
+        self.allow_network_file_system = allow;
+        self
+    }
+
+    /// Reads the time from `clock` instead: the steady time, and the wall clock since 1970.
+    #[cfg(feature = "testing")]
+    pub fn clock(mut self, clock: impl Fn() -> (Moment, Duration) + Send + Sync + 'static) -> Self {
+        self.clock = Clock::Given(Arc::new(clock));
+        self
+    }
+
+    /// Uses `boot_id` as the identity of the machine's boot.
+    #[cfg(feature = "testing")]
+    pub fn boot_id(mut self, boot_id: &str) -> Self {
+        self.boot = Some(boot_id.into());
+        self
+    }
+
+    /// Opens the store in the file at `path`. Creates the file if it is missing.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`], and nothing was created or changed, if
+    /// * the directory is missing, or the path is a directory;
+    /// * the file is not a SQLite database, or is one of another application or of another version;
+    /// * the file may not be read or written, or lies on a network file system;
+    /// * this machine's boot clock cannot be relied on;
+    /// * this process is a fork of one that has opened a store.
+    ///
+    /// [`LockError::Store`] if another process keeps the file locked for longer than the
+    /// [`busy_timeout`](Self::busy_timeout).
+    pub async fn open(self, path: impl AsRef<Path>) -> Result<SqliteStore, LockError> {
+        let path = path.as_ref();
+        self.open_checked(path).await.map_err(|closed| match closed {
+            Closed::Unfit(reason) | Closed::Foreign(reason) => LockError::Setup { reason },
+            Closed::Locked(_) => {
+                LockError::of_store(&path.display().to_string(), Step::Connect, "sqlite", closed.into())
+            }
+        })
+    }
+
+    /// Opens the store in a file beside the database of the application's pool. Its name is the database's with
+    /// `.locks` appended.
+    ///
+    /// The application's processes find the same file if they name the database by the same path, or by links to
+    /// its directory.
+    ///
+    /// # Errors
+    ///
+    /// As for [`open`](Self::open), and if the pool's database is not a file.
+    pub async fn beside(self, pool: &SqlitePool) -> Result<SqliteStore, LockError> {
+        let options = pool.connect_options();
+        let name = options.get_filename().as_os_str();
+        // The driver's name for a database in memory begins with `file:`, and so may a URI.
+        if name.is_empty() || name == ":memory:" || name.as_encoded_bytes().starts_with(b"file:") {
+            let reason = "the pool's SQLite database is in memory or given as a URI, so no file can be beside it; open the \
+                          store at a path of its own";
+            return Err(LockError::Setup { reason: reason.to_owned() });
+        }
+        look_at_mount(Path::new(name));
+        let mut path = name.to_owned();
+        path.push(".locks");
+        self.open(path).await
+    }
+
+    async fn open_checked(self, path: &Path) -> Result<SqliteStore, Closed> {
+        refuse_in_fork(&FIRST_USED_IN, std::process::id())?;
+        let file = File::new(path, self.allow_network_file_system)?;
+        let boot = match self.boot {
+            Some(boot) => boot,
+            None => boot_id()?,
+        };
+        let keeper =
+            Keeper::get().map_err(|error| format!("its background thread does not start: {error}"))?;
+        let patience = self.busy_timeout;
+        let (file, connection) = keeper
+            .spawn(async move { file.open(patience).await.map(|connection| (file, connection)) })
+            .await
+            .map_err(|error| format!("opening the database was interrupted: {error}"))??;
+        look_at_mount(&file.path);
+        Ok(SqliteStore(Arc::new(Shared {
+            file,
+            clock: self.clock,
+            boot,
+            patience,
+            process: Process::this(),
+            connection: Mutex::new(Some(connection)),
+            pending: Pending::default(),
+            turns: Semaphore::new(TURNS),
+            refused: Refused::default(),
+            listener: Listener::default(),
+        })))
+    }
+}
+
+/// SQLite remembers in memory which file locks its process has. After a fork that is wrong: the child has none of
+/// them, but takes them for its own (sqlite.org, "How To Corrupt An SQLite Database File").
+fn refuse_in_fork(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
+    match first_used_in.compare_exchange(0, pid, Ordering::Relaxed, Ordering::Relaxed) {
+        Err(first) if first != pid => Err(
+            "this process is a fork of one that has opened a SQLite store, and SQLite's locks do not hold after that; \
+             fork first, or start the child as a program of its own"
+                .to_owned(),
+        ),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn boot_id() -> Result<Box<str>, String> {
+    const ID: &str = "/proc/sys/kernel/random/boot_id";
+    // A time namespace shifts the boot clock. Its processes would disagree with others on every expiry.
+    if std::fs::read_to_string("/proc/self/timens_offsets").is_ok_and(|offsets| is_shifted(&offsets)) {
+        return Err(
+            "this process is in a time namespace whose boot clock is shifted, so that it does not agree \
+                    with other processes on when a lease ends; run it outside, or use another store"
+                .to_owned(),
+        );
+    }
+    match std::fs::read_to_string(ID) {
+        Ok(id) if !id.trim().is_empty() => Ok(id.trim().into()),
+        Ok(_) => Err(format!("{ID} is empty, so this boot cannot be told from others")),
+        Err(error) => Err(format!("reading {ID}, which tells this boot from others: {error}")),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn boot_id() -> Result<Box<str>, String> {
+    Ok("".into())
+}
+
+/// Whether `/proc/self/timens_offsets` (`time_namespaces(7)`) shifts the boot clock.
+#[cfg(target_os = "linux")]
+fn is_shifted(offsets: &str) -> bool {
+    offsets
+        .lines()
+        .filter_map(|line| line.trim_start().strip_prefix("boottime"))
+        .any(|shift| shift.split_whitespace().any(|number| number != "0"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fork_of_a_process_that_has_used_sqlite_is_refused() {
+        let first_used_in = AtomicU32::new(0);
+        assert!(refuse_in_fork(&first_used_in, 7).is_ok() && refuse_in_fork(&first_used_in, 7).is_ok());
+        assert!(refuse_in_fork(&first_used_in, 8).is_err_and(|reason| reason.contains("fork first")));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_shifted_boot_clock_is_seen() {
+        assert!(!is_shifted("monotonic           0         0\nboottime            0         0\n"));
+        assert!(!is_shifted("monotonic          77         0\nboottime            0         0\n"));
+        assert!(is_shifted("monotonic           0         0\nboottime        86400         0\n"));
+        assert!(is_shifted("boottime           -1 999999999\n"));
+    }
+}

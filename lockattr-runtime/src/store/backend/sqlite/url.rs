@@ -1,0 +1,66 @@
+//! Reads a `sqlite:` URL.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::SqliteOptions;
+use crate::store::support::url::{decoded, unknown};
+
+/// Parameters of drivers and other languages, for databases of applications.
+const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
+
+/// The options and the path in what follows the URL's scheme. An error may show the path, and no other part.
+pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
+    let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+    if path.contains('#') {
+        return Err("a `#` in the path of a `sqlite:` URL is written `%23`".to_owned());
+    }
+    let path = match path.strip_prefix("//") {
+        // This URL was meant for a server, and may have a password. An error would show it as part of the path.
+        Some(path) if has_login(path, query) => {
+            return Err(
+                "a `sqlite:` URL names a file, and has no user and no host; a `@` after `//` is written `%40`"
+                    .to_owned(),
+            );
+        }
+        Some(path) => path,
+        None => path,
+    };
+    if path.is_empty() {
+        return Err(
+            "a `sqlite:` URL names a file, as in `sqlite:locks.db` or `sqlite:///var/lib/app/locks.db`"
+                .to_owned(),
+        );
+    }
+    let mut options = SqliteOptions::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        options = match (name, value, value.parse()) {
+            ("allow_network_file_system", "true", _) => options.allow_network_file_system(true),
+            ("allow_network_file_system", "false", _) => options.allow_network_file_system(false),
+            ("busy_timeout", _, Ok(seconds)) => options.busy_timeout(Duration::from_secs(seconds)),
+            _ if path.starts_with(":memory:") => options,
+            _ if FOR_APPLICATIONS.contains(&name) => {
+                return Err(format!(
+                    "`{name}=` belongs to the URL of an application's own database, and the locks need a file of their \
+                     own: write `sqlite:{path}.locks`, which `SqliteStore::beside` opens for the application's pool"
+                ));
+            }
+            _ => {
+                return Err(unknown(
+                    "`allow_network_file_system=true` or `=false`, and `busy_timeout=` with a number of seconds",
+                ));
+            }
+        };
+    }
+    let path = decoded(path).ok_or("the path of the `sqlite:` URL is wrongly percent-encoded")?;
+    Ok((options, path))
+}
+
+/// Whether the text after `//` starts with `user@` or `user:password@`.
+fn has_login(path: &str, query: &str) -> bool {
+    let first = path.split('/').next().unwrap_or_default();
+    // A `/` or `?` in the password moves the `@` further back. An existing directory, such as `C:`, is not a login.
+    let is_cut = first.contains(':') && (path.contains('@') || query.contains('@'));
+    first.contains('@') || is_cut && !decoded(first).is_some_and(|first| Path::new(&first).is_dir())
+}

@@ -1,0 +1,154 @@
+//! A bell for the processes of this machine. A process that releases a lock touches a file that all of them have
+//! open, and the kernel tells the waiters.
+//!
+//! Invariant: the bell opens no file, because closing it would drop SQLite's locks on it. It creates none either,
+//! so nobody has to remove one.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+#[cfg(target_os = "linux")]
+use tokio::net::unix::pipe::Receiver;
+
+use crate::store::backend::sqlite::connection::file::Identity;
+
+/// How often to check the file's time where the kernel does not tell.
+const LOOK: Duration = Duration::from_millis(10);
+
+/// Touches the file.
+#[cfg(unix)]
+pub(crate) fn ring(file: &Path) {
+    use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    // Sets both times, because only the file's owner may set a single one. If this fails, waiters ask again.
+    utimensat(CWD, file, &Timestamps { last_access: now, last_modification: now }, AtFlags::empty()).ok();
+}
+
+#[cfg(not(unix))]
+pub(crate) fn ring(_: &Path) {}
+
+/// Hears every ring since it was created.
+#[derive(Debug)]
+pub(crate) struct Ear {
+    file: PathBuf,
+    identity: Identity,
+    touched: Option<SystemTime>,
+    #[cfg(target_os = "linux")]
+    kernel: Option<Kernel>,
+}
+
+#[cfg(target_os = "linux")]
+#[derive(Debug)]
+struct Kernel {
+    inotify: Receiver,
+    watch: i32,
+}
+
+impl Ear {
+    pub(crate) fn new((file, identity): (PathBuf, Identity)) -> Self {
+        Self {
+            touched: touched(&file),
+            #[cfg(target_os = "linux")]
+            kernel: Kernel::new(&file),
+            identity,
+            file,
+        }
+    }
+
+    /// Waits until the bell rings. Usually this also returns when the file is deleted.
+    pub(crate) async fn rung(&mut self) {
+        #[cfg(target_os = "linux")]
+        if let Some(kernel) = &self.kernel {
+            return kernel.heard().await;
+        }
+        self.looked().await;
+    }
+
+    async fn looked(&mut self) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let touched = touched(&self.file);
+            if touched != self.touched {
+                self.touched = touched;
+                return;
+            }
+        }
+    }
+
+    /// Whether the path still leads to the file whose bell this hears.
+    pub(crate) fn is_at_its_path(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        if let Some(kernel) = &self.kernel {
+            return kernel.hears(&self.file);
+        }
+        std::fs::metadata(&self.file).is_ok_and(|metadata| Identity::of(&metadata) == self.identity)
+    }
+}
+
+fn touched(file: &Path) -> Option<SystemTime> {
+    std::fs::metadata(file).and_then(|metadata| metadata.modified()).ok()
+}
+
+#[cfg(target_os = "linux")]
+impl Kernel {
+    /// `None` if the user has too many inotify instances (`fs.inotify.max_user_instances`), or the kernel has no
+    /// inotify.
+    fn new(file: &Path) -> Option<Self> {
+        use rustix::fs::inotify::{CreateFlags, init};
+        let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok()?;
+        let watch = watch(&inotify, file)?;
+        // It is read like a pipe.
+        Some(Self { inotify: Receiver::from_owned_fd_unchecked(inotify).ok()?, watch })
+    }
+
+    /// Waits for the kernel, and counts everything that it reports at once as one ring.
+    async fn heard(&self) {
+        let mut said = [0_u8; 1024];
+        let mut rung = false;
+        while !rung && self.inotify.readable().await.is_ok() {
+            while self.inotify.try_read(&mut said).is_ok() {
+                rung = true;
+            }
+        }
+    }
+
+    /// The kernel has one watch for a file, and never uses its number again. A new file may have the inode number of a
+    /// deleted one.
+    fn hears(&self, file: &Path) -> bool {
+        watch(&self.inotify, file) == Some(self.watch)
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn watch(inotify: impl std::os::fd::AsFd, file: &Path) -> Option<i32> {
+    rustix::fs::inotify::add_watch(inotify, file, rustix::fs::inotify::WatchFlags::ATTRIB).ok()
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    /// Tests both ways: `ear` is told by the kernel, and `other` checks the file's time.
+    #[tokio::test]
+    async fn a_ring_is_heard_once_and_a_deleted_file_is_noticed() {
+        let path = std::env::temp_dir().join(format!("lockattr-bell-{}", std::process::id()));
+        std::fs::write(&path, "").unwrap();
+        let identity = || Identity::of(&std::fs::metadata(&path).unwrap());
+        let (mut ear, mut other) =
+            (Ear::new((path.clone(), identity())), Ear::new((path.clone(), identity())));
+        for _ in 0..3 {
+            // A file's time advances in steps of a few milliseconds.
+            tokio::time::sleep(LOOK).await;
+            ring(&path);
+            ring(&path);
+            ear.rung().await;
+            other.looked().await;
+        }
+        let again = tokio::time::timeout(LOOK * 5, async { tokio::join!(ear.rung(), other.looked()) });
+        assert!(again.await.is_err() && ear.is_at_its_path());
+        std::fs::remove_file(&path).unwrap();
+        ear.rung().await;
+        other.looked().await;
+        assert!(!ear.is_at_its_path());
+    }
+}

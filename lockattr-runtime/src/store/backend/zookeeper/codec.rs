@@ -1,0 +1,110 @@
+//! The paths of records and marks in ZooKeeper.
+//!
+//! Invariant: a key is one part of a path, of characters that ZooKeeper and its shell take, and is read back as it was.
+
+use std::fmt::Write as _;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::store::support::url::decoded;
+
+/// The node under which all others are, and those directly below it.
+#[derive(Clone, Debug)]
+pub(super) struct Names {
+    root: String,
+}
+
+impl Names {
+    /// `Err` says what is wrong with the name.
+    pub(super) fn new(root: &str) -> Result<Self, &'static str> {
+        let root = root.trim_matches('/');
+        let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_refused);
+        if !root.split('/').all(is_node) {
+            return Err(
+                "each part of the node's path needs characters that ZooKeeper takes, and must not be `.` or `..`",
+            );
+        }
+        if root == "zookeeper" || root.starts_with("zookeeper/") {
+            return Err("`/zookeeper` belongs to ZooKeeper itself; name another node");
+        }
+        Ok(Self { root: format!("/{root}") })
+    }
+
+    pub(super) fn root(&self) -> &str {
+        &self.root
+    }
+
+    pub(super) fn marks(&self) -> String {
+        format!("{}/mark", self.root)
+    }
+
+    pub(super) fn mark(&self, key: &str) -> String {
+        format!("{}/{}", self.marks(), encoded(key))
+    }
+
+    pub(super) fn records(&self) -> String {
+        format!("{}/record", self.root)
+    }
+
+    /// The directory of a key's record. There are 256 of them: nobody can list a node that has too many below it.
+    pub(super) fn directory(&self, key: &str) -> String {
+        format!("{}/{:02x}", self.records(), Sha256::digest(key)[0])
+    }
+
+    pub(super) fn record(&self, key: &str) -> String {
+        format!("{}/{}", self.directory(key), encoded(key))
+    }
+}
+
+/// The key of which this is the last part of a path.
+pub(super) fn key(name: &str) -> Option<String> {
+    decoded(name)
+}
+
+fn encoded(key: &str) -> String {
+    let mut name = String::with_capacity(key.len());
+    for (at, byte) in key.bytes().enumerate() {
+        // A name of dots alone would be a relative path.
+        if byte.is_ascii_graphic() && !b"%/".contains(&byte) && (byte != b'.' || at > 0) {
+            name.push(char::from(byte));
+        } else {
+            // Writing to a string cannot fail.
+            let _ = write!(name, "%{byte:02X}");
+        }
+    }
+    name
+}
+
+/// ZooKeeper counts in UTF-16, so it also refuses what that writes as two halves.
+fn is_refused(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_one_part_of_a_path_and_is_read_back() {
+        let names = Names::new("/app/locks/").unwrap();
+        for at in ["a", "a/b", ".", "..", "a..b", "50%", "%2F", "ü 🔒", "/"] {
+            let (record, mark) = (names.record(at), names.mark(at));
+            assert!(record.is_ascii() && !record.contains(' '), "{record}");
+            assert_eq!((record.split('/').count(), mark.split('/').count()), (6, 5), "{record} {mark}");
+            for path in [record, mark] {
+                let name = path.rsplit('/').next().unwrap();
+                assert!(!name.starts_with('.') && key(name).as_deref() == Some(at), "{path}");
+            }
+        }
+        assert_eq!(names.mark("invoice:7"), "/app/locks/mark/invoice:7");
+    }
+
+    #[test]
+    fn a_root_that_zookeeper_refuses_is_refused() {
+        for root in ["", "/", "a//b", "a/../b", ".", "a\n", "🔒", "\u{e000}", "zookeeper", "/zookeeper/locks"]
+        {
+            assert!(Names::new(root).is_err(), "{root}");
+        }
+        assert_eq!(Names::new("zookeepers/ü").unwrap().root(), "/zookeepers/ü");
+    }
+}

@@ -1,0 +1,80 @@
+//! Checks that the leader keeps hearing of a session.
+//!
+//! Followers answer pings while the leader is paused. When it resumes, it may commit a new marker and then expire its
+//! session. Only the leader answers a `sync`, so a gap between those reveals its pauses, as well as this process's.
+//!
+//! Invariant: a session that was stale once stays stale.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use zookeeper_client::Client;
+
+use crate::time::Moment;
+
+/// A session that sends heartbeats until it is dropped or stale.
+pub(crate) struct Monitored<C = Client> {
+    pub(crate) client: C,
+    /// The [`Moment`] at which it turns stale without another heartbeat.
+    deadline: AtomicU64,
+}
+
+impl Monitored {
+    /// `client` must have just connected.
+    pub(crate) fn start(client: Client, max_gap: Duration) -> Arc<Self> {
+        let monitored =
+            Arc::new(Self { client, deadline: AtomicU64::new((Moment::now() + max_gap).as_nanos()) });
+        let sync = |client: Client| async move { client.sync("/").await.is_ok() };
+        tokio::spawn(beat(Arc::downgrade(&monitored), max_gap, sync));
+        monitored
+    }
+}
+
+impl<C> Monitored<C> {
+    /// Whether the leader may expire the session before a lease that starts `now` has ended.
+    pub(crate) fn is_stale(&self, now: Moment) -> bool {
+        now.as_nanos() > self.deadline.load(Ordering::Relaxed)
+    }
+}
+
+/// Heartbeats overlap, so that each may take three quarters of `max_gap`.
+async fn beat<C, F>(session: Weak<Monitored<C>>, max_gap: Duration, sync: impl Fn(C) -> F)
+where
+    C: Clone + Send + Sync + 'static,
+    F: Future<Output = bool> + Send + 'static,
+{
+    loop {
+        sleep(max_gap / 4).await;
+        let sent = Moment::now();
+        let Some(session) = session.upgrade().filter(|session| !session.is_stale(sent)) else { return };
+        let response = timeout(max_gap, sync(session.client.clone()));
+        tokio::spawn(async move {
+            if response.await == Ok(true) && !session.is_stale(Moment::now()) {
+                session.deadline.fetch_max((sent + max_gap).as_nanos(), Ordering::Relaxed);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_survives_a_slow_link_but_no_gap() {
+        let max_gap = Duration::from_secs(6);
+        let survives = async |round_trip: Duration| {
+            let deadline = AtomicU64::new((Moment::now() + max_gap).as_nanos());
+            let session = Arc::new(Monitored { client: (), deadline });
+            let sync = |()| async move {
+                sleep(round_trip).await;
+                true
+            };
+            timeout(max_gap * 3 / 2, beat(Arc::downgrade(&session), max_gap, sync)).await.ok();
+            !session.is_stale(Moment::now())
+        };
+        assert_eq!(tokio::join!(survives(max_gap * 11 / 20), survives(max_gap * 9 / 10)), (true, false));
+    }
+}

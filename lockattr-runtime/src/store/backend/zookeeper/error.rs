@@ -1,0 +1,57 @@
+//! What an error of ZooKeeper or of the way to it means.
+//!
+//! Invariant: an error is only said to have changed nothing if the request was not sent, or if ZooKeeper refused it.
+
+use zookeeper_client::{Error, MultiWriteError};
+
+use crate::error::StoreError;
+
+/// Whether the request may have been done though its answer is missing.
+pub(super) fn is_unknown(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::ConnectionLoss
+            | Error::Custom(_)
+            | Error::Timeout
+            | Error::UnexpectedError(_)
+            | Error::UnexpectedErrorCode(_)
+            // The driver also fails requests that are in flight with these two.
+            | Error::SessionExpired
+            | Error::ClientClosed
+            | Error::UnmarshalError { .. }
+    )
+}
+
+pub(super) fn of(error: &Error) -> StoreError {
+    match error {
+        Error::NoAuth => StoreError::refused(
+            "ZooKeeper does not let this user do that: it needs the right to create below the node of the locks, and \
+             what is there has to be its own",
+        )
+        .lasting(),
+        error if is_unknown(error) => StoreError::unknown(error.clone()),
+        error => StoreError::refused(error.clone()),
+    }
+}
+
+/// Why ZooKeeper did not do a change that depends on what was seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Conflict {
+    /// Some record of the same directory was removed.
+    Directory,
+    /// Something that was to be changed is not there, perhaps the directory.
+    Missing,
+    /// The record or its mark is another.
+    Overtaken,
+}
+
+pub(super) fn conflict(error: MultiWriteError) -> Result<Conflict, StoreError> {
+    match error {
+        MultiWriteError::OperationFailed { index: 0, source: Error::BadVersion } => Ok(Conflict::Directory),
+        MultiWriteError::OperationFailed { source: Error::NoNode, .. } => Ok(Conflict::Missing),
+        MultiWriteError::OperationFailed { source: Error::BadVersion | Error::NodeExists, .. } => {
+            Ok(Conflict::Overtaken)
+        }
+        error => Err(of(&error.into())),
+    }
+}

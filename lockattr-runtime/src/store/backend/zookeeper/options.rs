@@ -1,0 +1,192 @@
+//! How a ZooKeeper store is opened: URL and options.
+
+use std::fmt;
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use zookeeper_client::{Client, Connector};
+
+use super::codec::Names;
+use super::connection::Sessions;
+use super::records::Nodes;
+use super::{ZooKeeper, ZooKeeperStore};
+use crate::error::{LockError, Step, StoreError};
+use crate::rt::fork::Process;
+use crate::store::support::cluster::queues::Queues;
+use crate::store::support::cluster::{self, Address};
+use crate::store::support::listener::Listener;
+use crate::store::support::url::unknown;
+
+const PORT: &str = "2181";
+/// How long it may take to learn why a server cannot be reached.
+const REASON: Duration = Duration::from_secs(1);
+
+/// How a [`ZooKeeperStore`] is opened.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::store::ZooKeeperOptions;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// // Nothing listens on port 1, and the error says so.
+/// let options = ZooKeeperOptions::new().root("/app/locks");
+/// let error = options.connect("zookeeper://127.0.0.1:1").await.unwrap_err();
+/// assert!(error.to_string().contains("refused"), "{error}");
+/// # }
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct ZooKeeperOptions {
+    root: String,
+    connector: Option<Connector>,
+}
+
+// The driver would show some passwords.
+impl fmt::Debug for ZooKeeperOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ZooKeeperOptions").field("root", &self.root).finish_non_exhaustive()
+    }
+}
+
+impl Default for ZooKeeperOptions {
+    fn default() -> Self {
+        Self { root: "/lockattr".to_owned(), connector: None }
+    }
+}
+
+impl ZooKeeperOptions {
+    /// The defaults: the node `/lockattr`.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The node below which all others are, `/lockattr` by default. It is made if it is missing. Nothing else may write
+    /// there.
+    pub fn root(mut self, path: impl Into<String>) -> Self {
+        self.root = path.into();
+        self
+    }
+
+    /// How the driver connects, for what a URL does not say: TLS, or a user who is known by SASL.
+    ///
+    /// Both are features of the driver, `tls` and `sasl`, for which the application depends on it itself. A URL that begins
+    /// with `zookeepers:` has the driver use its TLS. The times of sessions and connections are the store's.
+    pub fn connector(mut self, connector: Connector) -> Self {
+        self.connector = Some(connector);
+        self
+    }
+
+    /// Connects to the servers that `url` names, and checks them. [`ZooKeeperStore::connect`] has the form of the URL.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if no server can be reached or used. The error says
+    /// why, and never shows a password.
+    pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
+        let setup = |reason| LockError::Setup { reason };
+        let (hosts, root, connector) = self.read(url).map_err(setup)?;
+        let names = Names::new(&root).map_err(|reason| setup(reason.to_owned()))?;
+        let place = format!("{}, {}", hosts.join(","), names.root());
+        let process = Process::this();
+        match cluster::run(&process, open(connector, hosts, names)).await {
+            Ok(nodes) => Ok(ZooKeeperStore::new(ZooKeeper {
+                nodes: Arc::new(nodes),
+                listener: Listener::default(),
+                process,
+                queues: Queues::default(),
+            })),
+            Err(source) => Err(LockError::of_store(&place, Step::Connect, "zookeeper", source)),
+        }
+    }
+
+    /// The servers, the node below which all is, and how to connect.
+    pub(crate) fn read(self, url: &str) -> Result<(Vec<String>, String, Connector), String> {
+        let address = Address::read(url, PORT).ok_or(
+            "the URL of the ZooKeeper servers cannot be used; it is written as in \
+             `zookeeper://user:password@host1:2181,host2:2181/root`, with `%` before the hexadecimal code of each special \
+             character in a name or password",
+        )?;
+        if !address.parameters.is_empty() {
+            return Err(unknown(
+                "none; all servers stand before the `?`, as in `zookeeper://host1:2181,host2:2181`",
+            ));
+        }
+        let is_secure = url.get(..11).is_some_and(|scheme| scheme.eq_ignore_ascii_case("zookeepers:"));
+        if is_secure && self.connector.is_none() {
+            return Err("`zookeepers:` needs the driver's own feature `tls`, and the certificates in \
+                        `ZooKeeperOptions::connector`"
+                .to_owned());
+        }
+        let mut connector = self.connector.unwrap_or_else(Client::connector);
+        if let Some((name, password)) = &address.user {
+            connector = connector.with_auth("digest", format!("{name}:{password}").as_bytes());
+        }
+        let hosts = address.hosts.into_iter();
+        let hosts = hosts.map(|host| if is_secure { format!("tcp+tls://{host}") } else { host }).collect();
+        Ok((hosts, address.directory.unwrap_or(self.root), connector))
+    }
+}
+
+async fn open(connector: Connector, hosts: Vec<String>, names: Names) -> Result<Nodes, StoreError> {
+    // What the driver's thread has opened is shared with a fork, which has no such thread.
+    static FIRST: OnceLock<Process> = OnceLock::new();
+    if FIRST.get_or_init(Process::this).is_forked() {
+        return Err(StoreError::refused(
+            "this process was forked from one that had used ZooKeeper, whose driver does not work in both; use it only \
+             after the fork, or start the child as a program of its own",
+        ));
+    }
+    let sessions = match Sessions::new(connector, hosts.join(",")).await {
+        Ok(sessions) => sessions,
+        Err(error) => return Err(unreachable(hosts).await.unwrap_or(error)),
+    };
+    Nodes::new(sessions, names).await
+}
+
+/// The driver says that it has reached nobody, and not why.
+async fn unreachable(hosts: Vec<String>) -> Option<StoreError> {
+    let first_reason = move || {
+        hosts.iter().find_map(|host| {
+            let name = host.trim_start_matches("tcp+tls://");
+            let reached = name
+                .to_socket_addrs()
+                .and_then(|mut addresses| addresses.next().ok_or_else(|| std::io::ErrorKind::NotFound.into()))
+                .and_then(|address| TcpStream::connect_timeout(&address, REASON));
+            reached.err().map(|error| StoreError::refused(format!("{name}: {error}")))
+        })
+    };
+    tokio::task::spawn_blocking(first_reason).await.ok()?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_read() {
+        let options = ZooKeeperOptions::new().connector(Client::connector());
+        let read = |url| options.clone().read(url).map(|(hosts, root, _)| (hosts.join(","), root)).unwrap();
+        let (hosts, root) = read("zookeeper://ann:p%40ss@one,two:7/app/locks");
+        assert_eq!((&*hosts, &*root), ("one:2181,two:7", "app/locks"));
+        assert_eq!(read("ZooKeepers://one"), ("tcp+tls://one:2181".to_owned(), "/lockattr".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn wrong_urls_are_explained_and_not_shown() {
+        for (url, word) in [
+            ("zookeeper://", "zookeeper://user:password@"),
+            ("zookeeper://hunter2@host", "special character"),
+            ("zookeeper://ann:hunt@er2:hunter2@", "special character"),
+            ("zookeeper://ann:hunter2@one?timeout=hunter2", "after the URL's `?`"),
+            ("zookeeper://ann:hunter2@one/a/../b", "`..`"),
+            ("zookeeper://ann:hunter2@one/zookeeper", "name another node"),
+            ("zookeepers://ann:hunter2@one", "ZooKeeperOptions::connector"),
+        ] {
+            let why = ZooKeeperStore::connect(url).await.unwrap_err();
+            let why = format!("{why} {why:?}");
+            assert!(why.contains(word) && !why.contains("hunter2"), "{url}: {why}");
+        }
+    }
+}

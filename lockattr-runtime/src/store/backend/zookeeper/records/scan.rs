@@ -1,0 +1,133 @@
+//! Lists of records.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::vec::IntoIter;
+
+use tokio::time::{Instant, sleep};
+use zookeeper_client::{Client, Error};
+
+use super::{Nodes, Revision, cell, found};
+use crate::error::StoreError;
+use crate::store::adapter::cells::Cell;
+use crate::store::backend::zookeeper::codec;
+
+/// How long a list may wait for the next of its pages.
+const FRESH: Duration = Duration::from_secs(5);
+
+/// The keys that follow a page. Each page would otherwise list all directories anew.
+///
+/// What has changed since does no harm. Records are read with their page, ZooKeeper refuses to remove one that was written
+/// meanwhile, and a list in pages cannot have all keys that come while it is read.
+pub(crate) struct Rest {
+    prefix: String,
+    /// The last key of the page.
+    after: String,
+    keys: IntoIter<(String, i32)>,
+    since: Instant,
+}
+
+impl Nodes {
+    fn rests(&self) -> MutexGuard<'_, Vec<Rest>> {
+        // Each use leaves the list consistent, so a panic elsewhere does not damage it.
+        self.rests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn rest(&self, prefix: &str, after: &str) -> Option<IntoIter<(String, i32)>> {
+        let mut rests = self.rests();
+        let latest = rests.iter().rposition(|rest| rest.prefix == prefix && rest.after == after)?;
+        Some(rests.remove(latest).keys)
+    }
+
+    /// Keeps a rest for a while. Nobody may want the next page.
+    fn keep(self: &Arc<Self>, rest: Rest) {
+        self.rests().push(rest);
+        let nodes = Arc::downgrade(self);
+        tokio::spawn(async move {
+            sleep(FRESH).await;
+            if let Some(nodes) = nodes.upgrade() {
+                nodes.rests().retain(|rest| rest.since.elapsed() < FRESH);
+            }
+        });
+    }
+
+    /// As in [`Cells::scan`](crate::store::Cells::scan).
+    pub(crate) async fn scan(
+        self: &Arc<Self>,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
+        let mut keys = if let Some(rest) = after.and_then(|after| self.rest(prefix, after)) {
+            rest
+        } else {
+            let mut keys = self.keys().await?;
+            keys.retain(|(key, _)| key.starts_with(prefix) && after.is_none_or(|after| **key > *after));
+            keys.sort_unstable();
+            keys.into_iter()
+        };
+        let mut page = Vec::new();
+        // Some may have gone meanwhile.
+        while page.len() < limit && keys.len() > 0 {
+            let some: Arc<[_]> = keys.by_ref().take(limit - page.len()).collect();
+            let ask = |client: Client| {
+                let (nodes, some) = (Arc::clone(self), Arc::clone(&some));
+                async move { nodes.cells(&client, &some).await }
+            };
+            page.extend(self.sessions.read(ask).await?);
+        }
+        if let Some((last, _)) = page.last() {
+            self.keep(Rest { prefix: prefix.to_owned(), after: last.clone(), keys, since: Instant::now() });
+        }
+        Ok(page)
+    }
+
+    /// The keys that have a record, each with the number of removals from its directory.
+    async fn keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
+        let records = self.names.records();
+        let ask = |client: Client| {
+            let records = records.clone();
+            async move {
+                let missed = client.sync("/");
+                let directories = client.list_children(&records);
+                missed.await?;
+                let directories = match directories.await {
+                    Err(Error::NoNode) => Vec::new(),
+                    directories => directories?,
+                };
+                // All are sent before the first is awaited.
+                let lists: Vec<_> = directories
+                    .iter()
+                    .map(|directory| client.get_children(&format!("{records}/{directory}")))
+                    .collect();
+                let mut keys = Vec::new();
+                for list in lists {
+                    let (names, stat) = list.await?;
+                    keys.extend(names.iter().filter_map(|name| Some((codec::key(name)?, stat.version))));
+                }
+                Ok(keys)
+            }
+        };
+        self.sessions.read(ask).await
+    }
+
+    async fn cells(
+        &self,
+        client: &Client,
+        keys: &[(String, i32)],
+    ) -> Result<Vec<(String, Cell<Revision>)>, Error> {
+        let asked = keys.iter().map(|(key, _)| {
+            (client.get_data(&self.names.record(key)), client.check_stat(&self.names.mark(key)))
+        });
+        let mut cells = Vec::new();
+        for ((key, removals), (record, mark)) in keys.iter().zip(asked.collect::<Vec<_>>()) {
+            let (record, mark) = (found(record.await)?, mark.await?);
+            if let Some((bytes, record)) = record {
+                let mark = mark.map(|stat| stat.ephemeral_owner);
+                let revision = Revision { removals: *removals, record: Some(record), mark };
+                cells.push((key.clone(), cell(bytes, revision)));
+            }
+        }
+        Ok(cells)
+    }
+}

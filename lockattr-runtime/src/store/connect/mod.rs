@@ -1,0 +1,246 @@
+//! Opens a store by its URL.
+//!
+//! Invariant: errors show only a URL's scheme and a file's path. Any other part may be a password.
+
+mod quorum;
+pub(super) mod scheme;
+
+use std::sync::Arc;
+
+use self::scheme::{setup, split, unknown};
+use super::backend::memory::MemoryStore;
+use super::backend::quorum::Quorum;
+use super::contract::erased::{ErasedStore, erase};
+use crate::error::LockError;
+use crate::rt::future::Boxed;
+
+/// Opens the store that `url` names.
+///
+/// * `etcd:` and `etcds:` are as in `EtcdStore::connect`.
+/// * `memory:` is a new store in this process alone.
+/// * `mongodb:` is as in `MongoDbStore::connect`.
+/// * `mysql:` and `mariadb:` are as in `MySqlStore::connect`.
+/// * `postgres:` and `postgresql:` are as in `PostgresStore::connect`.
+/// * `quorum:` is followed by the URLs of an odd number of stores, at least three, separated by blanks, as in
+///   `Quorum::connect`.
+/// * `redis:`, `rediss:`, `redis+unix:`, `redis+sentinel:` and `redis+cluster:` are as in `RedisStore::connect`. Each may say
+///   `valkey` instead of `redis`, and `unix:` is short for `redis+unix:`.
+/// * `sqlite:locks.db`, `sqlite://locks.db` and `sqlite:///var/lib/app/locks.db` name a file by a relative or an
+///   absolute path. In the path, `%3F` stands for `?`, `%23` for `#`, and `%25` for `%`. After a `?`,
+///   `allow_network_file_system=true` allows a file on a network file system, and `busy_timeout=10` waits ten seconds
+///   while another process has the file locked.
+///
+/// * `zookeeper:` is as in `ZooKeeperStore::connect`.
+///
+/// White space around the URL does not count.
+pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
+    let url = url.trim();
+    match url.split_once(':') {
+        Some((scheme, nodes)) if scheme.eq_ignore_ascii_case("quorum") => {
+            Ok(erase(Quorum::connect(nodes.split_ascii_whitespace()).await?))
+        }
+        _ => single(url).await,
+    }
+}
+
+/// Opens a store for a quorum. If possible it connects only with its first request, so that a server that is down does
+/// not keep the quorum from using the others.
+pub(crate) async fn node(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
+    #[cfg(feature = "redis")]
+    if let Some(store) = super::backend::redis::RedisOptions::open_url(url)? {
+        return Ok(erase(store));
+    }
+    single(url).await
+}
+
+/// Boxed as `dyn`. Otherwise the compiler would process the futures of all stores again for each caller.
+fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
+    Box::pin(async move {
+        let (scheme, rest) = split(url)?;
+        let store: Arc<dyn ErasedStore> = match &*scheme {
+            "memory" if matches!(rest, "" | "//") => erase(MemoryStore::new()),
+            "quorum" => return Err(setup("a quorum is made of stores, and a quorum cannot be one of them")),
+            "memory" => return Err(setup("the URL of the memory store is `memory:` and nothing more")),
+            #[cfg(feature = "etcd-tls")]
+            "etcds" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
+            #[cfg(feature = "etcd")]
+            "etcd" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
+            // Where a build lacks `mongodb+srv:`, the store itself says so.
+            #[cfg(feature = "mongodb")]
+            "mongodb" | "mongodb+srv" => erase(super::backend::mongodb::MongoDbStore::connect(url).await?),
+            #[cfg(feature = "mysql")]
+            "mysql" | "mariadb" => erase(super::backend::mysql::MySqlStore::connect(url).await?),
+            #[cfg(feature = "postgres")]
+            "postgres" | "postgresql" => erase(super::backend::postgres::PostgresStore::connect(url).await?),
+            // Where a build has no TLS, the store itself says so.
+            #[cfg(feature = "redis")]
+            scheme if super::backend::redis::is_ours(scheme) => {
+                erase(super::backend::redis::RedisStore::connect(url).await?)
+            }
+            #[cfg(feature = "sqlite")]
+            "sqlite" => {
+                let (options, path) = super::backend::sqlite::read_url(rest).map_err(setup)?;
+                erase(options.open(path).await?)
+            }
+            #[cfg(feature = "zookeeper")]
+            "zookeeper" | "zookeepers" => {
+                erase(super::backend::zookeeper::ZooKeeperStore::connect(url).await?)
+            }
+            scheme => return Err(unknown(scheme)),
+        };
+        Ok(store)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::scheme::SCHEMES;
+    use super::*;
+
+    async fn refusal(url: &str) -> String {
+        match connect(url).await {
+            Ok(_) => panic!("`{url}` was accepted"),
+            Err(error) => format!("{error} {error:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn memory_is_always_there() {
+        for url in ["memory:", "memory://", "MEMORY:"] {
+            assert_eq!(connect(url).await.map(|store| store.name()).ok(), Some("memory"));
+        }
+        assert!(refusal("memory:/tmp/x").await.contains("nothing more"));
+    }
+
+    #[tokio::test]
+    async fn white_space_does_not_count_and_quotation_marks_are_named() {
+        assert!(connect(" \tmemory:\r\n").await.is_ok());
+        for url in ["\"memory:\"", "'redis://:hunter2@host'"] {
+            let text = refusal(url).await;
+            assert!(text.contains("quotation mark") && !text.contains("hunter2"), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unknown_scheme_lists_the_known_ones_and_hides_the_rest() {
+        let text = refusal("consul://user:hunter2@host:8500/0").await;
+        assert!(
+            text.contains("`consul:`")
+                && text.contains("`valkey+unix:` (feature `redis`")
+                && text.contains("`memory:`")
+                && text.contains("`sqlite:` (feature `sqlite`")
+        );
+        assert!(!text.contains("hunter2") && !text.contains("host"), "{text}");
+        assert!(!refusal("//user:hunter2@host").await.contains("user"));
+        assert!(refusal("locks.db").await.contains("begins with a scheme"));
+        assert!(refusal("").await.contains("begins with a scheme"));
+    }
+
+    /// Reads a URL and connects to nothing.
+    #[cfg(all(
+        feature = "mongodb-srv",
+        feature = "mysql",
+        feature = "postgres",
+        feature = "redis-tls",
+        feature = "sqlite",
+        feature = "zookeeper"
+    ))]
+    fn read(url: &str) -> Result<(), LockError> {
+        let (scheme, rest) = split(url)?;
+        let read = match &*scheme {
+            "mongodb" | "mongodb+srv" => crate::store::MongoDbOptions::new().read(url).map(drop),
+            "mysql" | "mariadb" => crate::store::MySqlOptions::new().read(url).map(drop),
+            "postgres" | "postgresql" => crate::store::PostgresOptions::new().read(url).map(drop),
+            "sqlite" => crate::store::backend::sqlite::read_url(rest).map(drop),
+            "zookeeper" => crate::store::ZooKeeperOptions::new().read(url).map(drop),
+            _ => return crate::store::RedisOptions::open_url(url).map(drop),
+        };
+        read.map_err(setup)
+    }
+
+    #[cfg(all(
+        feature = "mongodb-srv",
+        feature = "mysql",
+        feature = "postgres",
+        feature = "redis-tls",
+        feature = "sqlite",
+        feature = "zookeeper"
+    ))]
+    #[test]
+    fn urls_that_others_give_out_are_read_or_refused_as_the_guide_says() {
+        let guide = include_str!("../../../../docs/stores.md");
+        let (_, table) = guide.split_once("| given out by | URL |").expect("the guide has the table");
+        let table = table.split("\n\n").next().unwrap_or_default();
+        let rows: Vec<Vec<_>> = table
+            .lines()
+            .skip(2)
+            .map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
+            .collect();
+        assert!(rows.len() > 20, "{rows:?}");
+        for row in rows {
+            let [_, url, answer] = row[..] else { panic!("{row:?}") };
+            match read(url.trim_matches('`')) {
+                Ok(()) => assert!(answer.starts_with("works"), "{url} is read"),
+                Err(error) => {
+                    let text = error.to_string();
+                    assert!(!answer.starts_with("works"), "{url}: {text}");
+                    let said = answer.split('`').skip(1).step_by(2).all(|words| text.contains(words));
+                    assert!(said && answer.contains('`') && !text.contains("secret"), "{url}: {text}");
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_scheme_that_is_not_built_in_names_its_feature() {
+        for (scheme, feature) in [
+            ("etcd", "etcd"),
+            ("etcds", "etcd-tls"),
+            ("mongodb+srv", "mongodb-srv"),
+            ("mariadb", "mysql"),
+            ("postgresql", "postgres"),
+            ("valkey", "redis"),
+            ("rediss", "redis-tls"),
+            ("valkeys", "redis-tls"),
+            ("sqlite", "sqlite"),
+            ("zookeepers", "zookeeper"),
+        ] {
+            let text = unknown(scheme).to_string();
+            assert!(text.contains(&format!("`{scheme}:` needs the Cargo feature `{feature}`")), "{text}");
+            if SCHEMES.iter().any(|(_, is_here, names)| !is_here && names.contains(&scheme)) {
+                assert!(refusal(&format!("{scheme}://host")).await.contains(&text), "{scheme}");
+            }
+        }
+    }
+
+    #[cfg(feature = "sqlite")]
+    #[tokio::test]
+    async fn wrong_sqlite_urls_are_explained() {
+        for (url, word) in [
+            ("sqlite:", "names a file"),
+            ("sqlite://", "names a file"),
+            ("sqlite::memory:", "`memory:`"),
+            ("sqlite:/nowhere/at/all/x.db", "/nowhere/at/all is not a directory"),
+            ("sqlite::memory:?cache=shared", "`memory:`"),
+            ("sqlite:x.db?sync=off", "busy_timeout="),
+            ("sqlite:x.db?busy_timeout=soon", "busy_timeout="),
+            ("sqlite:x%2.db", "percent-encoded"),
+            ("sqlite:x#.db", "%23"),
+        ] {
+            let text = refusal(url).await;
+            assert!(text.contains(word), "{url}: {text}");
+        }
+    }
+
+    #[cfg(feature = "sqlite")]
+    #[tokio::test]
+    async fn a_password_in_a_sqlite_url_is_not_shown() {
+        for url in [
+            "sqlite://user:hunter2@host/locks.db", "sqlite://hunter2@host",
+            "sqlite://user:hunter2/x@host/locks.db", "sqlite://user:hunter2?mode=x@host",
+        ] {
+            let text = refusal(url).await;
+            assert!(text.contains("no user and no host") && !text.contains("hunter2"), "{text}");
+        }
+    }
+}

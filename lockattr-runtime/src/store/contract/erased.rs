@@ -1,0 +1,154 @@
+//! The store contract behind `dyn`, so that a locker has one type for every store, and knows whether it answers.
+
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+use std::any::Any;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::health::Reach;
+use super::{Audit, Feature, Store, TtlRange, Watch};
+use crate::error::StoreError;
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
+use crate::rt::future::Boxed;
+
+pub(crate) trait ErasedStore: Send + Sync {
+    /// The store itself, for those who know its type.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    fn as_any(&self) -> &dyn Any;
+    /// Whether it answers.
+    fn reach(&self) -> &Reach;
+    fn name(&self) -> &'static str;
+    fn default_prefix(&self) -> &'static str;
+    fn ttl_range(&self) -> TtlRange;
+    fn supports(&self, feature: Feature) -> bool;
+    fn offsets_windows(&self) -> bool;
+    fn retention(&self) -> Duration;
+    fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>>;
+    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>>;
+    fn renew<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Renewed, StoreError>>;
+    fn release<'a>(
+        &'a self,
+        lease: &'a Lease,
+        keep: Option<Duration>,
+    ) -> Boxed<'a, Result<Released, StoreError>>;
+    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> Boxed<'a, Result<AcquiredMany, StoreError>>;
+    fn release_many<'a>(
+        &'a self,
+        leases: &'a [Lease],
+        keep: Option<Duration>,
+    ) -> Boxed<'a, Result<Vec<Released>, StoreError>>;
+    fn inspect<'a>(&'a self, key: &'a str) -> Boxed<'a, Result<Option<Record>, StoreError>>;
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> Boxed<'a, Result<Vec<Record>, StoreError>>;
+    fn force_release<'a>(
+        &'a self,
+        key: &'a str,
+        token: FencingToken,
+    ) -> Boxed<'a, Result<Forced, StoreError>>;
+    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Boxed<'a, Result<Reopened, StoreError>>;
+    fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>>;
+    fn watch(&self) -> Option<Watch>;
+    fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>>;
+}
+
+/// Hides the type of `store`.
+pub(crate) fn erase(store: impl Store) -> Arc<dyn ErasedStore> {
+    Arc::new(Erased { reach: Reach::of(store.name()), store })
+}
+
+struct Erased<S> {
+    store: S,
+    /// Taking, keeping and releasing locks counts. Whoever may not list or remove records can lock all the same.
+    reach: Reach,
+}
+
+impl<S: Store> ErasedStore for Erased<S> {
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    fn as_any(&self) -> &dyn Any {
+        &self.store
+    }
+    fn reach(&self) -> &Reach {
+        &self.reach
+    }
+    fn name(&self) -> &'static str {
+        self.store.name()
+    }
+    fn default_prefix(&self) -> &'static str {
+        self.store.default_prefix()
+    }
+    fn ttl_range(&self) -> TtlRange {
+        self.store.ttl_range()
+    }
+    fn supports(&self, feature: Feature) -> bool {
+        self.store.supports(feature)
+    }
+    fn offsets_windows(&self) -> bool {
+        self.store.offsets_windows()
+    }
+    fn retention(&self) -> Duration {
+        self.store.retention()
+    }
+    fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>> {
+        Box::pin(async move { self.reach.note(pin!(self.store.acquire(lease))).await })
+    }
+    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>> {
+        Box::pin(async move { self.reach.note(pin!(self.store.join(lease, waiting))).await })
+    }
+    fn renew<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Renewed, StoreError>> {
+        Box::pin(async move { self.reach.note(pin!(self.store.renew(lease))).await })
+    }
+    fn release<'a>(
+        &'a self,
+        lease: &'a Lease,
+        keep: Option<Duration>,
+    ) -> Boxed<'a, Result<Released, StoreError>> {
+        Box::pin(async move { self.reach.note(pin!(self.store.release(lease, keep))).await })
+    }
+    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> Boxed<'a, Result<AcquiredMany, StoreError>> {
+        Box::pin(async move { self.reach.note(pin!(self.store.acquire_many(leases))).await })
+    }
+    fn release_many<'a>(
+        &'a self,
+        leases: &'a [Lease],
+        keep: Option<Duration>,
+    ) -> Boxed<'a, Result<Vec<Released>, StoreError>> {
+        Box::pin(async move { self.reach.note(pin!(self.store.release_many(leases, keep))).await })
+    }
+    fn inspect<'a>(&'a self, key: &'a str) -> Boxed<'a, Result<Option<Record>, StoreError>> {
+        Box::pin(self.store.inspect(key))
+    }
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> Boxed<'a, Result<Vec<Record>, StoreError>> {
+        Box::pin(self.store.list(prefix, after, limit))
+    }
+    fn force_release<'a>(
+        &'a self,
+        key: &'a str,
+        token: FencingToken,
+    ) -> Boxed<'a, Result<Forced, StoreError>> {
+        Box::pin(self.store.force_release(key, token))
+    }
+    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Boxed<'a, Result<Reopened, StoreError>> {
+        Box::pin(self.store.reopen(key, token))
+    }
+    fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>> {
+        Box::pin(self.store.collect(retention, limit))
+    }
+    fn watch(&self) -> Option<Watch> {
+        self.store.watch()
+    }
+    fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>> {
+        Box::pin(self.store.audit())
+    }
+}

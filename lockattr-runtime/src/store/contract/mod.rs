@@ -1,0 +1,13 @@
+//! What a store must do, and how a locker calls it.
+
+mod audit;
+pub(crate) mod erased;
+pub(crate) mod health;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+pub(crate) mod pin;
+pub(crate) mod store;
+pub(crate) mod watch;
+
+pub use self::audit::{Audit, Finding, Level};
+pub use self::store::{Feature, Store, TtlRange};
+pub use self::watch::{Wake, Watch};

@@ -1,0 +1,262 @@
+//! A store that fails on demand, as networks and servers do.
+//!
+//! Invariant: it forwards every method of the contract, so it changes only what the script says.
+
+mod script;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::script::{Fault, Faults, Verb};
+use super::contract::store::{acquire_one_by_one, release_one_by_one};
+use super::contract::{Audit, Feature, Store, TtlRange, Watch};
+use crate::error::StoreError;
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
+
+/// Wraps a store, and makes requests fail as its [`Faults`] say. Clones share the store and the script.
+///
+/// Each request runs in a task of its own on the caller's tokio runtime. So it reaches the store even if its
+/// caller goes away, as it would over a network. On a paused runtime, delays take no time.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use std::time::Duration;
+/// use lockattr::lease::{Acquired, Lease, Owner};
+/// use lockattr::store::{Fault, FaultStore, MemoryStore, Store, Verb};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let store = FaultStore::new(MemoryStore::new());
+/// store.faults().once(Verb::Acquire, Fault::LoseAnswer);
+///
+/// let lease = Lease::new("job", Owner::random(), Duration::from_secs(10));
+/// assert!(store.acquire(&lease).await.is_err_and(|error| error.is_unknown()));
+/// // The store had granted the lease all the same.
+/// assert!(matches!(store.acquire(&lease).await, Ok(Acquired::Granted { .. })));
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct FaultStore<S> {
+    inner: Arc<S>,
+    faults: Faults,
+}
+
+impl<S> Clone for FaultStore<S> {
+    fn clone(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), faults: self.faults.clone() }
+    }
+}
+
+impl<S: Store> FaultStore<S> {
+    /// Wraps `inner`, with an empty script.
+    #[must_use]
+    pub fn new(inner: S) -> Self {
+        Self { inner: Arc::new(inner), faults: Faults::default() }
+    }
+
+    /// The script. It is shared, so a fault that is added to it takes effect at once.
+    #[must_use]
+    pub fn faults(&self) -> Faults {
+        self.faults.clone()
+    }
+
+    /// The wrapped store, without faults.
+    #[must_use]
+    pub fn inner(&self) -> &S {
+        &self.inner
+    }
+
+    /// Sends one request, with the fault that the script has for it.
+    async fn send<T, W>(
+        &self,
+        verb: Verb,
+        request: impl Fn(Arc<S>) -> W + Send + Sync + 'static,
+    ) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, StoreError>> + Send,
+    {
+        let fault = self.faults.take(verb);
+        let (inner, faults) = (Arc::clone(&self.inner), self.faults.clone());
+        let sent = tokio::spawn(async move {
+            match fault {
+                None => request(inner).await,
+                Some(Fault::LateRequest(delay)) => {
+                    tokio::time::sleep(delay).await;
+                    let answer = request(inner).await;
+                    faults.arrive();
+                    answer
+                }
+                Some(Fault::LateAnswer(delay)) => {
+                    let answer = request(inner).await;
+                    tokio::time::sleep(delay).await;
+                    answer
+                }
+                Some(Fault::Repeat(delay)) => {
+                    let answer = request(Arc::clone(&inner)).await;
+                    tokio::spawn(async move {
+                        tokio::time::sleep(delay).await;
+                        request(inner).await
+                    });
+                    answer
+                }
+                Some(Fault::LoseAnswer) => {
+                    request(inner).await?;
+                    Err(StoreError::unknown("the answer was lost"))
+                }
+                Some(Fault::LoseRequest) => Err(StoreError::unknown("the request was lost")),
+                Some(Fault::Refuse) => Err(StoreError::refused("the script refuses it")),
+                Some(Fault::Hang) => std::future::pending().await,
+            }
+        });
+        sent.await.map_err(StoreError::unknown)?
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl<S: Store> Store for FaultStore<S> {
+    fn name(&self) -> &'static str {
+        self.inner.name()
+    }
+
+    fn default_prefix(&self) -> &'static str {
+        self.inner.default_prefix()
+    }
+
+    fn ttl_range(&self) -> TtlRange {
+        self.inner.ttl_range()
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        !self.faults.hides(feature) && self.inner.supports(feature)
+    }
+
+    fn offsets_windows(&self) -> bool {
+        self.inner.offsets_windows()
+    }
+
+    fn retention(&self) -> Duration {
+        self.inner.retention()
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        let lease = lease.clone();
+        self.send(Verb::Acquire, move |inner| {
+            let lease = lease.clone();
+            async move { inner.acquire(&lease).await }
+        })
+        .await
+    }
+
+    async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
+        // A store without a queue still learns of the waiters.
+        if self.inner.supports(Feature::Queue) && !self.supports(Feature::Queue) {
+            return self.acquire(lease).await;
+        }
+        let lease = lease.clone();
+        self.send(Verb::Acquire, move |inner| {
+            let lease = lease.clone();
+            async move { inner.join(&lease, waiting).await }
+        })
+        .await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        let lease = lease.clone();
+        self.send(Verb::Renew, move |inner| {
+            let lease = lease.clone();
+            async move { inner.renew(&lease).await }
+        })
+        .await
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        let lease = lease.clone();
+        self.send(Verb::Release, move |inner| {
+            let lease = lease.clone();
+            async move { inner.release(&lease, keep).await }
+        })
+        .await
+    }
+
+    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+        if !self.supports(Feature::AtomicMany) {
+            return acquire_one_by_one(self, leases).await;
+        }
+        let leases: Arc<[Lease]> = leases.into();
+        self.send(Verb::Acquire, move |inner| {
+            let leases = Arc::clone(&leases);
+            async move { inner.acquire_many(&leases).await }
+        })
+        .await
+    }
+
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        if !self.supports(Feature::AtomicMany) {
+            return release_one_by_one(self, leases, keep).await;
+        }
+        let leases: Arc<[Lease]> = leases.into();
+        self.send(Verb::Release, move |inner| {
+            let leases = Arc::clone(&leases);
+            async move { inner.release_many(&leases, keep).await }
+        })
+        .await
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        let key: Arc<str> = key.into();
+        self.send(Verb::Inspect, move |inner| {
+            let key = Arc::clone(&key);
+            async move { inner.inspect(&key).await }
+        })
+        .await
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        let (prefix, after): (Arc<str>, Option<Arc<str>>) = (prefix.into(), after.map(Arc::from));
+        self.send(Verb::List, move |inner| {
+            let (prefix, after) = (Arc::clone(&prefix), after.clone());
+            async move { inner.list(&prefix, after.as_deref(), limit).await }
+        })
+        .await
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        let key: Arc<str> = key.into();
+        self.send(Verb::ForceRelease, move |inner| {
+            let key = Arc::clone(&key);
+            async move { inner.force_release(&key, token).await }
+        })
+        .await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        let key: Arc<str> = key.into();
+        self.send(Verb::Reopen, move |inner| {
+            let key = Arc::clone(&key);
+            async move { inner.reopen(&key, token).await }
+        })
+        .await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        self.send(Verb::Collect, move |inner| async move { inner.collect(retention, limit).await }).await
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        if self.faults.hides(Feature::Watch) { None } else { self.inner.watch() }
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        self.send(Verb::Audit, |inner| async move { inner.audit().await }).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

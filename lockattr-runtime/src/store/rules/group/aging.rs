@@ -1,0 +1,67 @@
+//! Corrects a group's times on stores without a clock, where the record's time falls behind real time.
+//!
+//! Invariant: the wall clock ends only minimum holds, never a holder's lease.
+
+use std::time::Duration;
+
+use super::{Group, Member};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::time::Moment;
+
+impl Member {
+    /// When its expiry was last set.
+    fn renewed(&self) -> Moment {
+        self.expires - self.ttl
+    }
+
+    /// When its minimum hold ends by the wall clock. A token is at least the wall time of its grant in microseconds.
+    fn hold_end(&self) -> Duration {
+        Duration::from_micros(self.token).saturating_add(self.expires.since(self.granted))
+    }
+}
+
+/// The members that have not released the key, including those whose lease has expired.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holders {
+    pub(crate) shortest_ttl: Duration,
+    pub(crate) oldest_renewal: Moment,
+}
+
+/// `None` unless a group with at least one holder has the record.
+pub(crate) fn holders(entry: &Entry, now: Moment) -> Option<Holders> {
+    let group = Group::of(entry, now)?;
+    let shortest_ttl = group.holders().map(|member| member.ttl).min()?;
+    let oldest_renewal = group.holders().map(Member::renewed).min()?;
+    Some(Holders { shortest_ttl, oldest_renewal })
+}
+
+/// Removes the minimum holds that are over by the wall clock. Returns whether holders remain and the record now expires
+/// earlier.
+pub(crate) fn end_holds(entry: &mut Entry, at: Reading) -> bool {
+    let Some(mut group) = Group::of(entry, at.now) else { return false };
+    let is_overdue = |member: &Member| {
+        member.owner.is_none()
+            && member.expires > at.now
+            && member.hold_end().min(entry.idle_since) <= at.wall
+    };
+    if !group.members.iter().any(is_overdue) {
+        return false;
+    }
+    group.members.retain(|member| !is_overdue(member));
+    let (has_holders, expires) = (group.holders().next().is_some(), entry.expires);
+    group.save(entry, at);
+    has_holders && entry.expires < expires
+}
+
+/// Moves the record's time from `now` to `to`. Only members last renewed before `cutoff` age; the others keep the time that
+/// they have left.
+pub(crate) fn advance(entry: &mut Entry, now: Moment, to: Reading, cutoff: Moment) {
+    let Some(mut group) = Group::of(entry, now) else { return };
+    let lag = now.until(to.now);
+    for member in group.members.iter_mut().filter(|member| member.renewed() >= cutoff) {
+        (member.expires, member.granted) = (member.expires + lag, member.granted + lag);
+    }
+    group.turn = group.turn + lag;
+    group.save(entry, to);
+}

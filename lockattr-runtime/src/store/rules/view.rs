@@ -1,0 +1,28 @@
+//! The public view of a record, for `inspect` and `list`.
+
+use std::sync::Arc;
+
+use super::entry::Entry;
+use super::group;
+use crate::lease::{FencingToken, Record, RecordState};
+use crate::time::Moment;
+
+impl Entry {
+    pub(crate) fn state(&self, now: Moment) -> RecordState {
+        let remaining = self.remaining(now);
+        if remaining.is_zero() {
+            RecordState::Free
+        } else if let Some(state) = group::state(self, now) {
+            state
+        } else if self.owner.is_some() {
+            RecordState::Held { remaining, age: now.since(self.granted), holder: Arc::clone(&self.holder) }
+        } else {
+            RecordState::Kept { remaining }
+        }
+    }
+
+    /// The record as people see it.
+    pub(crate) fn shown(&self, key: Arc<str>, now: Moment) -> Record {
+        Record::new(key, FencingToken::new(self.token), self.state(now))
+    }
+}

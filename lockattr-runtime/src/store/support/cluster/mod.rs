@@ -1,0 +1,119 @@
+//! What the stores on clusters share: a URL with several hosts, and requests that the keeper sends.
+//!
+//! Invariant: no part of a URL is repeated anywhere, since any may be the password.
+
+pub(crate) mod queues;
+
+use std::future::Future;
+
+use super::url::decoded;
+use crate::error::StoreError;
+use crate::rt::fork::Process;
+use crate::rt::keeper::Keeper;
+
+/// What an audit finds where one server more or less decides.
+pub(crate) const FEW_MEMBERS: &str = "the cluster has fewer than three members: nobody gets a lock while one is down, and the \
+                                      locks are lost with its disk if it is the only one";
+
+/// What the URL of a cluster says, without its `%` codes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Address {
+    /// Each with its port.
+    pub(crate) hosts: Vec<String>,
+    /// The name and the password.
+    pub(crate) user: Option<(String, String)>,
+    /// Where the keys are, if the URL says it.
+    pub(crate) directory: Option<String>,
+    pub(crate) parameters: Vec<(String, String)>,
+}
+
+impl Address {
+    /// Reads `scheme://user:password@host1:1,host2/directory?name=value`. Hosts without a port get `port`.
+    pub(crate) fn read(url: &str, port: &str) -> Option<Self> {
+        let (_, rest) = url.split_once("://")?;
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (servers, directory) = place.split_once('/').unwrap_or((place, ""));
+        // A `/` in the password may have cut it.
+        if directory.contains('@') {
+            return None;
+        }
+        let (user, hosts) = match servers.rsplit_once('@') {
+            Some((user, hosts)) => (Some(pair(user.split_once(':')?)?), hosts),
+            None => (None, servers),
+        };
+        let has_directory = !directory.trim_matches('/').is_empty();
+        let parameters = query.split('&').filter(|pair| !pair.is_empty());
+        Some(Self {
+            hosts: hosts.split(',').map(|host| with_port(host, port)).collect::<Option<_>>()?,
+            user,
+            directory: if has_directory { Some(decoded(directory)?) } else { None },
+            parameters: parameters.map(|part| pair(part.split_once('=')?)).collect::<Option<_>>()?,
+        })
+    }
+}
+
+fn pair((name, value): (&str, &str)) -> Option<(String, String)> {
+    Some((decoded(name)?, decoded(value)?))
+}
+
+/// `None` if this is not a host, alone or with a port.
+fn with_port(host: &str, port: &str) -> Option<String> {
+    let (name, port) = match host.rsplit_once(':') {
+        Some((name, port)) if !port.ends_with(']') => (name, port),
+        _ => (host, port),
+    };
+    let is_address = name.starts_with('[') && name.ends_with(']');
+    let is_name =
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    (port.parse::<u16>().is_ok() && (is_address || is_name)).then(|| format!("{name}:{port}"))
+}
+
+fn check_process(opened_in: &Process) -> Result<(), StoreError> {
+    if opened_in.is_forked() {
+        return Err(StoreError::refused(
+            "this process was forked after the store was opened; open it again in the child",
+        ));
+    }
+    Ok(())
+}
+
+/// Has the keeper do `work`, which goes on to its end even if the caller has stopped waiting.
+pub(crate) async fn run<T: Send + 'static>(
+    opened_in: &Process,
+    work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+) -> Result<T, StoreError> {
+    check_process(opened_in)?;
+    let keeper = Keeper::get().map_err(StoreError::refused)?;
+    keeper.spawn(Box::pin(work)).await.map_err(|_| keeper_ended())?
+}
+
+fn keeper_ended() -> StoreError {
+    StoreError::unknown("the thread that talks to the store has ended")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_read_with_its_codes() {
+        let read = |url| Address::read(url, "7").unwrap();
+        let address = read("x://ann:p%40ss@one:7000,two,[::1],[::2]:9/app/locks?ca=%2Fetc%2Fca.pem&b=c");
+        assert_eq!(address.hosts, ["one:7000", "two:7", "[::1]:7", "[::2]:9"]);
+        assert_eq!(address.user, Some(("ann".to_owned(), "p@ss".to_owned())));
+        assert_eq!(address.directory.as_deref(), Some("app/locks"));
+        assert_eq!(address.parameters[0], ("ca".to_owned(), "/etc/ca.pem".to_owned()));
+        let only_host = Address { hosts: vec!["one:7".to_owned()], ..Address::default() };
+        assert_eq!((read("x://one"), read("x://one/?")), (Address { ..only_host }, read("x://one//")));
+    }
+
+    #[test]
+    fn a_damaged_url_is_not_read() {
+        for url in [
+            "x:one", "x://", "x://ann@one", "x://a:b@c:port", "x://a:b%@one", "x://one,,two", "x://one?a",
+            "x://a:20/b@one", "x://a:b@c/d@one",
+        ] {
+            assert_eq!(Address::read(url, "7"), None, "{url}");
+        }
+    }
+}

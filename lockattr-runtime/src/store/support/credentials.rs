@@ -1,0 +1,136 @@
+//! User and password that a store asks the application for, at each new connection or when the server refuses those before.
+//! So they may change while the program runs.
+//!
+//! Invariant: no debug output shows them.
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::rt::future::Boxed;
+
+/// How long the application's function may take.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// User and password for a new connection.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// use lockattr::store::Credentials;
+///
+/// let both = Credentials::new("ann", "secret");
+/// // The user is the one in the URL.
+/// let token = Credentials::password("secret");
+/// assert!(!format!("{both:?} {token:?}").contains("secret"));
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    user: Option<String>,
+    password: String,
+}
+
+impl Credentials {
+    /// A user and a password.
+    #[must_use]
+    pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
+        Self { user: Some(user.into()), password: password.into() }
+    }
+
+    /// A password or a token for the user that the URL or the options name.
+    #[must_use]
+    pub fn password(password: impl Into<String>) -> Self {
+        Self { user: None, password: password.into() }
+    }
+
+    pub(crate) fn parts(&self) -> (Option<&str>, &str) {
+        (self.user.as_deref(), &self.password)
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credentials")
+    }
+}
+
+/// The application's function that gives them.
+#[derive(Clone)]
+pub(crate) struct Giver(Arc<dyn Fn() -> Boxed<'static, Result<Credentials, String>> + Send + Sync>);
+
+// What the application's function leaves behind when it panics is its own affair: options that have one may be kept across
+// `catch_unwind`, like all others.
+impl UnwindSafe for Giver {}
+impl RefUnwindSafe for Giver {}
+
+impl Giver {
+    pub(crate) fn new<F, W, E>(give: F) -> Self
+    where
+        F: Fn() -> W + Send + Sync + 'static,
+        W: Future<Output = Result<Credentials, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        Self(Arc::new(move || {
+            let given = give();
+            Box::pin(async move { given.await.map_err(|error| error.to_string()) })
+        }))
+    }
+
+    /// An error says why there are none.
+    pub(crate) async fn ask(&self) -> Result<Credentials, String> {
+        let mut asked = None;
+        // A panic would end the task that connects, and nobody would learn why.
+        let answer = poll_fn(|cx| {
+            let poll = || asked.get_or_insert_with(|| (self.0)()).as_mut().poll(cx);
+            catch_unwind(AssertUnwindSafe(poll))
+                .map_or_else(|panic| Poll::Ready(Err(panic)), |poll| poll.map(Ok))
+        });
+        match timeout(PATIENCE, answer).await {
+            Ok(Ok(Ok(credentials))) => Ok(credentials),
+            Ok(Ok(Err(why))) => {
+                Err(format!("the program has no user and password for a new connection: {why}"))
+            }
+            Ok(Err(_)) => Err("the program's function that gives user and password has panicked".to_owned()),
+            Err(_) => Err(
+                "the program's function that gives user and password has not answered within five seconds"
+                    .to_owned(),
+            ),
+        }
+    }
+}
+
+impl fmt::Debug for Giver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Giver")
+    }
+}
+
+#[cfg(all(test, feature = "mongodb"))]
+mod tests {
+    use std::future::Ready;
+
+    use super::*;
+    use crate::error::LockError;
+    use crate::store::MongoDbOptions;
+
+    #[tokio::test]
+    async fn a_function_that_panics_is_the_reason_for_a_refusal() {
+        async fn later() -> Result<Credentials, String> {
+            panic!("the vault is gone")
+        }
+        fn at_once() -> Ready<Result<Credentials, String>> {
+            panic!("the vault is gone")
+        }
+        for options in [MongoDbOptions::new().credentials(later), MongoDbOptions::new().credentials(at_once)]
+        {
+            // Nothing listens there.
+            let error = options.connect("mongodb://127.0.0.1:1/app").await.unwrap_err();
+            assert!(error.to_string().contains("user and password has panicked"), "{error}");
+            assert!(matches!(error, LockError::Store { source, .. } if !source.is_unknown()));
+        }
+    }
+}

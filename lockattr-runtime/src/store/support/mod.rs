@@ -1,0 +1,34 @@
+//! Plumbing that backends share: URLs, credentials, request queues, notifications and the SQL pool.
+
+pub(crate) mod broadcast;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod cluster;
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(crate) mod credentials;
+#[cfg(any(
+    feature = "etcd",
+    feature = "mongodb",
+    feature = "postgres",
+    feature = "sqlite",
+    feature = "zookeeper"
+))]
+pub(crate) mod listener;
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
+pub(crate) mod priority;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) mod sql;
+#[cfg_attr(
+    not(any(feature = "mysql", feature = "postgres")),
+    allow(dead_code, reason = "each store uses its part")
+)]
+pub(crate) mod task;
+#[cfg(any(
+    feature = "etcd",
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "postgres",
+    feature = "redis",
+    feature = "sqlite",
+    feature = "zookeeper"
+))]
+pub(crate) mod url;

@@ -1,0 +1,25 @@
+//! What the stores on SQL servers share: the name of the table, the connections, and records as rows.
+//!
+//! Each store has its own statements, because the dialects differ where it matters. The statements go out as
+//! text in one message, and leave nothing on the connection: no prepared statement, no setting, no open
+//! transaction. So a proxy that gives each transaction another connection of the server cannot mix them up.
+//! Settings that a dialect needs for a session are made when the connection is opened.
+//!
+//! Invariant: a user's text appears in a statement only as hexadecimal digits.
+
+mod commits;
+mod login;
+mod pool;
+mod rows;
+mod table;
+
+pub(crate) use self::login::{Login, Settings};
+pub(crate) use self::pool::{Connections, Failed, Server};
+pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
+pub(crate) use self::table::Table;
+pub(crate) use super::priority::Urgency;
+#[cfg(feature = "postgres")]
+pub(crate) use super::url::ignored;
+pub(crate) use super::url::{
+    Driver, Other, Place, check_places, host_is_missing, parameters, read_by, unknown,
+};

@@ -1,0 +1,247 @@
+//! The open connections of a store, and the requests that wait for one because the server makes no new ones.
+//!
+//! Invariant: while a request waits, no connection is idle and at least one is in use.
+
+use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::time::Moment;
+
+/// An idle connection is used again within this time. Load balancers drop idle connections after some minutes, Azure's
+/// after four, and say nothing: the next request would wait in vain for its answer.
+const LONGEST_IDLE: Duration = Duration::from_secs(120);
+
+pub(crate) struct Open<C>(Arc<Mutex<State<C>>>);
+
+struct State<C> {
+    /// Each with the time of its last use, the latest at the end.
+    idle: Vec<(C, Moment)>,
+    in_use: usize,
+    /// Those that a held lock depends on. They go first.
+    urgent: Waiting<C>,
+    others: Waiting<C>,
+}
+
+type Waiting<C> = VecDeque<oneshot::Sender<InUse<C>>>;
+
+/// A connection that a request uses. Dropping this closes the connection.
+pub(crate) struct InUse<C> {
+    open: Open<C>,
+    connection: Option<C>,
+}
+
+/// Why a request gets no connection of the store.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NotOpen {
+    /// None is in use, so none will be given back.
+    None,
+    /// One was closed, so the server may have room for a new one.
+    Closed,
+}
+
+impl<C> Open<C> {
+    /// An idle connection, if there is one.
+    pub(crate) fn idle(&self) -> Option<InUse<C>> {
+        let (old, connection) = {
+            let mut state = self.state();
+            let now = Moment::now();
+            let old = state.idle.partition_point(|(_, used)| now.since(*used) >= LONGEST_IDLE);
+            (state.idle.drain(..old).collect::<Vec<_>>(), state.take_idle())
+        };
+        drop(old);
+        Some(self.using(connection?))
+    }
+
+    /// Adds a new connection, for the request that has made it.
+    pub(crate) fn add(&self, connection: C) -> InUse<C> {
+        self.state().in_use += 1;
+        self.using(connection)
+    }
+
+    /// Waits for a connection that another request gives back.
+    pub(crate) async fn next(&self, is_urgent: bool) -> Result<InUse<C>, NotOpen> {
+        let given = {
+            let mut state = self.state();
+            if let Some(connection) = state.take_idle() {
+                drop(state);
+                return Ok(self.using(connection));
+            }
+            if state.in_use == 0 {
+                return Err(NotOpen::None);
+            }
+            let (give, given) = oneshot::channel();
+            let line = if is_urgent { &mut state.urgent } else { &mut state.others };
+            line.push_back(give);
+            given
+        };
+        given.await.map_err(|_| NotOpen::Closed)
+    }
+
+    /// Closes the idle connections.
+    pub(crate) fn clear(&self) {
+        let idle = std::mem::take(&mut self.state().idle);
+        drop(idle);
+    }
+
+    /// Never closes the connections, for a process that was forked and does not own them. The mutex may be locked for
+    /// ever there.
+    pub(crate) fn forget(&self) {
+        std::mem::forget(self.clone());
+    }
+
+    fn using(&self, connection: C) -> InUse<C> {
+        InUse { open: self.clone(), connection: Some(connection) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<C>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<C> State<C> {
+    fn take_idle(&mut self) -> Option<C> {
+        let (connection, _) = self.idle.pop()?;
+        self.in_use += 1;
+        Some(connection)
+    }
+
+    /// The next request that still waits.
+    fn next(&mut self) -> Option<oneshot::Sender<InUse<C>>> {
+        let Self { urgent, others, .. } = self;
+        std::iter::from_fn(|| urgent.pop_front().or_else(|| others.pop_front()))
+            .find(|next| !next.is_closed())
+    }
+}
+
+impl<C> InUse<C> {
+    /// Gives the connection to the next request that waits, or leaves it idle.
+    pub(crate) fn give_back(mut self) {
+        let open = self.open.clone();
+        loop {
+            let mut state = open.state();
+            let Some(next) = state.next() else {
+                state.in_use -= 1;
+                state.idle.extend(self.connection.take().map(|connection| (connection, Moment::now())));
+                return;
+            };
+            drop(state);
+            // It comes back if the request has gone in the meantime.
+            let Err(back) = next.send(self) else { return };
+            self = back;
+        }
+    }
+}
+
+impl<C> Deref for InUse<C> {
+    type Target = C;
+
+    fn deref(&self) -> &C {
+        self.connection.as_ref().expect("only `give_back` and `drop` take it out")
+    }
+}
+
+impl<C> DerefMut for InUse<C> {
+    fn deref_mut(&mut self) -> &mut C {
+        self.connection.as_mut().expect("only `give_back` and `drop` take it out")
+    }
+}
+
+impl<C> Drop for InUse<C> {
+    fn drop(&mut self) {
+        let Some(connection) = self.connection.take() else { return };
+        drop(connection);
+        let mut state = self.open.state();
+        state.in_use -= 1;
+        // One request can try to connect in its place. If no connection is left in use, nobody can wait for one.
+        let most = if state.in_use == 0 { usize::MAX } else { 1 };
+        let told: Vec<_> = std::iter::from_fn(|| state.next()).take(most).collect();
+        drop(state);
+        drop(told);
+    }
+}
+
+impl<C> Clone for Open<C> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<C> Default for Open<C> {
+    fn default() -> Self {
+        let (urgent, others) = (VecDeque::new(), VecDeque::new());
+        Self(Arc::new(Mutex::new(State { idle: Vec::new(), in_use: 0, urgent, others })))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    fn poll<F: Future>(waiting: std::pin::Pin<&mut F>) -> Option<F::Output> {
+        match waiting.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(done) => Some(done),
+            Poll::Pending => None,
+        }
+    }
+
+    #[test]
+    fn a_connection_goes_to_the_most_urgent_request_that_still_waits() {
+        let open = Open::default();
+        assert!(open.idle().is_none());
+        let first = open.add(7);
+        let (mut other, mut urgent) = (pin!(open.next(false)), pin!(open.next(true)));
+        assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
+        {
+            let mut gone = Box::pin(open.next(true));
+            assert!(poll(gone.as_mut()).is_none());
+        }
+        first.give_back();
+        assert!(open.idle().is_none() && poll(other.as_mut()).is_none());
+        let Some(Ok(given)) = poll(urgent.as_mut()) else { panic!("it is its turn") };
+        assert_eq!(*given, 7);
+        given.give_back();
+        let Some(Ok(given)) = poll(other.as_mut()) else { panic!("it is its turn") };
+        given.give_back();
+        assert_eq!(open.idle().as_deref(), Some(&7));
+    }
+
+    #[test]
+    fn a_connection_that_was_idle_for_long_is_closed() {
+        let open = Open::default();
+        let (old, new) = (open.add(1), open.add(2));
+        old.give_back();
+        new.give_back();
+        let age = |by: Duration| {
+            let used = &mut open.state().idle[0].1;
+            *used = *used - by;
+        };
+        age(LONGEST_IDLE / 2);
+        assert_eq!((open.idle().as_deref(), open.state().idle.len()), (Some(&2), 1));
+        age(LONGEST_IDLE / 2);
+        assert!(open.idle().is_none() && open.state().idle.is_empty());
+    }
+
+    #[test]
+    fn a_request_waits_only_while_a_connection_is_in_use() {
+        let open = Open::default();
+        assert_eq!(poll(pin!(open.next(true))).and_then(Result::err), Some(NotOpen::None));
+        let (one, two) = (open.add(1), open.add(2));
+        let mut waiting = [Box::pin(open.next(true)), Box::pin(open.next(true)), Box::pin(open.next(false))];
+        assert!(waiting.iter_mut().all(|waiting| poll(waiting.as_mut()).is_none()));
+        drop(one);
+        let told = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
+        assert_eq!(told, [Some(NotOpen::Closed), None, None]);
+        drop(two);
+        for waiting in &mut waiting[1..] {
+            assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(NotOpen::Closed));
+        }
+        assert_eq!(poll(pin!(open.next(true))).and_then(Result::err), Some(NotOpen::None));
+    }
+}

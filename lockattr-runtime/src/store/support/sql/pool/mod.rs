@@ -1,0 +1,353 @@
+//! The store's own few connections. Their I/O runs on the keeper.
+//!
+//! Invariant: a request that was sent ends even if its caller has gone, and no request waits for ever. One that takes too long
+//! loses its connection.
+
+pub(crate) mod idle;
+
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use sqlx::error::DatabaseError;
+use sqlx::{AssertSqlSafe, Connection as _, Database, Executor};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::idle::{InUse, NotOpen, Open};
+use super::commits::Commits;
+use super::login::{Login, Options};
+use crate::error::StoreError;
+use crate::rt::fork::Process;
+use crate::rt::keeper::Keeper;
+use crate::store::adapter::cas::Lines;
+use crate::store::support::priority::{Acquisitions, Urgency};
+use crate::store::support::task::{self, Pending, unless_cancelled};
+
+/// The most connections that a store uses. As many more may exist that have stopped answering.
+const MOST: usize = 4;
+/// Acquisitions and other requests that can wait use at most this many, and so do releases: thousands of locks may be given
+/// back at once. A renewal waits behind a few of them at most.
+const SHARED: usize = MOST - 1;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection that gives no answer for this long may have lost its server. Then the idle ones have lost it too.
+const SILENCE: Duration = Duration::from_secs(1);
+/// Longer than the core's own five seconds, so the core has gone on by then.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What differs between the servers.
+pub(crate) trait Server: Database + Sized {
+    /// The server's name in errors.
+    const PRODUCT: &'static str;
+    /// The first statements on a new connection.
+    const GREETING: Option<&'static str>;
+    /// Returns a row for each session whose commit has been waiting for five seconds or more.
+    const STUCK_COMMITS: &'static str;
+
+    /// Whether the connection can be used although the server refused the last part of the greeting.
+    fn is_greeted(refusal: &dyn DatabaseError) -> bool;
+
+    /// Changes settings that the store does not want.
+    fn adapt(options: Options<Self>) -> Options<Self>;
+
+    /// Sets the password and, if there is one, the user.
+    fn log_in(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
+
+    /// Explains why no connection could be made.
+    fn of_connecting(error: &sqlx::Error) -> String;
+
+    /// Whether the connection should not be used again after this answer.
+    fn ends(error: &dyn DatabaseError) -> bool;
+}
+
+/// How a request failed.
+#[derive(Debug)]
+pub(crate) enum Failed {
+    /// The request was not sent.
+    Before(String),
+    /// The server or the connection reported an error.
+    Said(sqlx::Error),
+    /// No answer came.
+    Silent,
+}
+
+pub(crate) struct Connections<DB: Server> {
+    login: Login<DB>,
+    open: Open<DB::Connection>,
+    all: Semaphore,
+    shared: Semaphore,
+    ending: Semaphore,
+    silent: Semaphore,
+    pub(crate) groups: Lines,
+    acquiring: Acquisitions,
+    pending: Pending,
+    commits: Commits,
+    process: Process,
+}
+
+impl<DB: Server> Connections<DB>
+where
+    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
+{
+    /// Does not connect yet.
+    pub(crate) fn new(login: Login<DB>) -> Self {
+        Self {
+            login,
+            open: Open::default(),
+            all: Semaphore::new(MOST),
+            shared: Semaphore::new(SHARED),
+            ending: Semaphore::new(SHARED),
+            silent: Semaphore::new(MOST),
+            groups: Lines::default(),
+            acquiring: Acquisitions::default(),
+            pending: Pending::default(),
+            commits: Commits::default(),
+            process: Process::this(),
+        }
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) async fn options(&self) -> Result<Options<DB>, String> {
+        self.login.options().await
+    }
+
+    pub(crate) fn is_forked(&self) -> bool {
+        self.process.is_forked()
+    }
+
+    /// Sends the statements as one message, and returns the rows of all of them.
+    pub(crate) async fn ask(
+        self: &Arc<Self>,
+        urgency: Urgency,
+        text: String,
+    ) -> Result<Vec<DB::Row>, Failed> {
+        if self.is_forked() {
+            return Err(Failed::Before(
+                "this process was forked after the store was opened; open it again in the child".to_owned(),
+            ));
+        }
+        let keeper = Keeper::get().map_err(|error| Failed::Before(error.to_string()))?;
+        let this = Arc::clone(self);
+        let acquiring = self.acquiring.begin(urgency);
+        let answer = async move {
+            let answer = this.answer(urgency, text).await;
+            drop(acquiring);
+            answer
+        };
+        let answer = self
+            .pending
+            .spawn(&keeper, urgency.kind(), answer)
+            .map_err(|why| Failed::Before(why.to_owned()))?;
+        answer.await.unwrap_or(Err(Failed::Silent))
+    }
+
+    async fn answer(&self, urgency: Urgency, text: String) -> Result<Vec<DB::Row>, Failed> {
+        let in_line = match urgency {
+            Urgency::First => None,
+            Urgency::Release(owner) => {
+                self.acquiring.until_ended(owner).await;
+                Some(permit(&self.ending).await?)
+            }
+            Urgency::InLine | Urgency::Acquire(_) => Some(permit(&self.shared).await?),
+        };
+        let permits = (permit(&self.all).await?, in_line);
+        let is_sent = AtomicBool::new(false);
+        let mut request = pin!(self.request(urgency, text, &is_sent));
+        if let Ok(answer) = timeout(SILENCE, &mut request).await {
+            return answer;
+        }
+        // A request that still waits for a new connection says nothing about those that are open.
+        if is_sent.load(Ordering::Relaxed) {
+            self.open.clear();
+        }
+        // From here on this request does not hold up others, unless many connections have stopped answering.
+        let _permits = match self.silent.try_acquire() {
+            Ok(silent) => {
+                drop(permits);
+                (silent, None)
+            }
+            Err(_) => permits,
+        };
+        request.await
+    }
+
+    async fn request(
+        &self,
+        urgency: Urgency,
+        text: String,
+        is_sent: &AtomicBool,
+    ) -> Result<Vec<DB::Row>, Failed> {
+        let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
+        let mut connection = self.connection(is_urgent).await.map_err(Failed::Before)?;
+        is_sent.store(true, Ordering::Relaxed);
+        let rows = async {
+            // Operators can still inspect locks while commits are stuck.
+            if urgency != Urgency::InLine && self.commits.are_stuck::<DB>(&mut connection).await? {
+                return Ok(None);
+            }
+            (&mut *connection).fetch_all(sqlx::raw_sql(AssertSqlSafe(text))).await.map(Some)
+        };
+        match timeout(ANSWER_TIMEOUT, rows).await {
+            Ok(Ok(rows)) => {
+                connection.give_back();
+                rows.ok_or_else(|| {
+                    Failed::Before(format!(
+                        "earlier commits are stuck on the {} server, probably waiting for a synchronous standby; \
+                         restore the standby or remove it from the server's configuration",
+                        DB::PRODUCT
+                    ))
+                })
+            }
+            Ok(Err(error)) => {
+                match error.as_database_error() {
+                    Some(said) if !DB::ends(said) => connection.give_back(),
+                    // Whatever ended this connection has probably ended the others.
+                    _ => self.open.clear(),
+                }
+                Err(Failed::Said(error))
+            }
+            Err(_) => {
+                self.commits.timed_out();
+                self.open.clear();
+                Err(Failed::Silent)
+            }
+        }
+    }
+
+    /// An idle connection or a new one. If the server refuses a new one, the first that another request of this store
+    /// gives back: a server that has no connection left must not keep a lock from being renewed or given back.
+    async fn connection(&self, is_urgent: bool) -> Result<InUse<DB::Connection>, String> {
+        let end = Instant::now() + ANSWER_TIMEOUT;
+        loop {
+            if let Some(idle) = self.open.idle() {
+                return Ok(idle);
+            }
+            let options = self.login.options().await?;
+            let error = match timeout(CONNECT_TIMEOUT, Self::connect(&options)).await {
+                Ok(Ok(connection)) if task::is_cancelled() => {
+                    self.open.add(connection).give_back();
+                    return Err(task::CANCELLED.to_owned());
+                }
+                Ok(Ok(connection)) => return Ok(self.open.add(connection)),
+                Ok(Err(error)) => error,
+                Err(_) => {
+                    return Err(format!(
+                        "the {} server does not answer a new connection within five seconds",
+                        DB::PRODUCT
+                    ));
+                }
+            };
+            let why = DB::of_connecting(&error);
+            match error {
+                sqlx::Error::Database(_) => {}
+                sqlx::Error::Io(_) => {
+                    return Err(format!("the {} server cannot be reached: {why}", DB::PRODUCT));
+                }
+                _ => return Err(why),
+            }
+            match timeout_at(end, self.open.next(is_urgent)).await {
+                Ok(Ok(connection)) if task::is_cancelled() => {
+                    connection.give_back();
+                    return Err(task::CANCELLED.to_owned());
+                }
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(NotOpen::Closed)) => {}
+                Ok(Err(NotOpen::None)) | Err(_) => return Err(why),
+            }
+        }
+    }
+
+    async fn connect(options: &Options<DB>) -> Result<DB::Connection, sqlx::Error> {
+        let mut connection = DB::Connection::connect_with(options).await?;
+        if let Some(greeting) = DB::GREETING
+            && let Err(error) = (&mut connection).execute(greeting).await
+            && !error.as_database_error().is_some_and(DB::is_greeted)
+        {
+            return Err(error);
+        }
+        Ok(connection)
+    }
+}
+
+async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, Failed> {
+    let permit = unless_cancelled(timeout(ANSWER_TIMEOUT, semaphore.acquire())).await;
+    match permit.map_err(|why| Failed::Before(why.to_owned()))? {
+        Ok(Ok(permit)) => Ok(permit),
+        Ok(Err(_)) => Err(Failed::Before("the store is closed".to_owned())),
+        Err(_) => Err(Failed::Before(
+            "earlier requests of this process still wait for the database: something blocks it, or it gets too many \
+             requests"
+                .to_owned(),
+        )),
+    }
+}
+
+impl Failed {
+    /// The server's error, if the server reported one.
+    pub(crate) fn database_error(&self) -> Option<&dyn DatabaseError> {
+        let Self::Said(error) = self else { return None };
+        error.as_database_error()
+    }
+
+    /// Returns the server's error. If the server reported none, fails with what that means for the request.
+    pub(crate) fn said<DB: Server>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
+        let server = format!("the {} server", DB::PRODUCT);
+        Err(match self {
+            Self::Said(sqlx::Error::Database(said)) => return Ok(said),
+            Self::Said(sqlx::Error::Io(_)) => {
+                StoreError::unknown(format!("the connection to {server} broke before its answer came"))
+            }
+            Self::Said(_) => StoreError::unknown(format!("{server}'s answer cannot be read")),
+            Self::Before(why) => StoreError::refused(why),
+            Self::Silent => StoreError::unknown(format!("{server} did not answer within ten seconds")),
+        })
+    }
+}
+
+impl<DB: Server> fmt::Debug for Connections<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The driver's options contain the password.
+        f.debug_struct("Connections").field("server", &DB::PRODUCT).finish_non_exhaustive()
+    }
+}
+
+impl<DB: Server> Drop for Connections<DB> {
+    fn drop(&mut self) {
+        if self.process.is_forked() {
+            // Closing the connections here would end the parent process's sessions.
+            self.open.forget();
+            self.login.forget();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[cfg(feature = "mysql")]
+    use sqlx::mysql::{MySql, MySqlConnectOptions};
+    #[cfg(feature = "postgres")]
+    use sqlx::postgres::{PgConnectOptions, Postgres};
+
+    use super::*;
+    use crate::store::support::sql::Settings;
+
+    fn logs<DB: Server>(options: Options<DB>) -> String
+    where
+        Options<DB>: fmt::Debug,
+    {
+        let login = Login::<DB> { settings: Settings::Own(options), giver: None };
+        let options = format!("{:?}", login.without_giver());
+        options.split_once("log_settings").expect("the driver's options tell").1.to_owned()
+    }
+
+    #[test]
+    fn statements_are_not_logged() {
+        let off = |logs: &str| logs.matches("level: Off").count();
+        #[cfg(feature = "mysql")]
+        assert_eq!(off(&logs::<MySql>(MySqlConnectOptions::new())), 2);
+        #[cfg(feature = "postgres")]
+        assert_eq!(off(&logs::<Postgres>(PgConnectOptions::new())), 2);
+    }
+}

@@ -1,0 +1,95 @@
+//! The name of the table.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The table's name, unless the options set another.
+const DEFAULT: &str = "lockattr_lock";
+/// PostgreSQL's limit. MySQL allows one character more.
+const LONGEST: usize = 63;
+
+/// A table's name, with and without quotes.
+#[derive(Clone, Debug)]
+pub(crate) struct Table {
+    quoted: Box<str>,
+    plain: Box<str>,
+    /// Whether an error has shown how to create it.
+    is_shown: Arc<AtomicBool>,
+}
+
+impl Table {
+    /// The table with this name, which may begin with a schema or a database and a dot.
+    pub(crate) fn new(name: &str, quote: char) -> Result<Self, String> {
+        let parts: Vec<_> = name.split('.').collect();
+        if parts.len() > 2 || !parts.iter().all(|part| is_name(part)) {
+            return Err(format!(
+                "a table's name has at most {LONGEST} letters, digits and underscores, and does not begin with \
+                 a digit; the name of its schema and a dot may come before it, as in `locks.{DEFAULT}`"
+            ));
+        }
+        let quoted: Vec<_> = parts.iter().map(|part| format!("{quote}{part}{quote}")).collect();
+        Ok(Self { quoted: quoted.join(".").into(), plain: name.into(), is_shown: Arc::default() })
+    }
+
+    pub(crate) fn default(quote: char) -> Self {
+        Self {
+            quoted: format!("{quote}{DEFAULT}{quote}").into(),
+            plain: DEFAULT.into(),
+            is_shown: Arc::default(),
+        }
+    }
+
+    /// For a statement.
+    pub(crate) fn quoted(&self) -> &str {
+        &self.quoted
+    }
+
+    /// The end of an error about a missing table: the statement that creates it, but not in each call's error again.
+    pub(crate) fn shown(&self, ddl: impl FnOnce(&Self) -> String) -> String {
+        if self.is_shown.swap(true, Ordering::Relaxed) {
+            "makes it".to_owned()
+        } else {
+            format!("makes it, or this does:\n{}", ddl(self))
+        }
+    }
+
+    /// The end of an error about a user who may not create it. It may be there already, without any rights of this user.
+    pub(crate) fn for_administrator(&self, ddl: impl FnOnce(&Self) -> String) -> String {
+        let name = &self.plain;
+        let rights = "select, insert, update, delete";
+        format!(
+            "have an administrator run `grant {rights} on {name}` for this user, after this:\n{}",
+            ddl(self)
+        )
+    }
+
+    /// The next error about a missing table shows the statement again, because somebody looks for such errors.
+    pub(crate) fn show(&self) {
+        self.is_shown.store(false, Ordering::Relaxed);
+    }
+
+    /// For people.
+    pub(crate) fn plain(&self) -> &str {
+        &self.plain
+    }
+}
+
+fn is_name(part: &str) -> bool {
+    let begins = |c: char| c.is_ascii_alphabetic() || c == '_';
+    part.len() <= LONGEST && part.starts_with(begins) && part.chars().all(|c| begins(c) || c.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_quoted_and_nothing_else_gets_through() {
+        assert_eq!(Table::new("locks.Job_2", '"').unwrap().quoted(), "\"locks\".\"Job_2\"");
+        assert_eq!(Table::default('`').quoted(), "`lockattr_lock`");
+        let long = "x".repeat(LONGEST + 1);
+        for name in ["", ".", "a.", ".a", "a.b.c", "2a", "a b", "a\"b", "a`b", "a;b", "é", &long] {
+            assert!(Table::new(name, '"').is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Parameters that other clients read, and that change nothing for locks: time-outs, numbers of connections, and so on.
+
+use std::borrow::Cow;
+
+use super::{may_be_password, plain, tell_ignored};
+
+/// The URL without the parameters whose plain names `is_idle` knows. A warning names them.
+pub(crate) fn leave_out(url: &str, is_idle: impl Fn(&str) -> bool) -> Cow<'_, str> {
+    let Some((place, rest)) = url.split_once('?') else { return url.into() };
+    let (query, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
+    let is_left_out = |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_idle(&plain(name)));
+    let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_left_out);
+    if ignored.is_empty() || may_be_password(rest) {
+        return url.into();
+    }
+    tell_ignored(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
+    let mark = if kept.is_empty() { "" } else { "?" };
+    format!("{place}{mark}{}{fragment}", kept.join("&")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_changes_nothing_is_left_out() {
+        for (url, left) in [
+            ("x://y", "x://y"),
+            ("x://y?a=b#c", "x://y?a=b#c"),
+            ("x://y?Pool_Size=3#c", "x://y#c"),
+            ("x://y?a=b&poolSize=3&c=d", "x://y?a=b&c=d"),
+            ("x://y?poolsize", "x://y?poolsize"),
+            ("x://u:p?poolsize=3#a@y", "x://u:p?poolsize=3#a@y"),
+            ("x://y?pass=a&poolsize=3", "x://y?pass=a&poolsize=3"),
+        ] {
+            assert_eq!(leave_out(url, |name| name == "poolsize"), left);
+        }
+    }
+}

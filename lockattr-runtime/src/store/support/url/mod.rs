@@ -1,0 +1,193 @@
+//! The parameters of a URL: lockattr's own, the driver's, and those that the driver ignores.
+//!
+//! Invariant: no URL names a server, a database, a table or a protection that is not used. Errors and the log show names
+//! of parameters, and no values.
+
+#[cfg(any(feature = "mongodb", feature = "redis"))]
+mod clients;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod driver;
+
+#[cfg(any(feature = "mongodb", feature = "redis"))]
+pub(crate) use self::clients::leave_out;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) use self::driver::{Driver, Other, host_is_missing, read_by};
+
+/// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
+///
+/// The driver ignores a parameter that it does not know. A misspelt parameter of ours must not be ignored like
+/// that.
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
+pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
+    check_user(url)?;
+    let Some((place, query)) = url.split_once('?') else { return Ok((url.to_owned(), Vec::new())) };
+    let (mut ours, mut others) = (Vec::new(), Vec::new());
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        match pair.split_once('=') {
+            Some((name, value)) if name.to_ascii_lowercase().starts_with("lockattr") => {
+                ours.push((name.to_owned(), value.to_owned()));
+            }
+            Some(_) => others.push(pair),
+            None => return Err("each part of the URL after its `?` is a name, `=` and a value".to_owned()),
+        }
+    }
+    let rest = if others.is_empty() { String::new() } else { format!("?{}", others.join("&")) };
+    Ok((format!("{place}{rest}"), ours))
+}
+
+/// Refuses a URL whose password has a `/` or a `#` that is not encoded. The user would be taken for the host, and the digits
+/// at the password's beginning for the port, which errors show. A database's name may have an `@`, but no `/` or `:` after it.
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(crate) fn check_user(url: &str) -> Result<(), String> {
+    let (_, place) = url.split_once("://").unwrap_or_default();
+    let place = place.split('?').next().unwrap_or_default();
+    let (host, rest) = place.split_at(place.find(['/', '#']).unwrap_or(place.len()));
+    let is_cut = match rest.split_once('@') {
+        Some((before, after)) => before.contains('#') || after.contains(['/', ':']),
+        None => false,
+    };
+    if is_cut && !host.is_empty() && !host.ends_with('@') {
+        return Err(
+            "a name or password in the URL has a `/` or a `#`; write them as `%2F` and `%23`".to_owned()
+        );
+    }
+    Ok(())
+}
+
+/// What a URL names: a word for it, its value as the driver has read it from the URL, and the names that other
+/// programs' URLs have for it, in lower case and without `-` and `_`.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) type Place<'a> = (&'a str, &'a str, &'a [&'a str]);
+
+/// Refuses a parameter that names another place than `used`. The driver ignores it, so the locks are in `used`, and a
+/// process that obeyed it would let a second holder in while older processes run. `reads` are the names that the driver
+/// obeys, and `form` is how the URL is written instead.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: &str) -> Result<(), String> {
+    for (what, value, names) in used {
+        if ignored(url, reads, names).any(|named| named != *value) {
+            return Err(format!(
+                "after its `?` the URL names another {what}, and that was ignored so far: the locks are where the rest \
+                 of the URL says; leave it out to go on with them, and once no older process runs, name the other \
+                 {what} as in {form}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The values of the parameters that have one of `names`, but not exactly as in `reads`.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) fn ignored<'a>(
+    url: &'a str,
+    reads: &'a [&'a str],
+    names: &'a [&'a str],
+) -> impl Iterator<Item = String> + 'a {
+    let query = url.split_once('?').map_or("", |(_, query)| query);
+    let query = query.split('#').next().unwrap_or_default();
+    query.split('&').filter_map(|pair| pair.split_once('=')).filter_map(|(name, value)| {
+        let plain = plain(name);
+        let is_ignored = names.contains(&&*plain) && !reads.contains(&&*name_of(name));
+        is_ignored.then(|| decoded(value).unwrap_or_default())
+    })
+}
+
+/// The error for a parameter that is neither the store's nor the driver's, or for a value that it cannot have.
+pub(crate) fn unknown(takes: &str) -> String {
+    format!("the store does not know a parameter after the URL's `?`, or its value; it takes {takes}")
+}
+
+/// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`
+/// that is not encoded.
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+fn may_be_password(rest: &str) -> bool {
+    rest.contains('@') || rest.to_ascii_lowercase().contains("pass")
+}
+
+/// Logs the names of parameters that are not used, if all of `rest` are parameters.
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
+    let parameters = names.collect::<Vec<_>>().join(", ");
+    if !parameters.is_empty() && !may_be_password(rest) {
+        tracing::warn!(parameters, "these parameters of the store's URL have no effect on locks");
+    }
+}
+
+/// A parameter's name as the drivers read it.
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+fn name_of(name: &str) -> String {
+    decoded(name).unwrap_or_else(|| name.to_owned())
+}
+
+/// A parameter's name in lower case and without `-` and `_`: programs differ in how they write it.
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+fn plain(name: &str) -> String {
+    name_of(name).to_ascii_lowercase().replace(['-', '_'], "")
+}
+
+/// Decodes `%` and two hexadecimal digits. `None` if there are none after a `%`, or if the text is not UTF-8.
+pub(crate) fn decoded(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        bytes.push(
+            u8::from_str_radix(part.get(..2).filter(|hex| hex.bytes().all(|b| b.is_ascii_hexdigit()))?, 16)
+                .ok()?,
+        );
+        bytes.extend_from_slice(&part.as_bytes()[2..]);
+    }
+    String::from_utf8(bytes).ok()
+}
+
+#[cfg(all(test, any(feature = "mysql", feature = "postgres")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_decoded() {
+        assert_eq!(decoded("a%3Fb%23c%25%C3%A9").as_deref(), Some("a?b#c%é"));
+        assert_eq!(decoded("a%+1"), None);
+        assert_eq!(decoded("%FF"), None);
+    }
+
+    #[test]
+    fn only_a_parameter_that_names_another_place_is_refused() {
+        let check = |url: &str| {
+            let used: [Place<'_>; 2] =
+                [("server", "db/1", &["host", "socketpath"]), ("port", "7", &["port"])];
+            check_places(url, &["host"], &used, "`x://host:port`")
+        };
+        for url in
+            ["x://y", "x://y?", "x://y?host=z&other=a", "x://y?port=7&socket-path=db%2F1", "x://y?a=b#port=8"]
+        {
+            assert_eq!(check(url), Ok(()), "{url}");
+        }
+        for url in ["x://y?port=8", "x://y?a=b&Host=db/1&PORT=8", "x://y?Host=z", "x://y?socketPath=%zz"] {
+            let why = check(url).unwrap_err();
+            assert!(why.contains("another") && why.contains("`x://host:port`"), "{url}: {why}");
+        }
+    }
+
+    #[test]
+    fn a_password_that_would_be_taken_for_a_port_is_refused() {
+        for url in [
+            "x://ann:12/34@host/app", "x://ann:12/34@host:5432", "x://ann:12#34@host",
+            "x://ann:12#3/4@host/app?a=b", "x://ann:p@ss/12@host/app",
+        ] {
+            let why = check_user(url).unwrap_err();
+            assert!(why.contains("%2F") && !why.contains("12"), "{url}: {why}");
+        }
+        for url in
+            ["x://host:1/my@app", "x://ann:pw@/run/a@b/c", "x:///run/a@b/c", "x://host/a?b=/c@d/", "x://"]
+        {
+            assert_eq!(check_user(url), Ok(()), "{url}");
+        }
+    }
+
+    #[test]
+    fn a_parameter_of_ours_is_known_however_it_is_written() {
+        let (url, ours) = parameters("x://y?a=b&LOCKATTR_table=c&lockattr_table=d").unwrap();
+        assert_eq!((&*url, ours.len()), ("x://y?a=b", 2));
+        assert!(parameters("x://y?a").is_err());
+    }
+}

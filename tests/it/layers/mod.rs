@@ -1,0 +1,170 @@
+//! Enforces the layers and the file layout that ARCHITECTURE.md describes.
+
+mod imports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use self::imports::{Import, of_runtime, parse, repository, sources};
+
+/// Plain data, which every layer may import. A value module imports only those before it.
+const VALUES: [&str; 6] = ["time", "key", "options", "lease", "fence", "error"];
+
+/// Each layer, and the other layers that it may import. A module belongs to the longest name that contains it.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("rt", &[]),
+    ("store::contract", &["rt"]),
+    ("store::rules", &[]),
+    ("store::adapter", &["rt", "store::contract", "store::rules"]),
+    ("store::support", &["rt", "store::contract", "store::rules", "store::adapter"]),
+    ("store::backend", &["rt", "store::contract", "store::rules", "store::adapter", "store::support"]),
+    ("store::connect", &["rt", "store::contract", "store::backend"]),
+    ("store::fault", &["store::contract"]),
+    ("observe", &["rt", "store::contract"]),
+    ("held", &["rt", "store::contract", "observe"]),
+    ("pin", &["store::contract", "store::backend", "held"]),
+    ("lock::state", &["rt", "held"]),
+    ("lock::engine", &["rt", "store::contract", "observe", "held", "lock::state"]),
+    ("lock::locker", &["rt", "store::contract", "store::connect", "held", "lock::engine"]),
+    ("lock", &["rt", "store::contract", "observe", "held", "lock::state", "lock::engine", "lock::locker"]),
+    ("registry", &["rt", "lock"]),
+    ("macro_support", &["held", "lock", "registry"]),
+];
+
+/// Besides those of each layer, the children of these modules must not form a cycle.
+const ACYCLIC: &[&str] = &[];
+
+/// The modules that a backend with a driver may have.
+const SKELETON: &[&str] = &[
+    "mod", "options", "url", "connection", "records", "codec", "queries", "error", "audit", "watch", "pin",
+    "tests",
+];
+
+fn layer(path: &str) -> Option<&'static str> {
+    let names = VALUES.into_iter().chain(LAYERS.iter().map(|(name, _)| *name));
+    names.filter(|name| path == *name || child(name, path).is_some()).max_by_key(|name| name.len())
+}
+
+/// The direct child of `parent` that contains `path`.
+fn child<'a>(parent: &str, path: &'a str) -> Option<&'a str> {
+    path.strip_prefix(parent)?.strip_prefix("::")?.split("::").next()
+}
+
+fn is_allowed(import: &Import) -> bool {
+    let (Some(from), Some(to)) = (layer(&import.from), layer(&import.to)) else { return false };
+    if from == to {
+        return child("store::backend", &import.from) == child("store::backend", &import.to);
+    }
+    VALUES.iter().take_while(|value| **value != from).any(|value| *value == to)
+        || LAYERS.iter().any(|(name, allowed)| *name == from && allowed.contains(&to))
+}
+
+/// The imports between children of `parent` that form cycles.
+fn cycles<'a>(parent: &str, imports: &'a [Import]) -> BTreeSet<(&'a str, &'a str)> {
+    let edges =
+        imports.iter().filter_map(|import| child(parent, &import.from).zip(child(parent, &import.to)));
+    let mut edges: BTreeSet<_> = edges.filter(|(from, to)| from != to).collect();
+    loop {
+        let (importers, imported): (BTreeSet<&str>, BTreeSet<&str>) = edges.iter().copied().unzip();
+        if importers == imported {
+            return edges;
+        }
+        edges.retain(|(from, to)| imported.contains(from) && importers.contains(to));
+    }
+}
+
+#[test]
+fn each_layer_imports_only_what_it_may() {
+    let forbidden: Vec<Import> = of_runtime().into_iter().filter(|import| !is_allowed(import)).collect();
+    assert!(forbidden.is_empty(), "{forbidden:?}");
+}
+
+#[test]
+fn every_allowed_import_is_used() {
+    let used: BTreeSet<_> =
+        of_runtime().iter().filter_map(|import| layer(&import.from).zip(layer(&import.to))).collect();
+    let allowed = LAYERS.iter().flat_map(|(from, allowed)| allowed.iter().map(|to| (*from, *to)));
+    assert_eq!(allowed.filter(|pair| !used.contains(pair)).collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn the_modules_of_a_layer_form_no_cycle() {
+    let imports = of_runtime();
+    let mut found = BTreeMap::new();
+    for parent in LAYERS.iter().map(|(name, _)| name).chain(ACYCLIC) {
+        found.insert(parent, cycles(parent, &imports));
+    }
+    for parent in ACYCLIC {
+        assert!(imports.iter().any(|import| child(parent, &import.from).is_some()), "there is no {parent}");
+    }
+    found.retain(|_, edges| !edges.is_empty());
+    assert!(found.is_empty(), "{found:?}");
+}
+
+#[test]
+fn backends_share_one_skeleton() {
+    let entries = |path: &Path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+    let backends = entries(&repository().join("lockattr-runtime/src/store/backend"));
+    let modules = backends
+        .filter(|path| path.is_dir() && !path.ends_with("quorum") && !path.ends_with("redis"))
+        .flat_map(|path| entries(&path));
+    let (known, stray): (Vec<_>, Vec<_>) =
+        modules.partition(|path| SKELETON.contains(&path.file_stem().unwrap().to_str().unwrap()));
+    assert!(!known.is_empty() && stray.is_empty(), "{stray:?}");
+}
+
+#[test]
+fn a_module_with_children_is_a_mod_rs() {
+    for directory in
+        ["lockattr-runtime/src", "lockattr-macros/src", "lockattr-cli", "tests/it", "tests/torture"]
+    {
+        for file in sources(&repository().join(directory)) {
+            assert!(!file.with_extension("").is_dir(), "{} has a directory beside it", file.display());
+        }
+    }
+}
+
+#[test]
+fn the_macros_use_no_other_crate_of_ours() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("lockattr-macros");
+    let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("the manifest");
+    let (_, dependencies) = manifest.split_once("[dependencies]").expect("dependencies");
+    assert!(!dependencies.contains("lockattr"), "{dependencies}");
+    assert!(!manifest.contains("[features]"), "the macros have no features");
+    for file in sources(&root.join("src")) {
+        let text = fs::read_to_string(&file).expect("a source file");
+        for line in text.lines().filter(|line| line.trim_start().starts_with("use ")) {
+            assert!(!line.contains("lockattr"), "{}: {line}", file.display());
+        }
+    }
+}
+
+#[test]
+fn a_forbidden_import_is_found() {
+    for (module, text, expected) in [
+        ("store::rules::ops", "use crate::{lease::Lease, lock::Locker, time::{Moment}, registry};", 2),
+        ("store::rules::ops", "use super::super::support::url;", 1),
+        ("store::rules::ops", "mod inner {\n    use super::super::entry;\n}", 0),
+        ("store::backend::mysql", "use super::postgres::PostgresStore;", 1),
+        ("store::backend::mysql::url", "use super::options::MySqlOptions;", 0),
+        ("store::adapter::cas", "use crate::store::Store;", 1),
+        ("store::connect", "    crate::registry::installed()", 1),
+        ("lock::guard", "use crate::store::connect::connect;", 1),
+        ("lock::state::table", "use crate::lock::engine::shared::Shared;", 1),
+        ("lease", "use crate::error::StoreError;", 1),
+        ("newcomer", "use crate::lease::Lease;", 1),
+        ("rt", "/// See [`crate::lock::Locker`].\nmod tests {\n    use crate::lock::Locker;\n}", 0),
+    ] {
+        let forbidden = parse(module, text).iter().filter(|import| !is_allowed(import)).count();
+        assert_eq!(forbidden, expected, "{module}: {text}");
+    }
+}
+
+#[test]
+fn a_cycle_is_found() {
+    let mut imports = parse("lock::a", "use super::{b::B, c::C};");
+    assert!(cycles("lock", &imports).is_empty());
+    imports.extend(parse("lock::b::inner", "use crate::lock::a::A;"));
+    assert_eq!(cycles("lock", &imports), [("a", "b"), ("b", "a")].into());
+}

@@ -1,0 +1,95 @@
+//! etcd servers that omit parts of a response, stall, or extend their leases.
+
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::etcd_client::Client;
+use lockattr::lease::{Acquired, Lease, Owner, RecordState};
+use lockattr::store::{EtcdStore, Store};
+
+use super::proxy::{Omit, Proxy};
+use crate::servers::{Server, etcd::Etcd};
+use crate::stores::common::{TTL, take, why};
+use crate::stores::{clusters, self_test};
+
+fn lease() -> Lease {
+    Lease::new("job", Owner::random(), TTL)
+}
+
+fn start(omit: Omit) -> (Server, Proxy) {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let proxy = Proxy::start(server.place.address(), omit);
+    (server, proxy)
+}
+
+async fn connect(proxy: &Proxy) -> EtcdStore {
+    EtcdStore::connect(&proxy.url).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_held_key_is_refused_when_reads_omit_the_lease() {
+    for omit in [Omit::LeasesOfKeysOnlyReads, Omit::Leases] {
+        let (_server, proxy) = start(omit);
+        let (held, other) = (lease(), connect(&proxy).await);
+        take(&connect(&proxy).await, &held).await;
+        let second = other.acquire(&lease()).await.unwrap();
+        assert!(matches!(second, Acquired::Taken { .. }), "{omit:?}: {second:?}");
+        assert!(matches!(other.inspect("job").await.unwrap().unwrap().state, RecordState::Held { .. }));
+        assert_eq!(other.list("", None, 10).await.unwrap().len(), 1);
+        other.release(&held, None).await.unwrap();
+        take(&other, &lease()).await;
+    }
+}
+
+#[tokio::test]
+async fn the_self_test_catches_a_server_on_which_held_keys_look_free() {
+    let run = async |omit| {
+        let (_server, proxy) = start(omit);
+        let (first, second) = (Locker::new(connect(&proxy).await), Locker::new(connect(&proxy).await));
+        first.self_test(&second).await.unwrap()
+    };
+    self_test::assert_fails(&run(Omit::Markers).await, "exclusion failed");
+    let report = run(Omit::LeasesOfKeysOnlyReads).await;
+    assert!(report.passed(), "{report}");
+}
+
+#[tokio::test]
+async fn a_held_record_without_its_value_is_an_error() {
+    let (_server, proxy) = start(Omit::Values);
+    take(&connect(&proxy).await, &lease()).await;
+    let error = connect(&proxy).await.acquire(&lease()).await.unwrap_err();
+    assert!(why(&error).contains("did not write"), "{error:?}");
+}
+
+#[tokio::test]
+async fn nothing_is_acquired_without_a_lease_for_its_marker() {
+    let (_server, proxy) = start(Omit::GrantedIds);
+    let error = connect(&proxy).await.acquire(&lease()).await.unwrap_err();
+    assert!(why(&error).contains("did not grant a lease"), "{error:?}");
+}
+
+/// Every election resets all leases to their full TTL, and so does a keep-alive.
+#[tokio::test]
+async fn a_minimum_hold_ends_although_etcd_extends_its_lease() {
+    let (server, proxy) = start(Omit::Nothing);
+    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let (store, held, keep) = (connect(&proxy).await, lease(), Duration::from_secs(3));
+    let started = Instant::now();
+    take(&store, &held).await;
+    store.release(&held, Some(keep)).await.unwrap();
+    while !matches!(connect(&proxy).await.acquire(&lease()).await.unwrap(), Acquired::Granted { .. }) {
+        assert!(started.elapsed() < Duration::from_secs(25), "the hold does not end");
+        for lease in client.leases().await.unwrap().leases() {
+            // The lease of the released lock may be gone by now.
+            client.lease_keep_alive(lease.id()).await.ok();
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    assert!(started.elapsed() >= keep);
+}
+
+#[tokio::test]
+async fn abandoned_requests_are_not_sent() {
+    let (server, proxy) = start(Omit::Nothing);
+    clusters::abandoned_requests_are_not_sent(&server, &connect(&proxy).await, || proxy.requests()).await;
+}

@@ -1,0 +1,268 @@
+//! The suite on etcd, and what is particular to it: marks that the server removes, several members, users and TLS.
+
+mod faults;
+mod proxy;
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use lockattr::etcd_client::{
+    AlarmAction, AlarmOptions, AlarmType, Client, CompactionOptions, ConnectOptions, Permission,
+    PermissionType,
+};
+use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
+use lockattr::store::{EtcdOptions, EtcdStore, Level, Store};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OnceCell;
+
+use super::clusters;
+use super::common::{self, refusal};
+use crate::servers::{Program, Server, etcd::Etcd, free_port};
+
+const TTL: Duration = Duration::from_secs(2);
+
+/// A storage of the suite: a directory on a server that all storages share. The store's user has only the rights that the
+/// guide names.
+async fn storage(name: String) -> EtcdStore {
+    static USERS: OnceCell<()> = OnceCell::const_new();
+    // Passwords are checked at each login, and by default that takes a tenth of a second.
+    let program = || -> Box<dyn Program> { Box::new(Etcd::alone().unwrap().and(&["--bcrypt-cost", "4"])) };
+    let address = Server::shared("etcd", program).unwrap().address();
+    let open = async || {
+        let url = format!("etcd://ann:hunter2%3A%40@{address}");
+        EtcdOptions::new().directory(format!("lockattr/{name}")).connect(&url).await
+    };
+    USERS
+        .get_or_init(async || {
+            let _creating = crate::servers::shared::lock("etcd-users").unwrap();
+            // Another process of this run may have done it.
+            if open().await.is_err() {
+                protect(address).await;
+            }
+        })
+        .await;
+    open().await.unwrap()
+}
+
+lockattr::conformance! {
+    name: suite,
+    open: storage,
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: "several keys are taken one by one",
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: "waiters are told that the key is free",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}
+
+fn lease(key: &str) -> Lease {
+    Lease::new(key, Owner::random(), TTL)
+}
+
+async fn store(url: &str) -> EtcdStore {
+    EtcdStore::connect(url).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_dead_holders_key_is_free_for_a_process_that_has_never_seen_it() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let waited = clusters::a_dead_holders_key_is_free(async || store(&server.url()).await, TTL).await;
+    assert!(waited < TTL * 3, "{waited:?}");
+}
+
+#[tokio::test]
+async fn grants_outlive_a_crash_of_the_server() {
+    let mut server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let store = store(&server.url()).await;
+    common::grants_outlive_a_crash(&mut server, &store, &["refused", "closed", "reset", "broken"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "it takes most of a minute, and ci/full.sh runs it"]
+async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
+    let members = Etcd::cluster(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
+    let mut members: Vec<_> = members.collect();
+    let hosts: Vec<_> = members.iter().map(|member| member.place.address().to_string()).collect();
+    let url = format!("etcd://{}", hosts.join(","));
+    let move_leader = async |_: &[Server]| move_leader(&hosts).await;
+    clusters::a_fail_over_lets_nobody_in(&url, &mut members, TTL * 3, move_leader).await;
+}
+
+/// Makes another member the leader.
+async fn move_leader(hosts: &[String]) {
+    for host in hosts {
+        let Ok(client) = Client::connect([host], None).await else { continue };
+        let Ok(status) = client.maintenance_client().status().await else { continue };
+        let Ok(list) = client.cluster_client().member_list().await else { continue };
+        let next = list
+            .members()
+            .iter()
+            .map(lockattr::etcd_client::Member::id)
+            .find(|id| *id != status.leader())
+            .unwrap();
+        // Only the leader itself can do it.
+        client.maintenance_client().move_leader(next).await.ok();
+    }
+}
+
+#[tokio::test]
+async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let (store, held) = (store(&server.url()).await, lease("job"));
+    store.acquire(&held).await.unwrap();
+    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    for lease in client.lease_client().leases().await.unwrap().leases() {
+        client.lease_client().revoke(lease.id()).await.unwrap();
+    }
+    assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
+    assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
+    // Nothing stays behind but the record, not even a lease.
+    let next = lease("job");
+    assert!(matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }));
+    store.release(&next, None).await.unwrap();
+    let started = Instant::now();
+    while !client.lease_client().leases().await.unwrap().leases().is_empty() {
+        assert!(started.elapsed() < TTL / 2, "a lease stays behind");
+    }
+    assert_eq!(client.get("lockattr/record/job", None).await.unwrap().kvs().len(), 1);
+}
+
+#[tokio::test]
+async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
+    let server = Server::start(Etcd::alone().unwrap().and(&["--quota-backend-bytes", "2000000"])).unwrap();
+    let (store, held) = (store(&server.url()).await, lease("job"));
+    common::take(&store, &held).await;
+    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    while client.put("old", vec![0; 500_000], None).await.is_ok() {}
+    for error in
+        [store.acquire(&lease("other")).await.unwrap_err(), store.release(&held, None).await.unwrap_err()]
+    {
+        assert!(common::why(&error).contains("`--auto-compaction-retention=1`"), "{error:?}");
+    }
+    // What the error advises helps.
+    let deleted = client.delete("old", None).await.unwrap().take_header().unwrap();
+    let at_once = CompactionOptions::new().with_physical();
+    client.compact(deleted.revision(), Some(at_once)).await.unwrap();
+    client.defragment().await.unwrap();
+    let mut member = AlarmOptions::new();
+    member.with_member(deleted.member_id());
+    client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(member)).await.unwrap();
+    common::take(&store, &lease("other")).await;
+}
+
+/// Adds the users `root` and `ann`, who may use the locks, and from then on refuses everybody else.
+async fn protect(address: SocketAddr) {
+    let client = Client::connect([address.to_string()], None).await.unwrap();
+    let mut auth = client.auth_client();
+    for (user, role) in [("root", "root"), ("ann", "locks")] {
+        auth.user_add(user, "hunter2:@", None).await.unwrap();
+        auth.role_add(role).await.unwrap();
+        auth.user_grant_role(user, role).await.unwrap();
+    }
+    let range = Permission::new(PermissionType::Readwrite, "lockattr/").with_prefix();
+    auth.role_grant_permission("locks", range).await.unwrap();
+    auth.auth_enable().await.unwrap();
+}
+
+/// A client of the user who may do everything.
+async fn root(address: SocketAddr) -> Client {
+    let root = ConnectOptions::new().with_user("root", "hunter2:@");
+    Client::connect([address.to_string()], Some(root)).await.unwrap()
+}
+
+#[tokio::test]
+async fn users_need_their_password_and_the_right_to_the_directory() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let address = server.place.address();
+    protect(address).await;
+    let locks = store(&format!("etcd://ann:hunter2%3A%40@{address}")).await;
+    common::use_all(&locks).await.unwrap();
+    assert!(
+        refusal(EtcdStore::connect(&format!("etcd://ann:hunter2@{address}")).await)
+            .contains("authentication failed")
+    );
+    assert!(refusal(EtcdStore::connect(&format!("etcd://{address}")).await).contains("user name is empty"));
+    let elsewhere = EtcdStore::connect(&format!("etcd://ann:hunter2%3A%40@{address}/elsewhere")).await;
+    assert!(refusal(elsewhere).contains("permission denied"));
+    root(address).await.auth_client().user_revoke_role("ann", "locks").await.unwrap();
+    let error = locks.acquire(&lease("job")).await.unwrap_err();
+    assert!(error.is_lasting() && common::why(&error).contains("permission denied"), "{error:?}");
+}
+
+/// Forwards connections to `server`, and lets each wait for so long first.
+async fn delayed(server: SocketAddr, by: Duration) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                tokio::time::sleep(by).await;
+                copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_program_starts_while_members_are_down_and_logins_are_slow() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let (address, [one, other]) = (server.place.address(), [(); 2].map(|()| free_port().unwrap()));
+    store(&format!("etcd://127.0.0.1:{one},127.0.0.1:{other},{address}")).await;
+    protect(address).await;
+    let slow = delayed(address, Duration::from_secs(1)).await;
+    store(&format!("etcd://ann:hunter2%3A%40@127.0.0.1:{one},{slow}")).await;
+}
+
+/// With these tokens each of them is refused then, and only a new login gives others.
+#[tokio::test]
+async fn leases_outlive_a_change_of_users() {
+    let mut key = tempfile::NamedTempFile::new().unwrap();
+    key.write_all(b"a secret of the server").unwrap();
+    let tokens = format!("jwt,sign-method=HS256,priv-key={}", key.path().display());
+    let server = Server::start(Etcd::alone().unwrap().and(&["--auth-token", &tokens])).unwrap();
+    let address = server.place.address();
+    protect(address).await;
+    let store = store(&format!("etcd://ann:hunter2%3A%40@{address}")).await;
+    let held = lease("job");
+    common::take(&store, &held).await;
+    root(address).await.user_add("bob", "hunter2", None).await.unwrap();
+    assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
+    assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
+}
+
+#[cfg(feature = "etcd-tls")]
+#[tokio::test]
+async fn tls_is_checked_against_the_authority_that_the_url_names() {
+    let certificate = super::certificate::certificate();
+    let file = certificate.to_str().unwrap();
+    let server = Server::start(Etcd::alone().unwrap().secured(file, file)).unwrap();
+    let address = server.place.address();
+    let store = store(&format!("etcds://{address}?ca={file}")).await;
+    common::use_all(&store).await.unwrap();
+    refusal(EtcdStore::connect(&format!("etcds://{address}")).await);
+    refusal(EtcdStore::connect(&format!("etcd://{address}")).await);
+    let missing = EtcdStore::connect(&format!("etcds://{address}?ca=/nowhere.pem")).await.unwrap_err();
+    assert!(missing.to_string().contains("/nowhere.pem"), "{missing}");
+}
+
+#[tokio::test]
+async fn the_audit_knows_what_a_single_member_risks() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let audit = store(&server.url()).await.audit().await.unwrap();
+    assert!(
+        audit.level >= Level::P1
+            && audit.findings.iter().any(|finding| finding.text.contains("three members"))
+    );
+}

@@ -1,0 +1,470 @@
+//! The store uses every suitable MongoDB server, user and collection, and says what is wrong with the others.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, Holder, RecordState, Released, Renewed};
+use lockattr::store::{Credentials, Level, MongoDbOptions, MongoDbStore, Store};
+use mongodb::bson::{Document, doc};
+use mongodb::event::EventHandler;
+use mongodb::event::command::CommandEvent;
+use mongodb::options::{ClientOptions, IndexOptions};
+use mongodb::{Client, Database, IndexModel};
+
+use super::server::{Server, collection, database, shared};
+use crate::servers::{self, mongodb::MongoDb};
+use crate::stores::certificate::certificate;
+use crate::stores::common::{self, TTL, lease, use_all, why};
+
+async fn refusal(url: &str) -> String {
+    common::refusal(MongoDbStore::connect(url).await)
+}
+
+async fn tell(database: &Database, command: Document) -> Document {
+    database.run_command(command).await.unwrap()
+}
+
+/// A server with another user, `ann`, whose password is `hunter2` too, and whose role `locks` has these rights on the
+/// collection.
+async fn server_with_users(rights: &[&str]) -> servers::Server {
+    let server = servers::Server::start(MongoDb::with_users()).unwrap();
+    let app = database(&server.url()).await;
+    let privilege =
+        doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": rights.to_vec()};
+    tell(&app, doc! {"createRole": "locks", "privileges": [privilege], "roles": []}).await;
+    tell(&app, doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["locks"]}).await;
+    server
+}
+
+fn as_user(server: &servers::Server, user: &str, password: &str, source: &str) -> String {
+    format!(
+        "mongodb://{user}:{password}@{}/lockattr?directConnection=true&authSource={source}",
+        server.place.address()
+    )
+}
+
+#[tokio::test]
+async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
+    let rights = ["find", "insert", "update", "remove"];
+    let server = server_with_users(&rights).await;
+    let url = as_user(&server, "ann", "hunter2", "lockattr");
+    let store = MongoDbStore::connect(&url).await.unwrap();
+    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    let audit = store.audit().await.unwrap();
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("listIndexes")), "{audit:?}");
+
+    let app = database(&server.url()).await;
+    for missing in rights {
+        let privilege =
+            doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": [missing]};
+        tell(&app, doc! {"revokePrivilegesFromRole": "locks", "privileges": [privilege.clone()]}).await;
+        let said = common::complaint(MongoDbStore::connect(&url).await, missing).await;
+        assert!(said.contains("`find`, `insert`, `update` and `remove`"), "{missing}: {said}");
+        tell(&app, doc! {"grantPrivilegesToRole": "locks", "privileges": [privilege]}).await;
+        app.collection::<Document>("lockattr_lock").delete_many(doc! {}).await.unwrap();
+    }
+}
+
+/// Vault, for one, removes the user of a lease that has ended. The server then logs out connections that are open.
+#[tokio::test]
+async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
+    let server = server_with_users(&["find", "insert", "update", "remove"]).await;
+    let app = database(&server.url()).await;
+    let create = async |user: &str| {
+        tell(&app, doc! {"createUser": user, "pwd": "hunter2", "roles": ["locks"]}).await;
+    };
+    let given = Arc::new(Mutex::new("ann"));
+    let give = Arc::clone(&given);
+    let options = MongoDbOptions::new().credentials(move || {
+        let login = Credentials::new(*give.lock().unwrap(), "hunter2");
+        async { Ok::<_, String>(login) }
+    });
+    let url = as_user(&server, "ann", "hunter2", "lockattr");
+    let (asks, knows) = (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
+    for (store, key) in [(&asks, "asks"), (&knows, "knows")] {
+        common::take(store, &lease(key)).await;
+    }
+    create("bob").await;
+    *given.lock().unwrap() = "bob";
+    tell(&app, doc! {"dropUser": "ann"}).await;
+    let answer = common::eventually(async || asks.acquire(&lease("bob")).await).await;
+    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+    let error = knows.acquire(&lease("ann")).await.unwrap_err();
+    assert!(!error.is_unknown() && !error.is_lasting() && why(&error).contains("user"), "{error:?}");
+    create("ann").await;
+    let answer = common::eventually(async || knows.acquire(&lease("ann")).await).await;
+    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+}
+
+#[tokio::test]
+async fn without_the_right_to_the_stream_waiters_poll() {
+    let server = server_with_users(&["find", "insert", "update", "remove"]).await;
+    let url = format!("{}&lockattr_notify=true", as_user(&server, "ann", "hunter2", "lockattr"));
+    let one = Locker::new(MongoDbStore::connect(&url).await.unwrap());
+    let other = Locker::new(MongoDbStore::connect(&url).await.unwrap());
+    let guard = one.lock("job").acquire().await.unwrap();
+    let (next, released) = tokio::join!(other.lock("job").wait(TTL).acquire(), async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        guard.release().await
+    });
+    released.unwrap();
+    next.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_reported_and_never_shown() {
+    let server = server_with_users(&["find", "insert", "update", "remove"]).await;
+    for url in [
+        as_user(&server, "ann", "hunter22", "lockattr"),
+        as_user(&server, "bob", "hunter2", "lockattr"),
+        as_user(&server, "ann", "hunter2", "admin"),
+    ] {
+        let started = Instant::now();
+        let text = refusal(&url).await;
+        assert!(text.contains("user name and password") && text.contains("authSource"), "{text}");
+        assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+    }
+    let text = refusal(&format!("mongodb://{}/?directConnection=true", server.place.address())).await;
+    assert!(text.contains("no user"), "{text}");
+    let url = as_user(&server, "ann", "hunter2", "lockattr");
+    let store = MongoDbStore::connect(&url).await.unwrap();
+    let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
+    assert!(!shown.contains("hunter2"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_password_that_changes_is_asked_for_anew() {
+    let server = server_with_users(&["find", "insert", "update", "remove"]).await;
+    let given = Arc::new(Mutex::new(Ok("hunter2")));
+    let give = Arc::clone(&given);
+    let options = MongoDbOptions::new().credentials(move || {
+        let given = give.lock().unwrap().map(|password| Credentials::new("ann", password));
+        async move { given }
+    });
+    // No connection is used twice, so that each request logs in.
+    let url = format!(
+        "mongodb://{}/lockattr?directConnection=true&authSource=lockattr&maxIdleTimeMS=1",
+        server.place.address()
+    );
+    let store = options.connect(&url).await.unwrap();
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+
+    let app = database(&as_user(&server, "root", "hunter2", "admin")).await;
+    tell(&app, doc! {"updateUser": "ann", "pwd": "hunter3"}).await;
+    let text = why(&store.renew(&job).await.unwrap_err());
+    assert!(text.contains("user name and password") && !text.contains("hunter"), "{text}");
+    *given.lock().unwrap() = Err("the vault is sealed");
+    // The first client stays for a second.
+    let started = Instant::now();
+    while !why(&store.renew(&job).await.unwrap_err()).contains("the vault is sealed") {
+        assert!(started.elapsed() < TTL, "nobody is asked");
+    }
+    *given.lock().unwrap() = Ok("hunter3");
+    assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
+    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+}
+
+#[tokio::test]
+async fn a_missing_server_is_reported_within_seconds() {
+    let started = Instant::now();
+    let text = refusal("mongodb://ann:hunter2@127.0.0.1:1/app").await;
+    assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
+    let text = refusal("mongodb://ann:hunter2@no-such-host.invalid/app").await;
+    assert!(text.contains("resolved"), "{text}");
+    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+}
+
+/// Answers every connection with the bytes that the function makes of a request.
+fn impostor(answer: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let (mut stream, answer) = (stream.unwrap(), answer.clone());
+            std::thread::spawn(move || {
+                let mut request = [0; 16 * 1024];
+                while let Ok(read @ 1..) = stream.read(&mut request) {
+                    if stream.write_all(&answer(&request[..read])).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Speaks just enough of MongoDB's protocol to say what it is. It refuses everything else.
+fn saying(hello: Document) -> SocketAddr {
+    impostor(move |request| {
+        let int = |at: usize| i32::from_le_bytes(request[at..at + 4].try_into().unwrap());
+        let (id, operation) = (int(4), int(12));
+        let asks = |name: &[u8]| request.windows(name.len()).any(|window| window == name);
+        let answer = if operation == 2004 || asks(b"hello\0") || asks(b"isMaster\0") || asks(b"ismaster\0") {
+            hello.clone()
+        } else {
+            doc! {"ok": 0.0, "code": 10107, "codeName": "NotWritablePrimary", "errmsg": "not primary"}
+        };
+        let document = mongodb::bson::serialize_to_vec(&answer).unwrap();
+        // An old request gets an old answer, with flags, cursor, start and count before the document.
+        let (code, head) = if operation == 2004 {
+            (1, [8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0].to_vec())
+        } else {
+            (2013, [0; 5].to_vec())
+        };
+        let length = i32::try_from(16 + head.len() + document.len()).unwrap();
+        let mut reply: Vec<u8> = [length, 1, id, code].iter().flat_map(|int| int.to_le_bytes()).collect();
+        reply.extend(head);
+        reply.extend(document);
+        reply
+    })
+}
+
+#[tokio::test]
+async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
+    let secondary = doc! {
+        "ok": 1.0, "helloOk": true, "isWritablePrimary": false, "secondary": true, "setName": "rs0",
+        "minWireVersion": 0, "maxWireVersion": 25, "maxBsonObjectSize": 16_777_216,
+        "maxMessageSizeBytes": 48_000_000, "maxWriteBatchSize": 100_000, "logicalSessionTimeoutMinutes": 30,
+    };
+    let mut of_set = secondary.clone();
+    let address = saying(secondary);
+    let text = refusal(&format!("mongodb://{address}/?directConnection=true")).await;
+    assert!(text.contains("not the primary") && text.contains("directConnection"), "{text}");
+
+    of_set.insert("hosts", vec![address.to_string()]);
+    of_set.insert("me", address.to_string());
+    let listener = saying(of_set.clone());
+    of_set.insert("hosts", vec![listener.to_string()]);
+    of_set.insert("me", listener.to_string());
+    let listener = saying(of_set);
+    let text = refusal(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
+    assert!(text.contains("no primary") || text.contains("can be written to"), "{text}");
+
+    let old = saying(doc! {
+        "ok": 1.0, "isWritablePrimary": true, "ismaster": true, "minWireVersion": 0, "maxWireVersion": 6,
+        "maxBsonObjectSize": 16_777_216, "maxMessageSizeBytes": 48_000_000, "maxWriteBatchSize": 100_000,
+    });
+    let text = refusal(&format!("mongodb://{old}/?directConnection=true")).await;
+    assert!(text.contains("too old"), "{text}");
+
+    let server = Server::start();
+    let text = refusal(&server.url().replace("directConnection=true", "replicaSet=rs9")).await;
+    assert!(text.contains("of the replica set that the URL names"), "{text}");
+
+    let web = impostor(|_| b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n".to_vec());
+    let started = Instant::now();
+    let text = refusal(&format!("mongodb://ann:hunter2@{web}/")).await;
+    assert!(text.contains("is it a MongoDB server"), "{text}");
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let text = refusal(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
+    assert!(text.contains("no MongoDB server can be used"), "{text}");
+    assert!(started.elapsed() < Duration::from_secs(12), "{:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn tls_works_and_its_absence_is_reported() {
+    let certificate = certificate();
+    let file = certificate.to_str().unwrap();
+    let tls = ["--tlsMode", "requireTLS", "--tlsCertificateKeyFile", file, "--tlsCAFile", file];
+    let tls = [&tls[..], &["--tlsAllowConnectionsWithoutCertificates"]].concat();
+    let server = servers::Server::start(MongoDb::alone(&tls)).unwrap();
+
+    let url = format!("mongodb://localhost:{}/?directConnection=true", server.place.port);
+    let store = MongoDbStore::connect(&format!("{url}&tls=true&tlsCAFile={file}")).await.unwrap();
+    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    let text = refusal(&format!("{url}&tls=true")).await;
+    assert!(text.contains("certificate"), "{text}");
+    let text = refusal(&url).await;
+    assert!(text.contains("wants TLS"), "{text}");
+    let plain = Server::start();
+    let text = refusal(&format!("{}&tls=true", plain.url())).await;
+    assert!(text.contains("wants TLS"), "{text}");
+}
+
+#[tokio::test]
+async fn documents_that_are_no_locks_are_left_alone() {
+    let (store, records) = collection("others").await;
+    let other = doc! {"_id": "job", "owner": "ann", "token": 7_i64};
+    records.insert_one(&other).await.unwrap();
+    for error in [
+        store.acquire(&lease("job")).await.map(drop).unwrap_err(),
+        store.renew(&lease("job")).await.map(drop).unwrap_err(),
+        store.release(&lease("job"), None).await.map(drop).unwrap_err(),
+        store.inspect("job").await.map(drop).unwrap_err(),
+    ] {
+        let text = why(&error);
+        assert!(!error.is_unknown() && text.contains("something else, not a lock"), "{text}");
+    }
+    assert!(store.list("", None, 10).await.unwrap().is_empty());
+    assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 0);
+    assert_eq!(records.find_one(doc! {"_id": "job"}).await.unwrap(), Some(other));
+    // The store works as usual beside that document.
+    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+}
+
+#[tokio::test]
+async fn collections_that_cannot_keep_locks_are_reported() {
+    let database = database(&shared()).await;
+    for name in ["view", "series", "rules", "folded", "unique"] {
+        database.collection::<Document>(name).drop().await.unwrap();
+    }
+    tell(&database, doc! {"create": "view", "viewOn": "any", "pipeline": []}).await;
+    tell(&database, doc! {"create": "series", "timeseries": {"timeField": "at"}}).await;
+    tell(&database, doc! {"create": "rules", "validator": {"$jsonSchema": {"required": ["name"]}}}).await;
+    tell(&database, doc! {"create": "folded", "collation": {"locale": "en", "strength": 2}}).await;
+    let unique = IndexOptions::builder().unique(true).build();
+    let index = IndexModel::builder().keys(doc! {"name": 1}).options(unique).build();
+    database.collection::<Document>("unique").create_index(index).await.unwrap();
+    for (name, word) in [
+        ("view", "is a view"),
+        ("series", "time series"),
+        ("rules", "has rules"),
+        ("folded", "collation"),
+        ("unique", "unique index"),
+    ] {
+        let options = MongoDbOptions::new().collection(name);
+        let text = match options.connect(&shared()).await {
+            Err(error) => error.to_string(),
+            Ok(store) => {
+                let error = match store.acquire(&lease("Job")).await {
+                    Ok(_) => store.acquire(&lease("job")).await.expect_err(name),
+                    Err(error) => error,
+                };
+                assert!(!error.is_unknown(), "{error:?}");
+                why(&error)
+            }
+        };
+        assert!(text.contains(word), "{name}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn a_collation_lets_nobody_take_another_key() {
+    let database = database(&shared()).await;
+    database.collection::<Document>("accents").drop().await.unwrap();
+    tell(&database, doc! {"create": "accents", "collation": {"locale": "en", "strength": 1}}).await;
+    let store = MongoDbOptions::new().collection("accents").connect(&shared()).await.unwrap();
+    let job = lease("Job");
+    common::take(&store, &job).await;
+    store.release(&job, None).await.unwrap();
+    // The last one has a character more, which the collation does not see.
+    for key in ["job", "Jób", "Job\u{200b}"] {
+        let error = store.acquire(&lease(key)).await.expect_err(key);
+        assert!(!error.is_unknown() && why(&error).contains("collation"), "{key}: {error:?}");
+        assert_eq!(store.inspect("Job").await.unwrap().unwrap().state, RecordState::Free, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn settings_that_put_a_promise_at_risk_are_found() {
+    let server = Server::start();
+    let (store, database) = (server.store().await, database(&server.url()).await);
+    let audit = store.audit().await.unwrap();
+    assert_eq!((audit.level, audit.findings.len()), (Level::P2, 1), "{audit:?}");
+    let expiring = IndexOptions::builder().expire_after(Duration::from_secs(3600)).build();
+    let index = IndexModel::builder().keys(doc! {"expires_at": 1}).options(expiring).build();
+    database.collection::<Document>("lockattr_lock").create_index(index).await.unwrap();
+    let audit = store.audit().await.unwrap();
+    assert!(audit.findings.iter().any(|found| found.text.contains("TTL index on `expires_at`")), "{audit:?}");
+    tell(&database, doc! {"create": "ring", "capped": true, "size": 65_536}).await;
+    let ring = MongoDbOptions::new().collection("ring").connect(&server.url()).await.unwrap();
+    let audit = ring.audit().await.unwrap();
+    assert!(audit.findings.iter().any(|found| found.text.contains("capped")), "{audit:?}");
+}
+
+#[tokio::test]
+async fn a_server_outside_a_replica_set_is_used_and_reported() {
+    let server = servers::Server::start(MongoDb::alone(&[])).unwrap();
+    let store = MongoDbStore::connect(&server.url()).await.unwrap();
+    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    let audit = store.audit().await.unwrap();
+    assert!(audit.findings.iter().any(|found| found.text.contains("no replica set")), "{audit:?}");
+}
+
+#[tokio::test]
+async fn a_client_of_the_application_is_used() {
+    let server = Server::start();
+    let client = Client::with_uri_str(server.url().replace("/?", "/app?")).await.unwrap();
+    let store = MongoDbOptions::new().collection("locks").from_client(&client);
+    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    store.acquire(&lease("job")).await.unwrap();
+    let found = client.database("app").collection::<Document>("locks").find_one(doc! {"_id": "job"}).await;
+    assert!(found.unwrap().is_some());
+    assert!(format!("{store:?}").contains("app.locks"), "{store:?}");
+}
+
+/// Otherwise a fail-over could forget a grant, whatever the URL says.
+#[tokio::test]
+async fn every_change_waits_for_the_disks_of_a_majority() {
+    let server = Server::start();
+    let mut settings = ClientOptions::parse(format!("{}&w=1&journal=false", server.url())).await.unwrap();
+    let sent = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&sent);
+    settings.command_event_handler = Some(EventHandler::callback(move |event| {
+        if let CommandEvent::Started(event) = event {
+            seen.lock().unwrap().push(event.command);
+        }
+    }));
+    use_all(&MongoDbOptions::new().open(settings)).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    let sent = sent.lock().unwrap();
+    let changes: Vec<_> = sent
+        .iter()
+        .filter(|command| command.get("findAndModify").or(command.get("delete")).is_some())
+        .collect();
+    assert!(changes.len() > 5, "{sent:?}");
+    for change in changes {
+        let concern = change.get_document("writeConcern").unwrap();
+        let (acknowledged, journaled) = (concern.get_str("w").unwrap(), concern.get_bool("j").unwrap());
+        assert!(acknowledged == "majority" && journaled, "{change}");
+    }
+}
+
+#[tokio::test]
+async fn texts_with_dollars_are_texts() {
+    let (store, records) = collection("dollars").await;
+    let holder = Holder::new("$owner".to_owned(), 7, "$$ROOT".to_owned());
+    let mut job = lease("$token");
+    job.holder = Arc::new(holder);
+    store.acquire(&job).await.unwrap();
+    let found = records.find_one(doc! {"_id": "$token"}).await.unwrap().unwrap();
+    let holder = found.get_document("holder").unwrap();
+    assert_eq!((holder.get_str("host").unwrap(), holder.get_str("label").unwrap()), ("$owner", "$$ROOT"));
+    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+}
+
+#[tokio::test]
+async fn waiters_change_nothing() {
+    let (store, records) = collection("waiters").await;
+    store.acquire(&lease("job")).await.unwrap();
+    let before = records.find_one(doc! {"_id": "job"}).await.unwrap();
+    for _ in 0..10 {
+        assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    }
+    assert_eq!(records.find_one(doc! {"_id": "job"}).await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn old_records_are_found_by_an_index() {
+    let (store, records) = collection("old").await;
+    let uses = async || {
+        let mut indexes = records.aggregate([doc! {"$indexStats": {}}]).await.unwrap();
+        let mut uses = 0;
+        while indexes.advance().await.unwrap() {
+            let index = indexes.deserialize_current().unwrap();
+            if index.get_document("key").unwrap().contains_key("changed_at") {
+                uses = index.get_document("accesses").unwrap().get_i64("ops").unwrap();
+            }
+        }
+        uses
+    };
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    store.release(&job, None).await.unwrap();
+    assert_eq!(store.collect(TTL, 10).await.unwrap(), 0);
+    assert_eq!(uses().await, 1);
+}

@@ -1,0 +1,285 @@
+//! A MongoDB server that dies, hangs, waits for other transactions, or whose clock is set.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
+use lockattr::store::{MongoDbStore, Store, StoreError, Wake};
+use mongodb::Client;
+use mongodb::bson::{Document, doc};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+
+use super::server::Server;
+use crate::servers::{self, clock::Clocked, mongodb::MongoDb};
+use crate::stores::common::{self, TTL, lease};
+
+#[tokio::test]
+async fn grants_outlive_a_crash() {
+    let mut server = Server::start();
+    let store = server.store().await;
+    common::grants_outlive_a_crash(&mut server.0, &store, &["broke", "refused", "can be written"]).await;
+}
+
+#[tokio::test]
+async fn a_server_that_hangs_is_a_store_failure_within_the_wait() {
+    let server = Server::start();
+    common::a_server_that_hangs_is_a_store_failure_within_the_wait(&server.0, server.store().await).await;
+}
+
+#[tokio::test]
+async fn a_call_without_a_wait_outlasts_an_election() {
+    let server = Server::start();
+    let url = server.url().replace("directConnection=true", "replicaSet=rs0");
+    let locker = Locker::new(MongoDbStore::connect(&url).await.unwrap());
+    locker.lock("job").acquire().await.unwrap().release().await.unwrap();
+    let admin = Client::with_uri_str(server.url()).await.unwrap().database("admin");
+    // The only member elects itself again after these seconds.
+    let step_down = doc! {"replSetStepDown": 3, "secondaryCatchUpPeriodSecs": 0, "force": true};
+    admin.run_command(step_down).await.unwrap();
+    locker.lock("job").acquire().await.unwrap().release().await.unwrap();
+}
+
+/// Forwards connections to `server`. While `loses`, changes arrive there and their answers are dropped. When that ends,
+/// so do the connections of those.
+async fn that_loses_answers(server: SocketAddr, loses: watch::Receiver<bool>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let server = TcpStream::connect(server).await.unwrap();
+            tokio::spawn(forward(client, server, loses.clone()));
+        }
+    });
+    address
+}
+
+async fn forward(client: TcpStream, server: TcpStream, mut loses: watch::Receiver<bool>) {
+    const CHANGE: &[u8] = b"findAndModify";
+    let ((mut requests, mut client), (mut answers, mut server)) = (client.into_split(), server.into_split());
+    let (is_deaf, begun) = (AtomicBool::new(false), loses.clone());
+    let ask = async {
+        let mut bytes = [0; 4096];
+        while let Ok(read @ 1..) = requests.read(&mut bytes).await {
+            if *begun.borrow() && bytes[..read].windows(CHANGE.len()).any(|word| word == CHANGE) {
+                is_deaf.store(true, Ordering::SeqCst);
+            }
+            server.write_all(&bytes[..read]).await.unwrap();
+        }
+    };
+    let answer = async {
+        let mut bytes = [0; 4096];
+        while let Ok(read @ 1..) = answers.read(&mut bytes).await {
+            if !is_deaf.load(Ordering::SeqCst) && client.write_all(&bytes[..read]).await.is_err() {
+                return;
+            }
+        }
+    };
+    let end = async {
+        while !is_deaf.load(Ordering::SeqCst) || *loses.borrow_and_update() {
+            if loses.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+    tokio::select! { () = ask => {}, () = answer => {}, () = end => {} }
+}
+
+/// Ends the lease of `job` by `end` without an answer. The driver sends that again, and hears that the server is not
+/// the primary, as after an election.
+async fn unanswered<T: Send + 'static>(
+    server: &servers::Server,
+    loses: &watch::Sender<bool>,
+    end: impl Future<Output = T> + Send + 'static,
+) -> T {
+    loses.send(true).unwrap();
+    let answer = tokio::spawn(end);
+    let store = MongoDbStore::connect(&server.url()).await.unwrap();
+    while store.inspect("job").await.unwrap().unwrap().state != RecordState::Free {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let not_primary = doc! {
+        "failCommands": ["findAndModify"], "errorCode": 10107, "errorLabels": ["RetryableWriteError"],
+    };
+    let fail = doc! {"configureFailPoint": "failCommand", "mode": {"times": 1}, "data": not_primary};
+    Client::with_uri_str(server.url()).await.unwrap().database("admin").run_command(fail).await.unwrap();
+    loses.send(false).unwrap();
+    answer.await.unwrap()
+}
+
+#[tokio::test]
+async fn an_end_that_an_election_leaves_unanswered_is_not_taken_for_that_of_others() {
+    let server = servers::Server::start(MongoDb::with_faults()).unwrap();
+    let (loses, is_lost) = watch::channel(false);
+    let address = that_loses_answers(server.place.address(), is_lost).await;
+    let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
+    let job = lease("job");
+    common::take(&store, &job).await;
+    let (asked, released) = (store.clone(), job.clone());
+    let answer = unanswered(&server, &loses, async move { asked.release(&released, None).await }).await;
+    assert_eq!(answer.unwrap(), Released::Released);
+
+    let token = common::take(&store, &lease("job")).await;
+    let answer = unanswered(&server, &loses, async move { store.force_release("job", token).await }).await;
+    assert!(answer.as_ref().is_err_and(StoreError::is_unknown), "{answer:?}");
+}
+
+/// Forwards connections to `server`. When `most` are open it ends each further one at once, as MongoDB does.
+async fn with_few_connections(server: SocketAddr, most: usize) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        let room = Arc::new(Semaphore::new(most));
+        while let Ok((mut client, _)) = listener.accept().await {
+            let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
+            let mut server = TcpStream::connect(server).await.unwrap();
+            tokio::spawn(async move {
+                let _ = copy_bidirectional(&mut client, &mut server).await;
+                drop(place);
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_server_without_another_connection_renews_and_releases() {
+    let server = Server::start();
+    // The driver watches the server on two of them.
+    let address = with_few_connections(server.0.place.address(), 3).await;
+    let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
+    common::one_connection_is_enough(&store, 2).await;
+}
+
+/// Changes the document in another transaction, which keeps it locked until the session is dropped or ended.
+async fn changed_by_another(server: &Server) -> mongodb::ClientSession {
+    let client = Client::with_uri_str(server.url()).await.unwrap();
+    let mut session = client.start_session().await.unwrap();
+    session.start_transaction().await.unwrap();
+    let records = client.database("lockattr").collection::<Document>("lockattr_lock");
+    records
+        .update_one(doc! {"_id": "job"}, doc! {"$set": {"held_up": true}})
+        .session(&mut session)
+        .await
+        .unwrap();
+    session
+}
+
+#[tokio::test]
+async fn a_document_that_another_transaction_has_is_never_busy() {
+    let server = Server::start();
+    let store = server.store().await;
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    store.release(&job, None).await.unwrap();
+    let mut session = changed_by_another(&server).await;
+    let started = Instant::now();
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(started.elapsed() < Duration::from_secs(9), "{error:?} after {:?}", started.elapsed());
+    session.abort_transaction().await.unwrap();
+    let answer = store.acquire(&lease("job")).await;
+    assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
+    let server = Server::start();
+    let store = server.store().await;
+    let first = lease("job");
+    store.acquire(&first).await.unwrap();
+    store.release(&first, None).await.unwrap();
+    let mut session = changed_by_another(&server).await;
+    let job = lease("job");
+    let given_up = tokio::time::timeout(Duration::from_millis(300), store.acquire(&job)).await;
+    assert!(given_up.is_err(), "the acquisition waits for the other transaction");
+    let release = {
+        let (store, job) = (store.clone(), job.clone());
+        tokio::spawn(async move { store.release(&job, None).await })
+    };
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    session.abort_transaction().await.unwrap();
+    assert_eq!(release.await.unwrap().unwrap(), Released::Released);
+    assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
+}
+
+#[tokio::test]
+async fn a_renewal_does_not_wait_for_acquisitions() {
+    let server = Server::start();
+    let store = server.store().await;
+    let (job, held) = (lease("job"), lease("held"));
+    store.acquire(&job).await.unwrap();
+    store.acquire(&held).await.unwrap();
+    let mut session = changed_by_another(&server).await;
+    // These are more requests than may be on their way at once.
+    for _ in 0..20 {
+        let store = store.clone();
+        tokio::spawn(async move { store.acquire(&lease("job")).await });
+    }
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let started = Instant::now();
+    assert!(matches!(store.renew(&held).await, Ok(Renewed::Renewed { .. })));
+    assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
+    // The acquisitions take six seconds or more.
+    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+    session.abort_transaction().await.unwrap();
+}
+
+#[tokio::test]
+async fn steps_of_the_clock_are_bounded() {
+    let directory = tempfile::tempdir().unwrap();
+    let (program, mut clock) = Clocked::new(MongoDb::with_a_clock(), directory.path()).unwrap();
+    let server = servers::Server::start(program).unwrap();
+    let store = MongoDbStore::connect(&server.url()).await.unwrap();
+    common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
+}
+
+/// A step that stood in line while another was faster has the earlier time. It must not take this for a clock that
+/// went back, because the other holder believes in its whole lease.
+#[tokio::test]
+async fn a_small_step_back_cuts_no_lease() {
+    let directory = tempfile::tempdir().unwrap();
+    let (program, mut clock) = Clocked::new(MongoDb::with_a_clock(), directory.path()).unwrap();
+    let server = servers::Server::start(program).unwrap();
+    let store = MongoDbStore::connect(&server.url()).await.unwrap();
+    let short = Duration::from_secs(2);
+    let first = Lease::new("job", Owner::random(), short);
+    let sent = Instant::now();
+    store.acquire(&first).await.unwrap();
+    clock.back(Duration::from_secs(1)).unwrap();
+    let next = Lease::new("job", Owner::random(), short);
+    while let Acquired::Taken { .. } = store.acquire(&next).await.unwrap() {
+        assert!(sent.elapsed() < short + Duration::from_secs(2), "{:?}", sent.elapsed());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(sent.elapsed() >= short, "it was granted again after {:?}", sent.elapsed());
+}
+
+#[tokio::test]
+async fn waiters_are_notified_again_after_the_server_died() {
+    let mut server = Server::start();
+    let url = format!("{}&lockattr_notify=true", server.url());
+    let mut watch = MongoDbStore::connect(&url).await.unwrap().watch().unwrap();
+    for key in ["before", "after"] {
+        let store = MongoDbStore::connect(&url).await.unwrap();
+        let freed = Wake::Freed(key.into());
+        let told = async {
+            loop {
+                // At first the watch may not be listening yet.
+                let job = lease(key);
+                store.acquire(&job).await.unwrap();
+                store.release(&job, None).await.unwrap();
+                let told = async { while watch.next().await.as_ref() != Some(&freed) {} };
+                if tokio::time::timeout(Duration::from_secs(1), told).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        tokio::time::timeout(TTL, told).await.unwrap();
+        server.0.kill().unwrap();
+        server.0.start_again().unwrap();
+    }
+}

@@ -1,0 +1,98 @@
+//! MongoDB as it is deployed: a replica set of three members, and a standalone server. `ci/full.sh` runs these.
+
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::store::MongoDbOptions;
+use mongodb::Client;
+use mongodb::bson::{Document, doc};
+
+use crate::servers::mongodb::{MongoDb, SET};
+use crate::servers::{Program, Server};
+use crate::stores::common::TTL;
+use crate::stores::contenders::Contenders;
+
+lockattr::conformance! {
+    name: standalone,
+    open: |name: String| async move {
+        let place = Server::shared("mongodb-standalone", || Box::new(MongoDb::alone(&[]))).unwrap();
+        MongoDbOptions::new().collection(name).connect(&MongoDb::default().url(place.address())).await.unwrap()
+    },
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: "one update changes one document",
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: "change streams need a replica set",
+        one_step: yes,
+        queue: "waiters poll",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}
+
+async fn command(member: &Server, command: Document) -> mongodb::error::Result<Document> {
+    Client::with_uri_str(member.url()).await?.database("admin").run_command(command).await
+}
+
+/// Waits until the set has one primary and two secondaries, and returns the primary's index.
+async fn primary(members: &[Server]) -> usize {
+    let started = Instant::now();
+    loop {
+        let (mut primary, mut secondaries) = (None, 0);
+        for (index, member) in members.iter().enumerate() {
+            let hello = command(member, doc! {"hello": 1}).await.unwrap_or_default();
+            if hello.get_bool("isWritablePrimary").unwrap_or_default() {
+                primary = Some(index);
+            }
+            secondaries += usize::from(hello.get_bool("secondary").unwrap_or_default());
+        }
+        if let (Some(primary), 2) = (primary, secondaries) {
+            return primary;
+        }
+        assert!(started.elapsed() < TTL, "the replica set does not recover");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
+    let mut members = [(); 3].map(|()| Server::start(MongoDb::member()).unwrap());
+    let hosts = members.each_ref().map(|member| member.place.address().to_string());
+    let config: Vec<Document> = (0..).zip(&hosts).map(|(id, host)| doc! {"_id": id, "host": host}).collect();
+    command(&members[0], doc! {"replSetInitiate": {"_id": SET, "members": config}}).await.unwrap();
+    let killed = primary(&members).await;
+
+    let url = format!("mongodb://{}/app?replicaSet={SET}", hosts.join(","));
+    let (holder, rival) = (Locker::connect(&url).await.unwrap(), Locker::connect(&url).await.unwrap());
+    // With the default `expires`, and the default election timeout.
+    let guard = holder.lock("leader").acquire().await.unwrap();
+    let contenders = Contenders::start(&url, Duration::from_secs(10)).await;
+    contenders.make_progress("at the start").await;
+
+    members[killed].kill().unwrap();
+    contenders.make_progress("after the primary was killed").await;
+    members[killed].start_again().unwrap();
+
+    let demoted = primary(&members).await;
+    command(&members[demoted], doc! {"replSetStepDown": 15}).await.unwrap();
+    contenders.make_progress("after a step-down").await;
+
+    let paused = primary(&members).await;
+    assert_ne!(paused, demoted);
+    members[paused].pause().unwrap();
+    contenders.make_progress("while the primary is paused").await;
+    members[paused].resume().unwrap();
+    contenders.make_progress("after the former primary has resumed").await;
+    contenders.stop().await;
+
+    primary(&members).await;
+    let refusal = rival.lock("leader").wait(Duration::from_secs(2)).acquire().await.unwrap_err();
+    assert!(refusal.is_busy(), "{refusal}");
+    guard.check().unwrap();
+    guard.release().await.unwrap();
+}

@@ -1,0 +1,301 @@
+//! The store uses every suitable MariaDB server, user and table, and says what is wrong with the others.
+
+use std::sync::{Arc, Mutex};
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, Released};
+use lockattr::store::{Credentials, Level, MySqlOptions, MySqlStore, Store};
+use sqlx::Row as _;
+
+use super::server::Server;
+use crate::servers::mariadb::is_mysql;
+use crate::stores::common::{self, lease, use_all, why};
+
+async fn refusal(url: &str) -> String {
+    common::refusal(MySqlStore::connect(url).await)
+}
+
+/// Makes a user who has a password, and only these rights on the table.
+async fn user(server: &Server, name: &str, rights: &str) {
+    let grant = if rights.is_empty() {
+        // The user must still be able to use the database.
+        format!("create table if not exists app.other (x int); grant select on app.other to {name}")
+    } else {
+        format!("grant {rights} on app.lockattr_lock to {name}")
+    };
+    server.tell(&format!("create user {name} identified by 'hunter2'; {grant}")).await;
+}
+
+#[tokio::test]
+async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
+    let server = Server::start(&[]);
+    server.store().await;
+    user(&server, "ann", "select, insert, update, delete").await;
+    let store = MySqlStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    use_all(&store).await.unwrap();
+    // Without the right to create, the store still uses a table that exists.
+    MySqlOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    for missing in ["select", "insert", "update", "delete"] {
+        server.tell(&format!("revoke {missing} on app.lockattr_lock from ann")).await;
+        let said =
+            common::complaint(MySqlStore::connect(&server.url_as("ann", "hunter2")).await, missing).await;
+        assert!(said.contains("grant select, insert, update, delete"), "{missing}: {said}");
+        server.tell(&format!("grant {missing} on app.lockattr_lock to ann; delete from lockattr_lock")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_reported_and_never_shown() {
+    let server = Server::start(&[]);
+    user(&server, "ann", "").await;
+    let text = refusal(&server.url_as("ann", "hunter22")).await;
+    assert!(text.contains("password"), "{text}");
+    let text = refusal(&server.url().replace("/app?", "/elsewhere?")).await;
+    assert!(text.contains("database of that name"), "{text}");
+    let text = refusal(&server.url().replace("/app?", "?")).await;
+    assert!(text.contains("names no database"), "{text}");
+    let store = MySqlOptions::new().open(server.url_as("ann", "hunter2").parse().unwrap());
+    let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
+    assert!(!shown.contains("hunter2"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_server_that_takes_only_tls_is_named() {
+    let server = Server::start(&[]);
+    server.tell("set global require_secure_transport = 1").await;
+    let text = refusal(&server.url()).await;
+    let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
+    assert!(text.contains("TLS") && text.contains(remedy), "{text}");
+}
+
+#[tokio::test]
+async fn the_error_for_a_missing_table_shows_how_to_create_it() {
+    let server = Server::start(&[]);
+    let text = refusal(&server.url()).await;
+    assert!(text.contains("create table") && text.contains("lockattr_migrate=true"), "{text}");
+    let pool = server.pool().await;
+    let store = MySqlStore::from_pool(&pool);
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(!error.is_unknown() && why(&error).contains("create table"), "{}", why(&error));
+    assert!(store.check().await.unwrap_err().to_string().contains("create table"));
+    // The statement from the error works, and works again.
+    for _ in 0..2 {
+        server.tell(&store.ddl()).await;
+        store.migrate().await.unwrap();
+    }
+    store.check().await.unwrap();
+    use_all(&store).await.unwrap();
+    // A user who may not create a table is told so.
+    server.tell("drop table lockattr_lock").await;
+    user(&server, "ann", "").await;
+    let error = MySqlOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
+    let text = error.unwrap_err().to_string();
+    assert!(text.contains("may not create the table") && text.contains("administrator"), "{text}");
+}
+
+#[tokio::test]
+async fn a_table_of_another_shape_is_left_alone() {
+    let server = Server::start(&[]);
+    server.tell("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
+    for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
+        let text = refusal(&url).await;
+        assert!(text.contains("not one of this store") && text.contains("lockattr_table"), "{text}");
+    }
+    assert_eq!(server.tell("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
+    server.tell("create database Locks").await;
+    let named = format!("{}&lockattr_migrate=true&lockattr_table=Locks.Jobs", server.url());
+    use_all(&MySqlStore::connect(&named).await.unwrap()).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_engine_that_can_lose_grants_is_refused() {
+    let server = Server::start(&["default-storage-engine=MyISAM"]);
+    // The store's own table is right, whatever the server's default is.
+    let ddl = server.store().await.ddl();
+    for (kind, made) in [
+        ("MyISAM", ddl.replace("InnoDB", "MyISAM")),
+        ("MEMORY", ddl.replace("InnoDB", "MEMORY").replace("mediumblob", "varbinary(200)")),
+        ("view", "create view lockattr_lock as select * from kept".to_owned()),
+    ] {
+        server.tell("drop table if exists kept; alter table lockattr_lock rename kept").await;
+        server.tell(&made).await;
+        for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
+            let text = refusal(&url).await;
+            assert!(text.contains(kind) && text.contains("engine = InnoDB"), "{text}");
+        }
+        server.tell("drop view if exists lockattr_lock; drop table if exists lockattr_lock").await;
+        server.tell("alter table kept rename lockattr_lock").await;
+    }
+    use_all(&MySqlStore::connect(&server.url()).await.unwrap()).await.unwrap();
+}
+
+#[tokio::test]
+async fn read_only_servers_are_not_used() {
+    let server = Server::start(&[]);
+    server.store().await;
+    user(&server, "ann", "select, insert, update, delete").await;
+    let store = MySqlStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    server.tell("set global read_only = 1").await;
+    let text = refusal(&server.url()).await;
+    assert!(text.contains("read-only") && text.contains("primary"), "{text}");
+    for error in [
+        store.acquire(&lease("other")).await.unwrap_err(),
+        store.renew(&job).await.unwrap_err(),
+        store.release(&job, None).await.unwrap_err(),
+    ] {
+        assert!(!error.is_unknown() && why(&error).contains("read-only"), "{}", why(&error));
+    }
+    server.tell("set global read_only = 0").await;
+    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+}
+
+#[tokio::test]
+async fn a_missing_table_fails_at_once() {
+    let server = Server::start(&[]);
+    common::a_missing_table_fails_at_once(MySqlStore::from_pool(&server.pool().await)).await;
+}
+
+#[tokio::test]
+async fn a_password_that_changes_is_followed() {
+    let server = Server::start(&[]);
+    server.store().await;
+    user(&server, "ann", "select, insert, update, delete").await;
+    let password = Arc::new(Mutex::new("hunter2"));
+    let given = Arc::clone(&password);
+    let options = MySqlOptions::new().credentials(move || {
+        let password = *given.lock().unwrap();
+        async move { Ok::<_, String>(Credentials::new("ann", password)) }
+    });
+    let asking = options.connect(&server.url_as("nobody", "old")).await.unwrap();
+    let pool = sqlx::MySqlPool::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    let stores = [asking, MySqlStore::from_pool(&pool)];
+    common::a_password_that_changes_is_followed(stores, async || {
+        server.tell("alter user ann identified by 'hunter3'").await;
+        server.disconnect("ann").await;
+        *password.lock().unwrap() = "hunter3";
+        pool.set_connect_options(server.url_as("ann", "hunter3").parse().unwrap());
+    })
+    .await;
+    let options = MySqlOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
+    let text = common::refusal(options.connect(&server.url_as("ann", "hunter3")).await);
+    assert!(text.contains("the vault is sealed"), "{text}");
+}
+
+#[tokio::test]
+async fn a_user_whom_the_driver_cannot_log_in_is_told_so() {
+    let server = Server::start(&["plugin-load-add=auth_ed25519"]);
+    server.tell("create user eve identified via ed25519 using password('hunter2')").await;
+    let text = refusal(&server.url_as("eve", "hunter2")).await;
+    assert!(text.contains("`mysql_native_password`"), "{text}");
+}
+
+#[tokio::test]
+async fn tidb_is_named() {
+    // The answer of its documentation.
+    let text = refusal(&Server::start(&["version=8.0.11-TiDB-v7.5.0"]).url()).await;
+    assert!(text.contains("TiDB") && text.contains("another store"), "{text}");
+}
+
+#[tokio::test]
+async fn a_server_whose_time_nobody_may_set_works() {
+    let server = Server::start(&["secure-timestamp=YES"]);
+    use_all(&server.store().await).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_missing_server_is_reported_at_once() {
+    let text = refusal("mysql://ann:hunter2@127.0.0.1:1/app").await;
+    assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
+}
+
+#[tokio::test]
+async fn a_socket_works_as_well_as_an_address() {
+    let server = Server::start(&[]);
+    let socket = server.0.place.directory.join("s");
+    let url = format!("mysql://root@localhost/app?socket={}&lockattr_migrate=true", socket.display());
+    use_all(&MySqlStore::connect(&url).await.unwrap()).await.unwrap();
+}
+
+#[tokio::test]
+async fn character_sets_and_time_zones_of_other_drivers_do_not_matter() {
+    let server = Server::start(&[]);
+    server.store().await;
+    for query in ["charset=BIG5_CHINESE_CI&timezone=-0700", "collation=UTF8&time-zone=local", "timezone=Z"] {
+        let store = MySqlStore::connect(&format!("{}&{query}", server.url())).await;
+        use_all(&store.unwrap_or_else(|error| panic!("{query}: {error}"))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn settings_that_lose_grants_are_found() {
+    let server = Server::start(&["log-bin", "sync-binlog=1"]);
+    let audit = server.store().await.audit().await.unwrap();
+    assert_eq!((audit.level, audit.findings.len()), (Level::P2, 0), "{audit:?}");
+    server
+        .tell("create user ann identified by 'hunter2'; grant select, insert, update, delete on *.* to ann")
+        .await;
+    let audit = MySqlStore::connect(&server.url_as("ann", "hunter2")).await.unwrap().audit().await.unwrap();
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("`PROCESS`")), "{audit:?}");
+    let server = Server::start(&["log-bin", "sync-binlog=0", "innodb-flush-log-at-trx-commit=2"]);
+    let audit = server.store().await.audit().await.unwrap();
+    assert_eq!(audit.level, Level::None);
+    for word in ["innodb_flush_log_at_trx_commit", "sync_binlog"] {
+        assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{word}: {audit:?}");
+    }
+}
+
+#[tokio::test]
+async fn semi_synchronous_replication_that_the_server_has_given_up_is_found() {
+    let settings: &[_] = if is_mysql() {
+        &[
+            "plugin-load-add=semisync_source.so", "rpl-semi-sync-source-enabled=ON",
+            "rpl-semi-sync-source-timeout=1",
+        ]
+    } else {
+        &["rpl-semi-sync-master-enabled=ON", "rpl-semi-sync-master-timeout=1"]
+    };
+    // No replica confirms, so the server stops to wait for one.
+    let server = Server::start(&[&["log-bin", "sync-binlog=1"], settings].concat());
+    let audit = server.store().await.audit().await.unwrap();
+    assert!(audit.level == Level::None && audit.findings[0].text.contains("given it up"), "{audit:?}");
+}
+
+#[cfg(feature = "mysql-tls")]
+#[tokio::test]
+async fn tls_works_and_a_certificate_that_is_not_trusted_is_reported() {
+    let certificate = crate::stores::certificate::certificate();
+    let file = certificate.display();
+    let server = Server::start(&[&format!("ssl-cert={file}"), &format!("ssl-key={file}")]);
+    let port = server.0.place.port;
+    let url = format!("mysql://root@localhost:{port}/app?lockattr_migrate=true&ssl-mode=verify_identity");
+    // After this the server refuses this user's connections without TLS.
+    server.tell("alter user root@localhost require ssl; alter user root@127.0.0.1 require ssl").await;
+    let store = MySqlStore::connect(&format!("{url}&ssl-ca={file}")).await.unwrap();
+    use_all(&store).await.unwrap();
+    let text = refusal(&url).await;
+    assert!(text.contains("TLS") && text.contains("ssl-ca"), "{text}");
+}
+
+#[cfg(feature = "mysql-tls")]
+#[tokio::test]
+async fn a_server_without_tls_is_reported() {
+    // MySQL makes its own certificate.
+    let plain = Server::start(if is_mysql() { &["tls-version="] } else { &[] });
+    let text = refusal(&plain.url().replace("disabled", "required")).await;
+    assert!(text.contains("TLS"), "{text}");
+}
+
+#[tokio::test]
+async fn a_store_from_a_pool_has_connections_of_its_own() {
+    let server = Server::start(&[]);
+    let pool = server.pool().await;
+    let store = MySqlStore::from_pool(&pool);
+    store.migrate().await.unwrap();
+    let job = lease("job");
+    assert!(matches!(store.acquire(&job).await, Ok(Acquired::Granted { .. })));
+    // The store does not use the pool's own connections.
+    pool.close().await;
+    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+}

@@ -1,0 +1,100 @@
+//! Locks do not depend on the settings that a server or a pool has for new sessions.
+
+use std::time::SystemTime;
+
+use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::store::{MySqlStore, Store};
+
+use super::server::Server;
+use crate::servers::mariadb::is_mysql;
+use crate::stores::common::{self, TTL, lease, take};
+
+/// Each of these could break a lock: grants in an open transaction, or in one that may only read, a clock that stands
+/// still, assignments out of order, values that are cut off.
+const HOSTILE: [&str; 6] = [
+    "autocommit=0",
+    "init-connect=set autocommit = 0, timestamp = 1000000000; set session transaction read only; start transaction",
+    "sql-mode=ANSI,NO_BACKSLASH_ESCAPES,HIGH_NOT_PRECEDENCE,PIPES_AS_CONCAT",
+    "default-time-zone=+05:30",
+    "character-set-server=ucs2",
+    "innodb-flush-log-at-trx-commit=0",
+];
+
+#[tokio::test]
+async fn hostile_settings_change_nothing() {
+    let mut settings = HOSTILE.map(str::to_owned);
+    if !is_mysql() {
+        settings[2] += ",SIMULTANEOUS_ASSIGNMENT";
+    }
+    let server = Server::start(&settings.each_ref().map(String::as_str));
+    server.store().await;
+    // The server skips `init-connect` for the user who may do everything, so the test needs another one.
+    server
+        .tell("create user ann identified by 'hunter2'; grant select, insert, update, delete on app.* to ann")
+        .await;
+    let url = server.url_as("ann", "hunter2");
+    let (one, other) = (MySqlStore::connect(&url).await.unwrap(), MySqlStore::connect(&url).await.unwrap());
+    let job = lease("job");
+    let token = take(&one, &job).await;
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros();
+    let micros = u128::from(token.get());
+    assert!(micros <= now && micros > now - 10_000_000, "{micros} is not the time, {now}");
+    assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    let longer = Lease::new("job", job.owner, TTL * 2);
+    let Renewed::Renewed { remaining } = one.renew(&longer).await.unwrap() else { panic!("the key is held") };
+    assert!(remaining > TTL && remaining <= TTL * 2, "{remaining:?}");
+    // A shorter lease changes nothing, and the remaining time is still not mistaken for a step of the clock.
+    one.renew(&job).await.unwrap();
+    let Acquired::Taken { remaining, .. } = other.acquire(&lease("job")).await.unwrap() else {
+        panic!("the key is held")
+    };
+    assert!(remaining > TTL, "{remaining:?}");
+    assert_eq!(other.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(one.release(&job, None).await.unwrap(), Released::AlreadyReleased);
+    assert!(matches!(one.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+}
+
+#[tokio::test]
+async fn every_isolation_works_with_many_on_one_key() {
+    let server = Server::start(&["innodb-flush-log-at-trx-commit=0"]);
+    server.store().await;
+    for isolation in ["serializable", "repeatable read", "read committed", "read uncommitted"] {
+        server.tell(&format!("set global transaction isolation level {isolation}")).await;
+        let open = async || MySqlStore::connect(&server.url()).await.unwrap();
+        common::many_share_one_key([open().await, open().await, open().await, open().await]).await;
+    }
+}
+
+#[tokio::test]
+async fn fresh_keys_have_one_winner_each_under_every_isolation() {
+    let server = Server::start(&["innodb-flush-log-at-trx-commit=0"]);
+    server.store().await;
+    for isolation in ["serializable", "repeatable read", "read committed"] {
+        server
+            .tell(&format!("set global transaction isolation level {isolation}; delete from lockattr_lock"))
+            .await;
+        let mut tasks = Vec::new();
+        for _ in 0..6 {
+            let store = MySqlStore::connect(&server.url()).await.unwrap();
+            tasks.push(tokio::spawn(async move {
+                let mut granted = 0;
+                for key in 0..60 {
+                    // A task that comes in reverse order meets the others in the gaps between keys.
+                    for key in [format!("up{key:03}"), format!("down{:03}", 60 - key)] {
+                        match store.acquire(&lease(&key)).await.unwrap() {
+                            Acquired::Granted { .. } => granted += 1,
+                            Acquired::Taken { .. } => {}
+                            other => panic!("{other:?}"),
+                        }
+                    }
+                }
+                granted
+            }));
+        }
+        let mut granted = 0;
+        for task in tasks {
+            granted += task.await.unwrap();
+        }
+        assert_eq!(granted, 120, "{isolation}");
+    }
+}

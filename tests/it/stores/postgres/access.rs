@@ -1,0 +1,381 @@
+//! The store uses every suitable PostgreSQL server, user and table, and says what is wrong with the others.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use lockattr::Locker;
+use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, Store, StoreError};
+use sqlx::{Executor as _, Row as _};
+
+use super::server::Server;
+use crate::servers::{self, postgres::PgBouncer};
+use crate::stores::common::{self, TTL, lease, use_all, why};
+use crate::support::run;
+
+async fn refusal(url: &str) -> String {
+    common::refusal(PostgresStore::connect(url).await)
+}
+
+/// Makes a user who has a password, and only these rights on the table.
+async fn user(server: &Server, name: &str, rights: &str) {
+    let file = server.0.place.directory.join("data/pg_hba.conf");
+    let lines = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("host all {name} 127.0.0.1/32 scram-sha-256\n{lines}")).unwrap();
+    let grant =
+        if rights.is_empty() { String::new() } else { format!("grant {rights} on lockattr_lock to {name};") };
+    server
+        .tell(&format!("create role {name} login password 'hunter2'; {grant} select pg_reload_conf()"))
+        .await;
+}
+
+#[tokio::test]
+async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
+    let server = Server::start(&[]);
+    server.store().await;
+    user(&server, "ann", "select, insert, update, delete").await;
+    let store = PostgresStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    use_all(&store).await.unwrap();
+    // Without the right to create, the store still uses a table that exists.
+    PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    for missing in ["select", "insert", "update", "delete"] {
+        server.tell(&format!("revoke {missing} on lockattr_lock from ann")).await;
+        let said =
+            common::complaint(PostgresStore::connect(&server.url_as("ann", "hunter2")).await, missing).await;
+        assert!(said.contains("grant select, insert, update, delete"), "{missing}: {said}");
+        server.tell(&format!("grant {missing} on lockattr_lock to ann; delete from lockattr_lock")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_reported_and_never_shown() {
+    let server = Server::start(&[]);
+    user(&server, "ann", "").await;
+    let text = refusal(&server.url_as("ann", "hunter22")).await;
+    assert!(text.contains("password"), "{text}");
+    let text = refusal(&server.url().replace("/postgres?", "/elsewhere?")).await;
+    assert!(text.contains("database of that name"), "{text}");
+    let store = PostgresOptions::new().open(server.url_as("ann", "hunter2").parse().unwrap());
+    let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
+    assert!(!shown.contains("hunter2"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_server_that_takes_only_tls_is_not_taken_for_a_wrong_password() {
+    let server = Server::start(&[]);
+    let file = server.0.place.directory.join("data/pg_hba.conf");
+    fs::write(&file, format!("hostnossl all eve all reject\n{}", fs::read_to_string(&file).unwrap()))
+        .unwrap();
+    server.tell("create role eve login; select pg_reload_conf()").await;
+    let text = refusal(&server.url_as("eve", "hunter2")).await;
+    let remedy = if cfg!(feature = "postgres-tls") { "`sslmode=require`" } else { "feature `postgres-tls`" };
+    assert!(text.contains(remedy) && !text.contains("password"), "{text}");
+}
+
+#[tokio::test]
+async fn the_error_for_a_missing_table_shows_how_to_create_it() {
+    let server = Server::start(&[]);
+    let text = refusal(&server.url()).await;
+    assert!(text.contains("create table") && text.contains("lockattr_migrate=true"), "{text}");
+    let pool = server.pool().await;
+    let store = PostgresStore::from_pool(&pool);
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(!error.is_unknown() && why(&error).contains("create table"), "{}", why(&error));
+    // The statement from the error works, and works again.
+    for _ in 0..2 {
+        server.tell(&store.ddl()).await;
+        store.migrate().await.unwrap();
+    }
+    use_all(&store).await.unwrap();
+    // A user who may not create a table is told so.
+    server.tell("drop table lockattr_lock").await;
+    user(&server, "ann", "").await;
+    let error = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
+    let text = error.unwrap_err().to_string();
+    assert!(text.contains("may not create the table") && text.contains("administrator"), "{text}");
+}
+
+#[tokio::test]
+async fn a_table_of_another_shape_is_left_alone() {
+    let server = Server::start(&[]);
+    server.tell("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
+    for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
+        let text = refusal(&url).await;
+        assert!(text.contains("not one of this store") && text.contains("lockattr_table"), "{text}");
+    }
+    assert_eq!(server.tell("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
+    server.tell("create schema \"Locks\"").await;
+    let named = format!("{}&lockattr_migrate=true&lockattr_table=Locks.Jobs", server.url());
+    use_all(&PostgresStore::connect(&named).await.unwrap()).await.unwrap();
+}
+
+#[tokio::test]
+async fn read_only_servers_are_not_used() {
+    let server = Server::start(&[]);
+    server.store().await;
+    server.tell("alter role postgres set default_transaction_read_only = on").await;
+    let store = PostgresStore::connect(&server.url()).await.unwrap();
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(!error.is_unknown() && why(&error).contains("read-only"), "{}", why(&error));
+    assert_eq!(store.list("", None, 10).await.unwrap(), []);
+    let started = Instant::now();
+    let error = Locker::new(store).lock("job").wait(TTL).acquire().await.unwrap_err();
+    assert!(
+        error.to_string().contains("default_transaction_read_only") && started.elapsed() < TTL / 2,
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_locked_table_is_not_taken_for_a_missing_one() {
+    let server = Server::start(&[]);
+    server.store().await;
+    user(&server, "ann", "select, insert, update, delete").await;
+    let mut other = server.pool().await.begin().await.unwrap();
+    other.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
+    let opened = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
+    let text = common::refusal(opened);
+    assert!(text.contains("locked") && !text.contains("may not create"), "{text}");
+}
+
+/// The driver logs lines of this file that it cannot read, through the crate `log` if the program uses that.
+#[test]
+fn no_line_of_a_file_with_passwords_is_logged() {
+    const CHILD: &str = "LOCKATTR_LOGS";
+    const NAME: &str = "stores::postgres::access::no_line_of_a_file_with_passwords_is_logged";
+    struct Printed;
+    impl log::Log for Printed {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+        fn log(&self, record: &log::Record<'_>) {
+            eprintln!("{}", record.args());
+        }
+        fn flush(&self) {}
+    }
+    if std::env::var_os(CHILD).is_some() {
+        log::set_logger(&Printed).unwrap();
+        log::set_max_level(log::LevelFilter::Warn);
+        let opened = run(PostgresStore::connect("postgres://ann@127.0.0.1:1/app"));
+        log::warn!("{}", common::refusal(opened));
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "*:*:*:hunter2\n").unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    let child = child.args(["--exact", NAME, "--nocapture"]).env(CHILD, "").env("PGPASSFILE", file.path());
+    let said = child.output().unwrap();
+    let said = String::from_utf8(said.stderr).unwrap();
+    assert!(said.contains("cannot be reached") && !said.contains("hunter2"), "{said}");
+}
+
+#[tokio::test]
+async fn a_missing_table_fails_at_once() {
+    let server = Server::start(&[]);
+    common::a_missing_table_fails_at_once(PostgresStore::from_pool(&server.pool().await)).await;
+}
+
+#[tokio::test]
+async fn a_password_that_changes_is_followed() {
+    let server = Server::start(&[]);
+    server.store().await;
+    user(&server, "ann", "select, insert, update, delete").await;
+    let password = Arc::new(Mutex::new("hunter2"));
+    let given = Arc::clone(&password);
+    let options = PostgresOptions::new().credentials(move || {
+        let password = *given.lock().unwrap();
+        async move { Ok::<_, String>(Credentials::password(password)) }
+    });
+    let asking = options.connect(&server.url_as("ann", "old")).await.unwrap();
+    let pool = sqlx::PgPool::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    let stores = [asking, PostgresStore::from_pool(&pool)];
+    common::a_password_that_changes_is_followed(stores, async || {
+        server.tell("alter role ann password 'hunter3'").await;
+        server.tell("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'ann'").await;
+        *password.lock().unwrap() = "hunter3";
+        pool.set_connect_options(server.url_as("ann", "hunter3").parse().unwrap());
+    })
+    .await;
+    let options =
+        PostgresOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
+    let text = common::refusal(options.connect(&server.url_as("ann", "hunter3")).await);
+    assert!(text.contains("the vault is sealed"), "{text}");
+}
+
+#[tokio::test]
+async fn a_user_whom_the_driver_cannot_log_in_is_told_so() {
+    let server = Server::start(&[]);
+    let file = server.0.place.directory.join("data/pg_hba.conf");
+    let lines = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("host all eve 127.0.0.1/32 gss\n{lines}")).unwrap();
+    server.tell("create role eve login; select pg_reload_conf()").await;
+    let text = refusal(&server.url_as("eve", "hunter2")).await;
+    assert!(text.contains("GSSAPI") && text.contains("scram-sha-256"), "{text}");
+}
+
+/// A function of the same name stands for the other program's. The answers are those of their documentation.
+#[tokio::test]
+async fn other_programs_with_the_same_protocol_are_named() {
+    let server = Server::start(&[]);
+    server.tell("create schema other; alter role postgres set search_path = other, public, pg_catalog").await;
+    for (version, name) in [
+        ("CockroachDB CCL v24.1.0 (x86_64-pc-linux-gnu, built 2024/05/15 21:28:29, go1.22.2)", "CockroachDB"),
+        ("PostgreSQL 11.2-YB-2.20.1.0-b0 on x86_64-pc-linux-gnu", "YugabyteDB"),
+    ] {
+        server
+            .tell(&format!(
+                "create or replace function other.version() returns text language sql as $$ select '{version}'::text $$"
+            ))
+            .await;
+        let text = refusal(&server.url()).await;
+        assert!(text.contains(name) && text.contains("another store"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_that_the_server_ends_changes_nothing() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    // PostgreSQL has `transaction_timeout` from version 17 on, so a trigger gives its error.
+    server
+        .tell(
+            "create function late() returns trigger language plpgsql as \
+             $$ begin raise exception 'terminating connection due to transaction timeout' using errcode = '25P04'; end $$; \
+             create trigger late before insert on lockattr_lock for each row execute function late()",
+        )
+        .await;
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(!error.is_unknown() && why(&error).contains("`transaction_timeout`"), "{}", why(&error));
+}
+
+#[tokio::test]
+async fn a_missing_server_is_reported_at_once() {
+    let text = refusal("postgres://ann:hunter2@127.0.0.1:1/app").await;
+    assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
+}
+
+#[tokio::test]
+async fn every_isolation_works_with_many_on_one_key() {
+    let server = Server::start(&["default_transaction_isolation=serializable", "fsync=off"]);
+    server.store().await;
+    for isolation in ["serializable", "repeatable read", "read committed"] {
+        server.tell(&format!("alter role postgres set default_transaction_isolation = '{isolation}'")).await;
+        let open = async || PostgresStore::connect(&server.url()).await.unwrap();
+        common::many_share_one_key([open().await, open().await, open().await, open().await]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_that_lends_connections_changes_nothing() {
+    let server = Server::start(&["fsync=off"]);
+    server.store().await;
+    let proxy = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
+    let lockers: Vec<_> = {
+        let mut lockers = Vec::new();
+        for n in 0..4 {
+            // Notifications may not arrive through the proxy.
+            let url = format!("{}&lockattr_notify={}", proxy.url(), n % 2 == 0);
+            lockers.push(Locker::new(PostgresStore::connect(&url).await.unwrap()));
+        }
+        lockers
+    };
+    let inside = Arc::new(std::sync::atomic::AtomicUsize::new(0));
+    let mut tasks = Vec::new();
+    for n in 0..16 {
+        let (locker, inside) = (lockers[n % 4].clone(), Arc::clone(&inside));
+        tasks.push(tokio::spawn(async move {
+            for _ in 0..5 {
+                let guard = locker.lock("one").wait(TTL).acquire().await.unwrap();
+                assert_eq!(inside.fetch_add(1, std::sync::atomic::Ordering::SeqCst), 0);
+                tokio::task::yield_now().await;
+                inside.fetch_sub(1, std::sync::atomic::Ordering::SeqCst);
+                guard.release().await.unwrap();
+            }
+        }));
+    }
+    for task in tasks {
+        task.await.unwrap();
+    }
+    assert_eq!(server.listeners().await, 0, "a listener's connection would serve other clients too");
+    server.tell("delete from lockattr_lock").await;
+    use_all(&PostgresStore::connect(&proxy.url()).await.unwrap())
+        .await
+        .unwrap_or_else(|error| panic!("{}", why(&error)));
+}
+
+#[tokio::test]
+async fn settings_that_lose_grants_are_found() {
+    let server = Server::start(&[]);
+    let audit = server.store().await.audit().await.unwrap();
+    assert_eq!((audit.level, audit.findings.len()), (Level::P2, 0), "{audit:?}");
+    let server = Server::start(&["fsync=off", "synchronous_commit=off"]);
+    let store = server.store().await;
+    server.tell("alter table lockattr_lock set unlogged").await;
+    let audit = store.audit().await.unwrap();
+    assert_eq!(audit.level, Level::None);
+    for word in ["fsync", "synchronous_commit", "unlogged"] {
+        assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{word}: {audit:?}");
+    }
+    // With `local` a transaction does not wait for the replica that it should wait for.
+    let server = Server::start(&["synchronous_commit=local", "synchronous_standby_names=replica"]);
+    let audit = server.store().await.audit().await.unwrap();
+    assert!(audit.level == Level::None && audit.findings[0].text.contains("`local`"), "{audit:?}");
+}
+
+#[tokio::test]
+async fn a_backup_and_a_change_capture_are_no_replicas() {
+    let server = Server::start(&["wal_level=logical"]);
+    let store = server.store().await;
+    let (place, mut readers) = (&server.0.place, Vec::new());
+    for (program, name, options, level) in [
+        ("pg_recvlogical", "capture", "--dbname=postgres --slot=s --create-slot --start --file=-", Level::P2),
+        ("pg_receivewal", "pg_basebackup", "--directory=.", Level::P2),
+        ("pg_receivewal", "replica", "--directory=.", Level::None),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut reader = Command::new(program);
+        reader.args(["--host=127.0.0.1", "--username=postgres", "--no-loop"]).args(options.split(' '));
+        reader.arg(format!("--port={}", place.port)).env("PGAPPNAME", name).current_dir(directory.path());
+        // Each of them ends with the server.
+        readers.push((reader.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), directory));
+        let reading = format!(
+            "select 1 from pg_stat_replication where application_name = '{name}' and state = 'streaming'"
+        );
+        common::eventually(async || match server.tell(&reading).await.len() {
+            0 => Err(StoreError::refused("nobody reads")),
+            _ => Ok(()),
+        })
+        .await;
+        let audit = store.audit().await.unwrap();
+        assert_eq!(audit.level, level, "{name}: {audit:?}");
+    }
+    drop(server);
+    for (mut reader, _) in readers {
+        reader.wait().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_schema_in_the_url_that_does_not_have_the_locks_is_refused() {
+    let server = Server::start(&["fsync=off"]);
+    server.tell("create schema app; create schema other").await;
+    // Other programs put a schema into the URL, which this driver ignores.
+    let connect = async |query: &str| {
+        PostgresStore::connect(&format!("{}&lockattr_migrate=true&{query}", server.url())).await
+    };
+    let text = common::refusal(connect("schema=app").await);
+    assert!(text.contains("lockattr_table=public.lockattr_lock"), "{text}");
+    let made = "select 1 from pg_tables where tablename = 'lockattr_lock'";
+    assert!(server.tell(made).await.is_empty(), "a refusal changes nothing");
+    for query in ["schema=public", "search_path=app,public", "schema=app&lockattr_table=other.lockattr_lock"]
+    {
+        connect(query).await.unwrap();
+    }
+    common::refusal(connect("currentSchema=app").await);
+    server.tell("drop table lockattr_lock; alter role postgres set search_path = app").await;
+    connect("schema=app").await.unwrap();
+    common::refusal(connect("schema=public").await);
+}

@@ -1,0 +1,288 @@
+//! A PostgreSQL server that dies, hangs, forgets, or whose clock is set.
+
+use std::time::Duration;
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, AcquiredMany, Lease, Owner, RecordState, Released, Renewed};
+use lockattr::store::{PostgresStore, Store, Wake};
+use sqlx::{Connection as _, Executor as _, Row as _};
+
+use super::server::Server;
+use crate::servers::{self, clock::Clocked, postgres::Postgres};
+use crate::stores::common::{self, TTL, lease, told, why};
+
+#[tokio::test]
+async fn grants_outlive_a_crash() {
+    let mut server = Server::start(&[]);
+    let store = server.store().await;
+    common::grants_outlive_a_crash(&mut server.0, &store, &["broke", "refused", "terminating"]).await;
+}
+
+#[tokio::test]
+async fn a_server_that_hangs_is_a_store_failure_within_the_wait() {
+    let server = Server::start(&[]);
+    common::a_server_that_hangs_is_a_store_failure_within_the_wait(&server.0, server.store().await).await;
+}
+
+#[tokio::test]
+async fn requests_without_an_answer_do_not_hold_up_others() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    server
+        .tell(
+            "create function sleep() returns trigger language plpgsql as \
+             $$ begin perform pg_sleep(60); return new; end $$; \
+             create trigger sleep before insert on lockattr_lock for each row when (new.lock_key like 'silent%') \
+             execute function sleep()",
+        )
+        .await;
+    // As many as may acquire at once.
+    let silent = [0, 1, 2].map(|n| {
+        let store = store.clone();
+        tokio::spawn(async move { store.acquire(&lease(&format!("silent:{n}"))).await })
+    });
+    // They ask first.
+    tokio::task::yield_now().await;
+    let answer = store.acquire(&lease("job")).await;
+    assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
+    assert!(!silent.iter().any(tokio::task::JoinHandle::is_finished), "it waited for the others' end");
+}
+
+/// As for `vacuum full` or a change of the table.
+#[tokio::test]
+async fn a_locked_table_keeps_no_request_for_long() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let mut maintenance = server.pool().await.begin().await.unwrap();
+    maintenance.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
+    let mut shared = lease("job");
+    shared.mode = lockattr::lease::Mode::Shared;
+    let answer = tokio::time::timeout(Duration::from_secs(5), store.acquire(&shared)).await;
+    let error = answer.expect("it does not wait for the end").unwrap_err();
+    assert!(!error.is_unknown() && why(&error).contains("locked"), "{error:?}");
+}
+
+/// The answer to the first request may have been lost because no replica had the grant.
+#[tokio::test]
+async fn shared_keys_that_are_asked_for_again_are_written_again() {
+    let server = Server::start(&[]);
+    let (store, pool) = (server.store().await, server.pool().await);
+    let leases = ["a", "b"].map(|key| {
+        let mut shared = lease(key);
+        shared.mode = lockattr::lease::Mode::Shared;
+        shared
+    });
+    let mut versions = Vec::new();
+    for _ in 0..2 {
+        let answer = store.acquire_many(&leases).await.unwrap();
+        assert!(matches!(answer, AcquiredMany::Granted { .. }), "{answer:?}");
+        let read = sqlx::query_scalar("select xmin::text from lockattr_lock order by lock_key");
+        versions.push(read.fetch_all(&pool).await.unwrap());
+    }
+    let [first, again]: [Vec<String>; 2] = versions.try_into().unwrap();
+    assert!(first.len() == 2 && first.iter().zip(&again).all(|(first, again)| first != again));
+}
+
+/// A load balancer may drop thousands of clients, each of which had a lock.
+#[tokio::test]
+async fn many_releases_hold_up_no_renewal() {
+    let server = Server::start(&[]);
+    let locker = Locker::new(server.store().await);
+    let slow = "create function slow() returns trigger language plpgsql as \
+                $$ begin perform pg_sleep(0.05); return new; end $$; \
+                create trigger slow before update on lockattr_lock for each row \
+                when (new.expires_at is null) execute function slow()";
+    server.tell(slow).await;
+    let mut guards = Vec::new();
+    for n in 0..600 {
+        guards.push(locker.lock(format!("session:{n}")).acquire().await.unwrap());
+    }
+    let leader = locker.lock("leader").expires(Duration::from_secs(3)).acquire().await.unwrap();
+    drop(guards);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    leader.check().unwrap();
+}
+
+/// As hosters do where the disk is nearly full.
+#[tokio::test]
+async fn a_primary_that_takes_no_writes_is_not_taken_for_a_standby() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    server.tell("alter system set default_transaction_read_only = on").await;
+    server.tell("select pg_reload_conf()").await;
+    let error = loop {
+        match store.acquire(&lease("job")).await {
+            Err(error) => break error,
+            Ok(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+        }
+    };
+    assert!(why(&error).contains("takes no writes now") && !why(&error).contains("standby"), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_session_that_is_ended_is_replaced() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    server.tell("select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and usename is not null").await;
+    assert!(store.renew(&job).await.unwrap_err().is_unknown());
+    assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
+}
+
+#[tokio::test]
+async fn a_server_without_another_connection_renews_and_releases() {
+    let server = Server::start(&["fsync=off", "max_connections=8", "superuser_reserved_connections=0"]);
+    let store = server.store().await;
+    let mut others = Vec::new();
+    while let Ok(other) = sqlx::PgConnection::connect(&server.url()).await {
+        others.push(other);
+    }
+    assert!(!others.is_empty());
+    common::one_connection_is_enough(&store, 8).await;
+    let error = PostgresStore::connect(&server.url()).await.unwrap_err();
+    assert!(error.to_string().contains("max_connections"), "{error}");
+}
+
+#[tokio::test]
+async fn a_row_that_another_transaction_has_is_waited_for_and_never_busy() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    store.release(&job, None).await.unwrap();
+    let mut other = sqlx::PgConnection::connect(&server.url()).await.unwrap();
+    let mut transaction = other.begin().await.unwrap();
+    transaction.execute("select 1 from lockattr_lock for share").await.unwrap();
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(!error.is_unknown() && why(&error).contains("locked"), "{error:?}");
+    transaction.rollback().await.unwrap();
+    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+}
+
+#[tokio::test]
+async fn a_pinned_key_is_held_beyond_its_lease() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let other = tokio::sync::Mutex::new(sqlx::PgConnection::connect(&server.url()).await.unwrap());
+    let tell = async |text: &'static str| {
+        (&mut *other.lock().await).execute(sqlx::raw_sql(text)).await.unwrap();
+    };
+    let lock = async || tell("start transaction; select 1 from lockattr_lock for update").await;
+    common::a_pinned_key_is_held_beyond_its_lease(&store, lock, async || tell("rollback").await).await;
+}
+
+#[tokio::test]
+async fn waiters_read_and_do_not_write() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    store.acquire(&lease("job")).await.unwrap();
+    let version = async || {
+        let row = &server
+            .tell("select xmin::text || ' ' || xmax::text || ' ' || ctid::text from lockattr_lock")
+            .await[0];
+        row.get::<String, _>(0)
+    };
+    let before = version().await;
+    for _ in 0..10 {
+        assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    }
+    assert_eq!(version().await, before);
+    // Waiters can even read a row that is locked against writing.
+    let mut other = sqlx::PgConnection::connect(&server.url()).await.unwrap();
+    let mut transaction = other.begin().await.unwrap();
+    transaction.execute("select 1 from lockattr_lock for update").await.unwrap();
+    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+}
+
+#[tokio::test]
+async fn some_of_several_keys_are_never_left_behind() {
+    let server = Server::start(&["fsync=off"]);
+    let mut tasks = Vec::new();
+    server.store().await;
+    for n in 0..4 {
+        let store = PostgresStore::connect(&server.url()).await.unwrap();
+        tasks.push(tokio::spawn(async move {
+            for round in 0..40 {
+                // The keys are fresh, so that only the insertion itself keeps the others out.
+                let owner = Owner::random();
+                let mut keys =
+                    vec![format!("k{round}"), format!("k{}", round + 1), format!("only-{n}-{round}")];
+                keys.sort();
+                let leases: Vec<_> = keys.into_iter().map(|key| Lease::new(key, owner, TTL)).collect();
+                match store.acquire_many(&leases).await {
+                    Ok(AcquiredMany::Granted { .. }) => {
+                        for answer in store.release_many(&leases, None).await.unwrap() {
+                            assert_eq!(answer, Released::Released);
+                        }
+                    }
+                    Ok(_) => {}
+                    Err(error) => assert!(!error.is_unknown(), "{error:?}"),
+                }
+            }
+        }));
+    }
+    for task in tasks {
+        task.await.unwrap();
+    }
+    let left = server.tell("select count(*) from lockattr_lock where owner is not null").await;
+    assert_eq!(left[0].get::<i64, _>(0), 0);
+}
+
+#[tokio::test]
+async fn steps_of_the_clock_are_bounded() {
+    let directory = tempfile::tempdir().unwrap();
+    let (program, mut clock) = Clocked::new(Postgres::default().migrating(), directory.path()).unwrap();
+    let server = servers::Server::start(program).unwrap();
+    let store = PostgresStore::connect(&server.url()).await.unwrap();
+    common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
+}
+
+#[tokio::test]
+async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let slow = "create function slow() returns trigger language plpgsql as \
+                $$ begin perform pg_sleep(0.8); return new; end $$; \
+                create trigger slow before insert on lockattr_lock for each row execute function slow()";
+    server.tell(slow).await;
+    let job = lease("job");
+    let given_up = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
+    assert!(given_up.is_err(), "the acquisition is still running");
+    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
+}
+
+#[tokio::test]
+async fn a_listener_reports_missed_releases_when_it_reconnects() {
+    let mut server = Server::start(&[]);
+    let store = server.notifying_store().await;
+    let mut watch = store.watch().unwrap();
+    told(&mut watch, &Wake::Missed).await;
+    server.tell("select pg_terminate_backend(pid) from pg_stat_activity where query like 'LISTEN %'").await;
+    told(&mut watch, &Wake::Missed).await;
+    server.0.kill().unwrap();
+    server.0.start_again().unwrap();
+    told(&mut watch, &Wake::Missed).await;
+    let store = server.notifying_store().await;
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    store.release(&job, None).await.unwrap();
+    told(&mut watch, &Wake::Freed("job".into())).await;
+}
+
+#[tokio::test]
+async fn the_table_is_the_same_by_every_name_and_others_are_not() {
+    let server = Server::start(&["fsync=off"]);
+    let mut watch = server.notifying_store().await.watch().unwrap();
+    told(&mut watch, &Wake::Missed).await;
+    for (table, key) in [("elsewhere", "other"), ("public.lockattr_lock", "job")] {
+        let url =
+            format!("{}&lockattr_migrate=true&lockattr_notify=true&lockattr_table={table}", server.url());
+        let store = PostgresStore::connect(&url).await.unwrap();
+        let job = lease(key);
+        store.acquire(&job).await.unwrap();
+        store.release(&job, None).await.unwrap();
+    }
+    assert_eq!(watch.next().await, Some(Wake::Freed("job".into())));
+}

@@ -1,0 +1,25 @@
+//! The PostgreSQL store: the conformance suite, and what is specific to it.
+
+mod access;
+mod faults;
+pub(crate) mod server;
+
+lockattr::conformance! {
+    name: suite,
+    open: server::storage,
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: yes,
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: "waiters poll",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}

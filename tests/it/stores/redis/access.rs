@@ -1,0 +1,380 @@
+//! The store uses every suitable Redis server and user, and says what is wrong with the others.
+
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use lockattr::lease::{Acquired, Lease, Mode, Owner, Renewed, Waiting};
+use lockattr::store::{Level, RedisOptions, RedisStore, Store, Wake};
+use lockattr::{Locker, Moment, Wait};
+use tokio::task::JoinSet;
+
+use super::server::{Server, lease};
+use crate::stores::common::{self, TTL, take, told, use_all, why};
+use crate::support::Warnings;
+
+/// The rights that the store's documentation lists.
+pub(crate) const LEAST: [&str; 17] = [
+    "+ping", "+hello", "+select", "+info", "+eval", "+evalsha", "+time", "+hmget", "+hgetall", "+hset",
+    "+hdel", "+persist", "+pexpire", "+scan", "+publish", "+subscribe", "+pubsub|numsub",
+];
+
+async fn refusal(url: &str) -> String {
+    common::refusal(RedisStore::connect(url).await)
+}
+
+/// Makes a user who has only these rights.
+fn user(server: &Server, name: &str, rights: &[&str]) {
+    let mut command = vec!["ACL", "SETUSER", name, "reset", "on", ">hunter2", "~lockattr:*", "resetchannels"];
+    command.push("&lockattr:*");
+    command.extend(rights);
+    server.tell(&command);
+}
+
+#[tokio::test]
+async fn the_least_rights_are_enough() {
+    let server = Server::start(&["--databases", "4"]);
+    user(&server, "ann", &LEAST);
+    // This key belongs to another application in the same database.
+    server.tell(&["HSET", "session:7", "user", "bob"]);
+    let manual = include_str!("../../../../docs/stores.md").replace("\\|", "|");
+    assert!(manual.contains(&LEAST.join(" ")), "it names other rights");
+    let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    use_all(&store).await.unwrap();
+    RedisStore::connect(&format!("{}&db=2", server.url_as("ann", "hunter2"))).await.unwrap();
+    assert_eq!(server.ask::<String>(&["HGET", "session:7", "user"]), "bob");
+    for right in ["KEYS *", "GET x", "FLUSHALL", "CONFIG GET *"] {
+        let mut ann = redis::Client::open(server.url_as("ann", "hunter2")).unwrap().get_connection().unwrap();
+        let words: Vec<_> = right.split(' ').collect();
+        assert!(redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).is_err(), "the user may run {right}");
+    }
+}
+
+#[tokio::test]
+async fn a_right_that_is_missing_is_named() {
+    // A server that cannot evict anything does without `PERSIST`.
+    let server = Server::start(&["--maxmemory-policy", "volatile-lru"]);
+    // The store can do without these rights, as other tests show.
+    let spare = ["+ping", "+hello", "+select", "+info", "+publish", "+subscribe", "+pubsub|numsub"];
+    for missing in LEAST {
+        if spare.contains(&missing) {
+            continue;
+        }
+        let rights: Vec<_> = LEAST.into_iter().filter(|right| *right != missing).collect();
+        user(&server, "ann", &rights);
+        server.tell(&["SCRIPT", "FLUSH"]);
+        for key in ["lockattr:a", "lockattr:b"] {
+            server.tell(&["DEL", key]);
+        }
+        let name = &missing[1..];
+        let said = match RedisStore::connect(&server.url_as("ann", "hunter2")).await {
+            Err(error) => error.to_string(),
+            Ok(store) => {
+                let error = use_all(&store).await.expect_err(name);
+                let comes_last = ["persist", "pexpire"].contains(&name);
+                assert_eq!(error.is_unknown(), comes_last, "{name}: {}", why(&error));
+                assert!(error.is_lasting(), "{name}: {error:?}");
+                why(&error)
+            }
+        };
+        assert!(said.contains(&format!("{name}`")) || said.contains(&format!("'{name}'")), "{name}: {said}");
+        assert!(said.contains("+evalsha"), "{said}");
+    }
+}
+
+/// Such users have no right to `INFO`.
+#[tokio::test]
+async fn a_user_without_dangerous_commands_can_lock() {
+    let server = Server::start(&[]);
+    user(&server, "ann", &["+@all", "-@dangerous"]);
+    let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    use_all(&store).await.unwrap();
+    let audit = store.audit().await.unwrap();
+    assert!(audit.level == Level::None && audit.findings[0].text.contains("+info"), "{audit:?}");
+    let port = Server::start_with_port(&[]).port().to_string();
+    server.tell(&["REPLICAOF", "127.0.0.1", &port]);
+    assert!(refusal(&server.url_as("ann", "hunter2")).await.contains("replica"));
+}
+
+#[tokio::test]
+async fn a_missing_right_to_a_key_is_reported() {
+    let server = Server::start(&[]);
+    user(&server, "ann", &LEAST);
+    let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    let error = store.acquire(&Lease::new("elsewhere:job", Owner::random(), TTL)).await.unwrap_err();
+    assert!(!error.is_unknown() && error.is_lasting() && why(&error).contains("key"), "{error:?}");
+    assert!(!why(&error).contains("elsewhere"));
+}
+
+#[tokio::test]
+async fn without_a_right_to_the_channel_waiters_poll() {
+    let server = Server::start(&[]);
+    let rights: Vec<_> =
+        LEAST.into_iter().filter(|right| !["+publish", "+subscribe"].contains(right)).collect();
+    user(&server, "ann", &rights);
+    let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    use_all(&store).await.unwrap();
+    let (one, other) = (Locker::new(store.clone()), Locker::new(store));
+    let guard = one.lock("job").acquire().await.unwrap();
+    let waiting = tokio::spawn(async move { other.lock("job").wait(TTL).acquire().await });
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    guard.release().await.unwrap();
+    drop(waiting.await.unwrap().unwrap());
+}
+
+/// Tasks that want one lock all the time, until they are dropped.
+fn keep_busy(locker: &Locker) -> JoinSet<()> {
+    let work = async |locker: Locker| loop {
+        let guard = locker.lock("job").wait(Wait::Forever).acquire().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        guard.release().await.unwrap();
+    };
+    (0..8).map(|_| work(locker.clone())).collect()
+}
+
+/// Takes the same lock now and then, for long enough that a busy locker could believe that nobody else waits.
+async fn gets_it_as_well(locker: &Locker) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(4) {
+        let guard = locker.lock("job").wait(Duration::from_secs(8)).acquire().await.expect("its turn comes");
+        guard.release().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// A locker that may not listen has no place in the queue, and its silence does not mean that nobody else waits.
+#[tokio::test]
+async fn lockers_with_and_without_the_right_to_listen_leave_each_other_their_turns() {
+    let server = Server::start(&[]);
+    let rights: Vec<_> = LEAST.into_iter().filter(|right| *right != "+subscribe").collect();
+    user(&server, "ann", &rights);
+    for ann_is_busy in [true, false] {
+        let ann = Locker::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+        let bob = Locker::connect(&server.url()).await.unwrap();
+        let (busy, other) = if ann_is_busy { (ann, bob) } else { (bob, ann) };
+        let _working = keep_busy(&busy);
+        gets_it_as_well(&other).await;
+    }
+}
+
+#[tokio::test]
+async fn a_release_by_another_store_is_notified_if_a_caller_waits() {
+    let server = Server::start(&[]);
+    let (here, there) = (server.store().await, server.store().await);
+    let mut watch = here.watch().unwrap();
+    let mut next = async || tokio::time::timeout(TTL, watch.next()).await.expect("a hint");
+    assert_eq!(next().await, Some(Wake::Missed), "keys may have been freed before it listened");
+    for round in 0..2 {
+        let (job, nobody_waits) = (lease("job"), lease("other"));
+        for lease in [&nobody_waits, &job] {
+            there.acquire(lease).await.unwrap();
+        }
+        let waiting = Waiting::new(0, Moment::now(), TTL);
+        assert!(matches!(here.join(&lease("job"), waiting).await, Ok(Acquired::Taken { .. })));
+        there.release(&nobody_waits, None).await.unwrap();
+        there.release(&job, None).await.unwrap();
+        assert_eq!(next().await, Some(Wake::Freed(job.key)), "{round}");
+        // The store listens again by itself.
+        server.tell(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+        server.tell(&["CLIENT", "KILL", "TYPE", "normal"]);
+        assert_eq!(next().await, Some(Wake::Missed), "{round}");
+        while there.inspect("lockattr:job").await.is_err() {}
+    }
+}
+
+/// Asks for a key that is taken, as a caller that goes on waiting.
+async fn is_refused(store: &RedisStore, lease: &Lease) {
+    let answer = store.join(lease, Waiting::new(0, Moment::now(), TTL)).await;
+    assert!(matches!(answer, Ok(Acquired::Taken { .. })), "{answer:?}");
+}
+
+/// Each message wakes every process that listens.
+#[tokio::test]
+async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
+    let server = Server::start(&[]);
+    let (here, there) = (server.store().await, server.store().await);
+    let mut watch = here.watch().unwrap();
+    told(&mut watch, &Wake::Missed).await;
+    let one = Mode::Permits(NonZeroU32::MIN);
+    for (name, holder, waiter) in [
+        ("writer", Mode::Shared, Mode::Exclusive),
+        ("permit", one, one),
+        ("reader", Mode::Exclusive, Mode::Shared),
+    ] {
+        let of = |name: &str, mode| {
+            let mut lease = lease(name);
+            lease.mode = mode;
+            lease
+        };
+        let (nobody_waits, held) = (of("other", Mode::Shared), of(name, holder));
+        for lease in [&nobody_waits, &held] {
+            take(&there, lease).await;
+        }
+        is_refused(&here, &of(name, waiter)).await;
+        there.release(&nobody_waits, None).await.unwrap();
+        there.release(&held, None).await.unwrap();
+        let wake = tokio::time::timeout(TTL, watch.next()).await.expect("it is woken at once");
+        assert_eq!(wake, Some(Wake::Freed(held.key)), "{name}");
+    }
+}
+
+/// The release came after the refusal, and before the record said that somebody waits.
+#[tokio::test]
+async fn a_release_that_told_nobody_is_told_to_the_next_waiter() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let mut watch = store.watch().unwrap();
+    told(&mut watch, &Wake::Missed).await;
+    // Nobody holds the key, and its window still keeps the waiter out.
+    let daily = |name: &str| {
+        let mut lease = lease(name);
+        lease.once_per = Some(Duration::from_secs(86_400));
+        lease
+    };
+    for name in ["first", "second"] {
+        let job = daily(name);
+        take(&store, &job).await;
+        store.release(&job, None).await.unwrap();
+        // It is told once, or waiters would ask all the time.
+        for _ in 0..3 {
+            is_refused(&store, &daily(name)).await;
+        }
+        let wake = tokio::time::timeout(TTL, watch.next()).await.expect("it is told");
+        assert_eq!(wake, Some(Wake::Freed(job.key)));
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_reported_and_never_shown() {
+    let server = Server::start(&[]);
+    user(&server, "ann", &LEAST);
+    server.tell(&["ACL", "SETUSER", "default", "resetpass", ">other", "on"]);
+    for (name, password) in [("ann", "hunter22"), ("nobody", "hunter2")] {
+        let text = refusal(&server.url_as(name, password)).await;
+        assert!(text.contains("password"), "{text}");
+    }
+    let text = refusal(&server.url()).await;
+    assert!(text.contains("password"), "{text}");
+    let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
+    assert!(!shown.contains("hunter2"), "{shown}");
+}
+
+#[tokio::test]
+async fn databases_are_separate_and_a_missing_one_is_reported() {
+    let server = Server::start(&["--databases", "4"]);
+    let url = server.url();
+    let store = async |number: u32| RedisStore::connect(&format!("{url}?db={number}")).await.unwrap();
+    let (one, other) = (store(1).await, store(2).await);
+    let job = lease("job");
+    one.acquire(&job).await.unwrap();
+    assert_eq!(other.inspect(&job.key).await.unwrap(), None);
+    assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    let text = refusal(&format!("{url}?db=4")).await;
+    assert!(text.contains("does not have the database"), "{text}");
+}
+
+#[tokio::test]
+async fn two_urls_with_one_database_exclude_each_other_and_no_other_is_ignored() {
+    let server = Server::start_with_port(&[]);
+    let url = format!("redis://127.0.0.1:{}", server.port());
+    let one = Locker::connect(&format!("{url}?db=0")).await.unwrap();
+    let other = Locker::connect(&format!("{url}/0")).await.unwrap();
+    let guard = one.lock("job").acquire().await.unwrap();
+    assert!(other.lock("job").try_acquire().await.unwrap().is_none());
+    guard.release().await.unwrap();
+    for other in [format!("{url}?db=1"), format!("quorum:{url}/1 {url}/2 {url}?db=3")] {
+        let error = Locker::connect(&other).await.unwrap_err();
+        assert!(matches!(error, lockattr::LockError::Setup { .. }), "{error}");
+        assert!(error.to_string().contains("until none of them runs"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_address_works_as_well_as_a_socket() {
+    let server = Server::start_with_port(&[]);
+    let port = server.port();
+    let locker = Locker::connect(&format!("redis://127.0.0.1:{port}/0")).await.unwrap();
+    let guard = locker.lock("job").acquire().await.unwrap();
+    let elsewhere = Locker::connect(&server.url()).await.unwrap();
+    assert!(elsewhere.lock("job").try_acquire().await.unwrap().is_none());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_replica_is_not_used() {
+    let primary = Server::start_with_port(&[]);
+    let port = primary.port().to_string();
+    // If a replica accepted locks, nobody else would see them.
+    let replica = Server::start(&["--replicaof", "127.0.0.1", &port, "--replica-read-only", "no"]);
+    let text = refusal(&replica.url()).await;
+    assert!(text.contains("replica of 127.0.0.1"), "{text}");
+    primary.store().await;
+}
+
+#[tokio::test]
+async fn a_primary_that_becomes_a_replica_refuses() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let job = lease("job");
+    store.acquire(&job).await.unwrap();
+    server.tell(&["REPLICAOF", "127.0.0.1", "1"]);
+    for _ in 0..3 {
+        let error = store.renew(&job).await.unwrap_err();
+        assert!(!error.is_unknown() && why(&error).contains("replica"), "{}", why(&error));
+    }
+    server.tell(&["REPLICAOF", "NO", "ONE"]);
+    assert!(matches!(common::eventually(async || store.renew(&job).await).await, Renewed::Renewed { .. }));
+}
+
+#[tokio::test]
+async fn a_sentinel_is_not_used() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let file = directory.path().join("sentinel.conf");
+    std::fs::write(&file, "").unwrap();
+    let sentinel = Server::start(&[file.to_str().unwrap(), "--sentinel"]);
+    let text = refusal(&sentinel.url()).await;
+    assert!(text.contains("Sentinel"), "{text}");
+}
+
+#[tokio::test]
+async fn a_server_that_evicts_held_locks_is_used_only_on_request() {
+    let server = Server::start(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
+    let text = refusal(&server.url()).await;
+    assert!(text.contains("allkeys-lru") && text.contains("allow_eviction"), "{text}");
+    let store = RedisStore::new(&server.client());
+    assert!(why(&store.acquire(&lease("job")).await.unwrap_err()).contains("allkeys-lru"));
+
+    let store = RedisOptions::new().allow_eviction(true).connect(&server.url()).await.unwrap();
+    store.acquire(&lease("job")).await.unwrap();
+    let audit = store.audit().await.unwrap();
+    assert_eq!(audit.level, Level::None);
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("allkeys-lru")), "{audit:?}");
+    let warnings = Warnings::default();
+    let _listening = tracing::subscriber::set_default(warnings.clone());
+    Locker::connect(&format!("{}?allow_eviction=true", server.url())).await.unwrap();
+    assert!(warnings.count() > 0);
+}
+
+#[tokio::test]
+async fn the_audit_reports_how_durable_a_server_is() {
+    let durable = Server::start_with_port(&["--appendonly", "yes"]);
+    let store = durable.store().await;
+    assert_eq!(store.audit().await.unwrap().level, Level::P2);
+    Locker::new(store.clone()).require(Level::P2).await.unwrap();
+
+    let port = durable.port().to_string();
+    let _replica = Server::start(&["--replicaof", "127.0.0.1", &port]);
+    let mut audit = store.audit().await.unwrap();
+    for _ in 0..200 {
+        if audit.level == Level::None {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        audit = store.audit().await.unwrap();
+    }
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("`replicas=1`")), "{audit:?}");
+
+    let forgetful = Server::start(&[]);
+    let error = Locker::new(forgetful.store().await).require(Level::P1).await.unwrap_err();
+    assert!(error.to_string().contains("append-only file is off"), "{error}");
+}

@@ -1,0 +1,133 @@
+//! Many requests at once, of which Redis gets several in one message.
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, Lease, Released};
+use lockattr::store::{RedisStore, Store};
+
+use super::server::Server;
+use crate::stores::common::{lease, take, why};
+
+const MANY: usize = 300;
+
+/// Runs all of them at once, and returns what they return, in their order.
+async fn at_once<T: Send + 'static>(
+    all: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+) -> Vec<T> {
+    let tasks: Vec<_> = all.map(tokio::spawn).collect();
+    let mut answers = Vec::new();
+    for task in tasks {
+        answers.push(task.await.unwrap());
+    }
+    answers
+}
+
+async fn acquire(store: RedisStore, lease: Lease) -> Result<Acquired, String> {
+    store.acquire(&lease).await.map_err(|error| why(&error))
+}
+
+async fn release(store: RedisStore, lease: Lease) -> Released {
+    store.release(&lease, None).await.unwrap()
+}
+
+fn calls(server: &Server) -> usize {
+    let commands: String = server.ask(&["INFO", "commandstats"]);
+    let (_, counts) = commands.split_once("cmdstat_evalsha:calls=").unwrap();
+    counts.split(',').next().unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn many_tasks_share_messages() {
+    let server = Server::start(&[]);
+    let locker = Locker::new(server.store().await);
+    drop(locker.lock("first").acquire().await.unwrap());
+    let before = calls(&server);
+    let tasks = (0..MANY).map(|n| {
+        let locker = locker.clone();
+        async move {
+            let held = locker.lock(format!("account:{n}")).acquire().await.unwrap();
+            held.release().await.unwrap();
+        }
+    });
+    at_once(tasks).await;
+    let sent = calls(&server) - before;
+    // How many go together depends on how busy the machine is.
+    assert!(sent < 2 * MANY, "{sent} messages for {} requests", 2 * MANY);
+    let held = at_once((0..MANY).map(|n| {
+        let locker = locker.clone();
+        async move { locker.lock(format!("account:{n}")).acquire().await.unwrap() }
+    }));
+    assert_eq!(held.await.len(), MANY);
+}
+
+#[tokio::test]
+async fn each_request_has_its_own_answer() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let leases: Vec<_> = (0..MANY).map(|n| lease(&format!("key:{n}"))).collect();
+    let holder = lease("key:1");
+    take(&store, &holder).await;
+    server.tell(&["SET", "key:2", "x"]);
+
+    let granted = at_once(leases.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
+    for (n, answer) in granted.iter().enumerate() {
+        match (n, answer) {
+            (1, Ok(Acquired::Taken { .. })) | (0 | 3.., Ok(Acquired::Granted { .. })) => {}
+            (2, Err(why)) => assert!(why.contains("something else, not a lock"), "{why}"),
+            other => panic!("{other:?}"),
+        }
+    }
+    assert_eq!(server.ask::<String>(&["GET", "key:2"]), "x");
+
+    let strangers = leases.iter().skip(3).map(|held| lease(&held.key));
+    let refused = at_once(strangers.map(|lease| release(store.clone(), lease))).await;
+    assert!(refused.iter().all(|answer| *answer == Released::NotHeld), "{refused:?}");
+    for expected in [Released::Released, Released::AlreadyReleased] {
+        let answers = at_once(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
+        assert!(answers.iter().all(|answer| *answer == expected), "{answers:?}");
+    }
+}
+
+#[tokio::test]
+async fn one_of_many_gets_the_key() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let answers = at_once((0..MANY).map(|_| acquire(store.clone(), lease("job")))).await;
+    let granted = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Granted { .. }))).count();
+    let taken = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Taken { .. }))).count();
+    assert_eq!((granted, taken), (1, MANY - 1));
+}
+
+/// The server refuses the message as a whole, because of one key.
+#[tokio::test]
+async fn a_key_that_the_user_may_not_touch_fails_alone() {
+    let server = Server::start(&[]);
+    server.tell(&["ACL", "SETUSER", "app", "on", ">hunter2", "~key:*", "&*", "+@all"]);
+    let store = RedisStore::connect(&server.url_as("app", "hunter2")).await.unwrap();
+    let keys = (0..MANY).map(|n| if n == 99 { "secret".to_owned() } else { format!("key:{n}") });
+    let answers = at_once(keys.map(|key| acquire(store.clone(), lease(&key)))).await;
+    for (n, answer) in answers.iter().enumerate() {
+        assert_eq!(matches!(answer, Ok(Acquired::Granted { .. })), n != 99, "{n}: {answer:?}");
+    }
+}
+
+/// New locks need memory, and releases do not, even if one message has both.
+#[tokio::test]
+async fn full_memory_stops_new_locks_and_no_release() {
+    let server = Server::start(&["--maxmemory-policy", "noeviction"]);
+    let store = server.store().await;
+    let held: Vec<_> = (0..MANY).map(|n| lease(&format!("key:{n}"))).collect();
+    at_once(held.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
+    server.tell(&["CONFIG", "SET", "maxmemory", "100000"]);
+    let uses = held.into_iter().enumerate().map(|(n, held)| {
+        let store = store.clone();
+        async move {
+            let new = lease(&format!("new:{n}"));
+            tokio::join!(store.release(&held, None), store.acquire(&new))
+        }
+    });
+    for (released, acquired) in at_once(uses).await {
+        assert_eq!(released.unwrap(), Released::Released);
+        let error = acquired.unwrap_err();
+        assert!(!error.is_unknown() && why(&error).contains("memory is full"), "{error:?}");
+    }
+}

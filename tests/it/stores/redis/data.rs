@@ -1,0 +1,333 @@
+//! The contents of a Redis database: records, the keys of other applications beside them, and evictions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockattr::lease::{Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Waiting};
+use lockattr::store::{RedisStore, Store, Watch};
+use lockattr::{Locker, Moment};
+
+use super::server::Server;
+use crate::stores::common::{TTL, lease, take, why};
+
+const WEEK_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
+#[tokio::test]
+async fn eviction_spares_held_and_kept_keys_and_open_windows() {
+    for policy in ["volatile-lru", "volatile-ttl", "volatile-random", "volatile-lfu"] {
+        let server = Server::start(&["--maxmemory-policy", policy]);
+        let store = server.store().await;
+        let (mut held, mut freed) = (Vec::new(), Vec::new());
+        for number in 0..50 {
+            let (used, kept, mut window, free) = (
+                lease(&format!("held:{number}")),
+                lease(&format!("kept:{number}")),
+                lease(&format!("window:{number}")),
+                lease(&format!("free:{number}")),
+            );
+            window.once_per = Some(TTL * 60 * 24);
+            for lease in [&used, &kept, &window, &free] {
+                take(&store, lease).await;
+            }
+            store.release(&kept, Some(TTL)).await.unwrap();
+            store.release(&window, None).await.unwrap();
+            store.release(&free, None).await.unwrap();
+            held.extend([used, kept, window]);
+            freed.push(free);
+        }
+        server.tell(&["CONFIG", "SET", "maxmemory", "2500000"]);
+        // Write more than fits. These keys have no ttl, so the server cannot evict them, and refuses them in the end.
+        for number in 0..2000 {
+            let filler = format!("filler:{number}");
+            let value = "x".repeat(2000);
+            if server.try_tell(&["SET", &filler, &value]).is_err() {
+                break;
+            }
+        }
+        let evicted: usize = freed.iter().map(|lease| 1 - server.ask::<usize>(&["EXISTS", &lease.key])).sum();
+        assert!(evicted > 0, "{policy}: there was no pressure");
+        for lease in &held {
+            let mut rival = lease.clone();
+            rival.owner = Owner::random();
+            let refused = store.acquire(&rival).await.unwrap();
+            assert!(matches!(refused, Acquired::Taken { .. }), "{policy}: {} is {refused:?}", lease.key);
+        }
+    }
+}
+
+/// A record in use has a key ttl only if the server would not evict it for that.
+#[tokio::test]
+async fn records_that_nobody_uses_disappear() {
+    for (policy, is_safe) in [("noeviction", true), ("volatile-ttl", false)] {
+        let server = Server::start(&["--maxmemory-policy", policy]);
+        let store = server.store().await;
+        let lasts = |key: &str, least: i64| {
+            let left = server.ask::<i64>(&["PTTL", key]);
+            assert!((least..=least + 3_070_000).contains(&left), "{policy}: {left}");
+        };
+        let used = |key: &str| if is_safe { lasts(key, WEEK_MS) } else { lasts(key, -1) };
+        for _ in 0..2 {
+            let job = lease("job");
+            take(&store, &job).await;
+            used("job");
+            store.renew(&job).await.unwrap();
+            used("job");
+            store.release(&job, None).await.unwrap();
+            lasts("job", WEEK_MS - 10_000);
+        }
+        let (mut daily, kept) = (lease("daily"), lease("kept"));
+        daily.once_per = Some(TTL * 60 * 24 * 30);
+        take(&store, &daily).await;
+        store.release(&daily, None).await.unwrap();
+        let left = server.ask::<i64>(&["PTTL", "daily"]);
+        assert!(if is_safe { left > WEEK_MS } else { left == -1 }, "{policy}: {left}");
+        take(&store, &kept).await;
+        store.release(&kept, Some(TTL)).await.unwrap();
+        used("kept");
+    }
+}
+
+/// Lets others wait for the key, whose places last this long, until the queue is full. Returns the first without a place.
+async fn fill_queue(store: &RedisStore, watch: &Watch, places_last: Duration) -> Lease {
+    let mut places = 0;
+    loop {
+        let mut waiter = lease("job");
+        waiter.holder = Arc::new(Holder::new("host", 7, "x".repeat(10_000)));
+        let waiting = Waiting::new(watch.number(), Moment::now(), places_last);
+        match store.join(&waiter, waiting).await.unwrap() {
+            Acquired::Taken { queued: true, .. } => places += 1,
+            Acquired::Taken { .. } if places > 0 => return waiter,
+            // The server has not confirmed the subscription yet.
+            Acquired::Taken { .. } => tokio::time::sleep(Duration::from_millis(10)).await,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// The others have places in the queue, which would hand the key on for ever.
+#[tokio::test]
+async fn a_waiter_finds_the_key_free_although_the_queue_is_full() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let (watch, held) = (store.watch().unwrap(), lease("job"));
+    take(&store, &held).await;
+    let late = fill_queue(&store, &watch, TTL).await;
+    store.release(&held, None).await.unwrap();
+    take(&store, &late).await;
+}
+
+#[tokio::test]
+async fn waiters_that_crashed_leave_room_for_others() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let watch = store.watch().unwrap();
+    take(&store, &lease("job")).await;
+    fill_queue(&store, &watch, Duration::from_secs(2)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let waiting = Waiting::new(watch.number(), Moment::now(), TTL);
+    let answer = store.join(&lease("job"), waiting).await.unwrap();
+    assert!(matches!(answer, Acquired::Taken { queued: true, .. }), "{answer:?}");
+    let queue: String = server.ask(&["HGET", "job", "queue"]);
+    assert!(queue.len() < 1_000, "{queue}");
+}
+
+#[tokio::test]
+async fn records_stay_as_long_as_the_options_say() {
+    let server = Server::start(&[]);
+    let url = format!("{}?retention=2", server.url());
+    let store = RedisStore::connect(&url).await.unwrap();
+    take(&store, &lease("job")).await;
+    let left = server.ask::<i64>(&["PTTL", "job"]);
+    assert!((7_200_000..=10_270_000).contains(&left), "{left}");
+
+    // A process of the first version may be next, and keep the key for a day without another word about that.
+    let (watch, held) = (store.watch().unwrap(), lease("next"));
+    take(&store, &held).await;
+    let next = lease("next");
+    let waiting = || Waiting::new(watch.number(), Moment::now(), TTL);
+    while !matches!(store.join(&next, waiting()).await, Ok(Acquired::Taken { queued: true, .. })) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    store.release(&held, None).await.unwrap();
+    let left = server.ask::<i64>(&["PTTL", "next"]);
+    assert!(left > 86_400_000, "{left}");
+}
+
+/// Other programs may have millions of keys there.
+#[tokio::test]
+async fn no_locker_reads_through_the_database() {
+    let server = Server::start(&[]);
+    let locker = Locker::new(server.store().await);
+    drop(locker.lock("job").acquire().await.unwrap());
+    let store = server.store().await;
+    assert_eq!(store.collect(TTL * 60 * 24 * 7, 1_000).await.unwrap(), 0);
+    let commands: String = server.ask(&["INFO", "commandstats"]);
+    assert!(commands.contains("cmdstat_evalsha") && !commands.contains("cmdstat_scan"), "{commands}");
+}
+
+#[tokio::test]
+async fn a_record_is_small() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    take(&store, &lease("job")).await;
+    let record: Vec<String> = server.ask(&["HVALS", "job"]);
+    let bytes: usize = server.ask(&["MEMORY", "USAGE", "job"]);
+    assert!(bytes < 400, "{bytes} bytes: {record:?}");
+}
+
+#[tokio::test]
+async fn keys_of_others_are_neither_taken_nor_shown_nor_removed() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    server.tell(&["SET", "text", "x"]);
+    server.tell(&["HSET", "hash", "owner", "x", "expires", "1", "ttl", "1"]);
+    server.tell(&["HSET", "empty", "", ""]);
+    let binary: redis::Value = {
+        let mut admin = server.client().get_connection().unwrap();
+        redis::cmd("HSET").arg(b"bin\xff\x00").arg("a").arg("b").query(&mut admin).unwrap()
+    };
+    assert_eq!(binary, redis::Value::Int(1));
+    for key in ["text", "hash", "empty"] {
+        let error = store.acquire(&lease(key)).await.unwrap_err();
+        assert!(!error.is_unknown() && why(&error).contains("something else"), "{key}: {error:?}");
+    }
+    let many = [lease("free"), lease("hash")];
+    assert!(!store.acquire_many(&many).await.unwrap_err().is_unknown());
+    for key in ["hash", "empty", "free"] {
+        assert_eq!(store.inspect(key).await.unwrap(), None, "{key}");
+        assert!(matches!(store.renew(&lease(key)).await, Ok(lockattr::lease::Renewed::Lost)));
+        store.release(&lease(key), None).await.unwrap();
+        store.force_release(key, FencingToken::new(1)).await.unwrap();
+    }
+    assert_eq!(store.list("", None, 100).await.unwrap(), []);
+    assert_eq!(store.collect(Duration::ZERO, 100).await.unwrap(), 0);
+    assert_eq!(server.ask::<usize>(&["DBSIZE"]), 4);
+    assert_eq!(server.ask::<usize>(&["HLEN", "hash"]), 3);
+}
+
+#[tokio::test]
+async fn the_record_of_a_crashed_holder_is_collected() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let mut crashed = lease("order:1");
+    crashed.ttl = Duration::from_millis(200);
+    let token = take(&store, &crashed).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert_eq!(store.collect(TTL, 10).await.unwrap(), 0);
+    assert_eq!(store.collect(Duration::from_millis(50), 10).await.unwrap(), 1);
+    assert_eq!(server.ask::<usize>(&["DBSIZE"]), 0);
+    assert!(take(&store, &lease("order:1")).await > token);
+}
+
+#[tokio::test]
+async fn ten_thousand_keys_are_listed_in_pages() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let mut wanted = Vec::new();
+    for chunk in 0..100_u32 {
+        let leases: Vec<_> =
+            (0..100_u32).map(|n| lease(&format!("list*[{}]", (chunk * 100 + n) * 7919 % 10_000))).collect();
+        wanted.extend(leases.iter().map(|lease| lease.key.clone()));
+        store.acquire_many(&leases).await.unwrap();
+    }
+    take(&store, &lease("list")).await;
+    wanted.sort();
+    let (mut seen, mut after) = (Vec::new(), None);
+    loop {
+        let page = store.list("list*[", after.as_deref(), 1500).await.unwrap();
+        seen.extend(page.iter().map(|record| record.key.clone()));
+        match page.last() {
+            Some(last) if page.len() == 1500 => after = Some(last.key.clone()),
+            _ => break,
+        }
+    }
+    assert_eq!(seen.len(), 10_000);
+    assert_eq!(seen, wanted);
+}
+
+#[tokio::test]
+async fn odd_keys_and_holders_come_back_as_they_are() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let long = "ü".repeat(190);
+    for key in ["{a}{b}", "a\u{a0}b", "\u{202e}x", "%s%d", "'\"\\", "🔒", "^-]", &long] {
+        let mut lease = lease(key);
+        lease.holder = Arc::new(Holder::new("a b\u{e9}", 7, "line\nand {other}\n"));
+        let token = take(&store, &lease).await;
+        let record = store.list(key, None, 10).await.unwrap().pop().unwrap();
+        assert_eq!((&*record.key, record.token), (key, token));
+        match record.state {
+            RecordState::Held { holder, .. } => assert_eq!(holder, lease.holder),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_went_back_holds_nobody_out_for_longer_than_a_ttl() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let (held, free) = (lease("held"), lease("free"));
+    let token = take(&store, &held).await;
+    take(&store, &free).await;
+    store.release(&free, None).await.unwrap();
+    // These times are an hour ahead, as if the server had written them before its clock was set back.
+    let ahead: Vec<i64> = server.ask(&["TIME"]);
+    let ahead = ((ahead[0] + 3600) * 1_000_000).to_string();
+    server.tell(&["HSET", "held", "expires", &ahead, "granted", &ahead, "lockattr", &ahead]);
+    server.tell(&["HSET", "free", "expires", &format!("-{ahead}"), "lockattr", &ahead]);
+    match store.acquire(&lease("held")).await.unwrap() {
+        Acquired::Taken { remaining, .. } => assert!(remaining <= TTL, "{remaining:?}"),
+        other => panic!("{other:?}"),
+    }
+    match store.renew(&held).await.unwrap() {
+        lockattr::lease::Renewed::Renewed { remaining } => assert!(remaining <= TTL, "{remaining:?}"),
+        other => panic!("{other:?}"),
+    }
+    store.release(&held, None).await.unwrap();
+    for key in ["held", "free"] {
+        assert_eq!(take(&store, &lease(key)).await.get(), ahead.parse::<u64>().unwrap() + 1, "{token}");
+    }
+}
+
+/// Where replicas have to confirm a grant, they confirm what the connection has written.
+#[tokio::test]
+async fn a_grant_that_is_asked_for_again_is_written_again() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let changes = || {
+        let info: String = server.ask(&["INFO", "persistence"]);
+        let changes = info.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
+        changes.and_then(|changes| changes.parse::<u64>().ok()).expect("the server counts changes")
+    };
+    let lease = lease("k");
+    let token = take(&store, &lease).await;
+    let before = changes();
+    assert_eq!(take(&store, &lease).await, token);
+    assert!(changes() > before);
+}
+
+/// As after a lock that one holder had alone. The scripts read this from the text of those who shared the key.
+#[tokio::test]
+async fn a_minimum_hold_of_readers_needs_no_lock_delay() {
+    let server = Server::start(&[]);
+    let store = server.store().await;
+    let mut readers = [lease("job"), lease("job")];
+    for reader in &mut readers {
+        reader.mode = Mode::Shared;
+        take(&store, reader).await;
+    }
+    let mut careful = lease("job");
+    careful.lock_delay = TTL;
+    let keep = Duration::from_millis(500);
+    store.release(&readers[0], Some(keep)).await.unwrap();
+    let left = async || match store.acquire(&careful).await.unwrap() {
+        Acquired::Taken { remaining, .. } => remaining,
+        other => panic!("{other:?}"),
+    };
+    assert!(left().await > TTL, "the other reader may crash");
+    store.release(&readers[1], Some(keep)).await.unwrap();
+    assert!(left().await <= keep);
+    tokio::time::sleep(keep).await;
+    take(&store, &careful).await;
+}

@@ -1,0 +1,58 @@
+//! The Redis store: the conformance suite, and what is specific to it.
+
+mod access;
+mod batches;
+mod cluster;
+mod data;
+mod faults;
+mod logins;
+mod nodes;
+mod policies;
+mod replicas;
+#[cfg(all(target_os = "linux", feature = "redis"))]
+mod rules;
+mod runtimes;
+mod sentinel;
+pub(crate) mod server;
+#[cfg(all(unix, feature = "redis-tls"))]
+mod tls;
+
+lockattr::conformance! {
+    name: suite,
+    open: server::storage,
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: yes,
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: yes,
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}
+
+lockattr::conformance! {
+    name: quorum,
+    open: server::quorum,
+    supports: {
+        shared: "exclusive leases only",
+        permits: "exclusive leases only",
+        atomic_many: "a quorum takes several keys one by one",
+        keep: yes,
+        once_per: "its nodes' windows begin and end at different times",
+        token_blocks: yes,
+        token_floor: yes,
+        watch: "waiters poll",
+        one_step: "contenders may each get a minority",
+        queue: "waiters poll",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}

@@ -1,0 +1,282 @@
+//! A Redis Cluster with all its nodes: the suite, keys that move to another node, and fail-overs.
+
+mod faults;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, AcquiredMany, Released, Renewed};
+use lockattr::redis::Client;
+use lockattr::store::{Feature, Level, RedisOptions, RedisStore, Store, Wake};
+use tokio::task::JoinSet;
+
+use super::access::LEAST;
+use super::server::{self, lease};
+use crate::servers::cluster::{self, Cluster};
+use crate::servers::redis::Redis;
+use crate::servers::{Program, Server};
+use crate::stores::common::{self, eventually, refusal, told};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A storage of the suite. All share a cluster, which has one database, and whose primaries have a replica each. Where a case
+/// removes old records, which others still need, it has a cluster of its own.
+async fn storage(name: String) -> RedisStore {
+    let primaries = if name.contains("collect") { 1 } else { 3 };
+    let name = if primaries == 1 { &name } else { "nodes" };
+    let url = {
+        let _joining = crate::servers::shared::lock(&format!("redis-{name}")).unwrap();
+        let start = |node| {
+            let program = || -> Box<dyn Program> { Box::new(cluster::node().unwrap()) };
+            Server::shared(&format!("redis-{name}-{node}"), program).unwrap().address()
+        };
+        let nodes: Vec<_> = (0..2 * primaries).map(start).collect();
+        if !Redis::ask(nodes[0], &["CLUSTER", "INFO"]).unwrap().contains("cluster_state:ok") {
+            cluster::join(&nodes, primaries).unwrap();
+            for node in &nodes {
+                server::make_user(&format!("redis://{node}"), &["+cluster|slots", "+asking", "+wait"]);
+            }
+        }
+        format!("redis+cluster://locks:any@{}?replicas=1", nodes[0])
+    };
+    RedisStore::connect(&url).await.unwrap()
+}
+
+lockattr::conformance! {
+    name: suite,
+    open: storage,
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: "a script touches one slot, so several keys are taken one by one",
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: "a node does not know who listens on the others",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}
+
+#[tokio::test]
+async fn keys_of_all_nodes_are_used_listed_and_removed() {
+    let cluster = Cluster::start(3, false).unwrap();
+    let store = RedisStore::connect(&cluster.url()).await.unwrap();
+    let node = Client::open(format!("redis://{}", cluster.nodes[2].place.address())).unwrap();
+    let other = RedisOptions::new().open_cluster(&node, &[]);
+    let leases: Vec<_> = (0..30).map(|n| lease(&format!("job:{n:02}"))).collect();
+    assert!(matches!(store.acquire_many(&leases).await, Ok(AcquiredMany::Granted { .. })));
+    assert!(matches!(other.acquire(&lease("job:07")).await, Ok(Acquired::Taken { .. })));
+    let listed = other.list("lockattr:job:", None, 100).await.unwrap();
+    assert!(listed.iter().map(|record| &record.key).eq(leases.iter().map(|lease| &lease.key)), "{listed:?}");
+    let mut watch = other.watch().unwrap();
+    told(&mut watch, &Wake::Missed).await;
+    assert!(store.release_many(&leases, None).await.unwrap().iter().all(|one| *one == Released::Released));
+    // The nodes tell it in any order.
+    let mut untold: BTreeSet<_> = leases.iter().map(|lease| Arc::clone(&lease.key)).collect();
+    while !untold.is_empty() {
+        let wake = tokio::time::timeout(PATIENCE, watch.next()).await.expect("each release is told");
+        if let Some(Wake::Freed(key)) = wake {
+            untold.remove(&key);
+        }
+    }
+    let mut removed = 0;
+    while removed < 30 {
+        removed += store.collect(Duration::ZERO, 7).await.unwrap();
+    }
+    assert!(!store.supports(Feature::AtomicMany) && !store.supports(Feature::Queue));
+    assert_eq!(store.audit().await.unwrap().level, Level::P2);
+
+    let single = server::Server::start_with_port(&[]);
+    let text = refusal(RedisStore::connect(&format!("redis+cluster://127.0.0.1:{}", single.port())).await);
+    assert!(text.contains("no node of a Redis Cluster"), "{text}");
+}
+
+#[tokio::test]
+async fn the_least_rights_are_enough() {
+    let cluster = Cluster::start(2, false).unwrap();
+    let user =
+        ["ACL SETUSER ann on >hunter2 ~lockattr:* resetchannels &lockattr:*", &LEAST.join(" ")].join(" ");
+    for node in &cluster.nodes {
+        cluster::ask(node.place.address(), &format!("{user} +cluster|slots +asking")).unwrap();
+    }
+    let url = cluster.url().replacen("//", "//ann:hunter2@", 1);
+    common::use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
+    let refused = RedisStore::connect(&url.replacen("hunter2", "hunter22", 1)).await;
+    assert!(refusal(refused).contains("password"));
+}
+
+/// A slot moves from one node to another while its keys are used.
+#[tokio::test]
+async fn keys_are_followed_to_another_node() {
+    let cluster = Cluster::start(2, false).unwrap();
+    let (mover, store) = (
+        RedisStore::connect(&cluster.url()).await.unwrap(),
+        RedisStore::connect(&cluster.url()).await.unwrap(),
+    );
+    let nodes = [0, 1].map(|node: usize| cluster.nodes[node].place.address());
+    let ask = |node: usize, command: &str| {
+        let answer = cluster::ask(nodes[node], command).unwrap();
+        answer.lines().nth(1).unwrap_or(&answer).to_owned()
+    };
+    let (old, new) = (lease("{a}:old"), lease("{a}:new"));
+    assert!(matches!(store.acquire(&old).await, Ok(Acquired::Granted { .. })));
+    let slot = ask(0, "CLUSTER KEYSLOT a").trim_start_matches(':').to_owned();
+    let from = usize::from(slot.trim().parse::<u16>().unwrap() >= 8192);
+    let ids = [0, 1].map(|node| ask(node, "CLUSTER MYID"));
+    let slot = slot.trim();
+    ask(1 - from, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", ids[from]));
+    ask(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", ids[1 - from]));
+
+    // One is still on the old node, and the other has never been there.
+    assert!(matches!(store.acquire(&new).await, Ok(Acquired::Granted { .. })));
+    for key in ["{a}:old", "{a}:new"] {
+        assert!(matches!(mover.acquire(&lease(key)).await, Ok(Acquired::Taken { .. })), "{key}");
+    }
+    ask(from, &format!("MIGRATE 127.0.0.1 {} {} 0 5000", nodes[1 - from].port(), old.key));
+    assert!(matches!(store.renew(&old).await, Ok(Renewed::Renewed { .. })));
+    for node in [1 - from, from] {
+        ask(node, &format!("CLUSTER SETSLOT {slot} NODE {}", ids[1 - from]));
+    }
+    for held in [&old, &new] {
+        assert!(matches!(
+            mover.acquire(&lease(&held.key["lockattr:".len()..])).await,
+            Ok(Acquired::Taken { .. })
+        ));
+        assert_eq!(store.release(held, None).await.unwrap(), Released::Released);
+    }
+}
+
+/// Takes a node out of a cluster of two, as `redis-cli --cluster del-node` does: it runs on, and belongs to no cluster.
+fn remove(cluster: &Cluster, node: usize) {
+    let [removed, other] = [node, 1 - node].map(|node| cluster.nodes[node].place.address());
+    let ask = |node, command: &str| cluster::ask(node, command).unwrap();
+    let id = ask(removed, "CLUSTER MYID");
+    // It must have no keys.
+    ask(removed, "FLUSHALL");
+    ask(removed, "CLUSTER RESET SOFT");
+    ask(other, &format!("CLUSTER FORGET {}", id.lines().nth(1).unwrap()));
+    take_over(other, ["0 8191", "8192 16383"][node]);
+}
+
+/// The node gets the slots of another one that it has forgotten.
+fn take_over(node: SocketAddr, slots: &str) {
+    cluster::ask(node, &format!("CLUSTER ADDSLOTSRANGE {slots}")).unwrap();
+    let started = Instant::now();
+    while !cluster::ask(node, "CLUSTER INFO").unwrap().contains("cluster_state:ok") {
+        assert!(started.elapsed() < PATIENCE, "the node does not take over");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Keys on the first node of a cluster of two, and on the second.
+const PLACES: [&str; 2] = ["{b}", "{a}"];
+
+async fn take(store: &RedisStore, place: &str) {
+    static TAKEN: AtomicUsize = AtomicUsize::new(0);
+    let lease = lease(&format!("{place}:{}", TAKEN.fetch_add(1, Ordering::Relaxed)));
+    let answer = eventually(async || store.acquire(&lease).await).await;
+    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_node_that_was_removed_keeps_no_keys() {
+    let cluster = Cluster::start(2, false).unwrap();
+    let store = RedisStore::connect(&cluster.url()).await.unwrap();
+    for place in PLACES {
+        take(&store, place).await;
+    }
+    remove(&cluster, 1);
+    for place in PLACES {
+        take(&store, place).await;
+    }
+}
+
+/// The connection that asks where the slots are leads to the first node of the URL.
+#[tokio::test]
+async fn a_node_that_was_removed_is_not_asked_for_the_others() {
+    let cluster = Cluster::start(2, false).unwrap();
+    let store = RedisStore::connect(&cluster.url()).await.unwrap();
+    take(&store, PLACES[0]).await;
+    remove(&cluster, 0);
+    let new = RedisStore::connect(&cluster.url()).await.unwrap();
+    for place in PLACES {
+        take(&store, place).await;
+        take(&new, place).await;
+    }
+    let removed = format!("redis+cluster://{}", cluster.nodes[0].place.address());
+    let text = refusal(RedisStore::connect(&removed).await);
+    assert!(text.contains("belongs to no Redis Cluster"), "{text}");
+}
+
+/// One primary after the other is killed or stopped, and its replica takes its place.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
+    let mut cluster = Cluster::start(3, true).unwrap();
+    let url = format!("{}?replicas=1", cluster.url());
+    let audit = RedisStore::connect(&url).await.unwrap().audit().await.unwrap();
+    assert_eq!(audit.level, Level::P2, "{audit:?}");
+    let careless = RedisStore::connect(&cluster.url()).await.unwrap().audit().await.unwrap();
+    assert!(
+        careless.level == Level::None
+            && careless.findings.iter().any(|one| one.text.contains("`replicas=1`"))
+    );
+
+    // Keys of all nodes.
+    let keys = ["a", "b", "c", "d"];
+    let (grants, is_over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let inside = Arc::new(keys.map(|_| AtomicBool::new(false)));
+    let mut tasks = JoinSet::new();
+    for number in 0..2 * keys.len() {
+        let locker = Locker::connect(&url).await.unwrap();
+        let (inside, grants, is_over) = (Arc::clone(&inside), Arc::clone(&grants), Arc::clone(&is_over));
+        let key = number % keys.len();
+        tasks.spawn(async move {
+            while !is_over.load(Ordering::Relaxed) {
+                let wanted = locker.lock(keys[key]).expires(Duration::from_secs(5)).wait(PATIENCE);
+                let Ok(guard) = wanted.acquire().await else { continue };
+                assert!(!inside[key].swap(true, Ordering::SeqCst), "two hold {}", keys[key]);
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                let was_held = guard.is_held();
+                inside[key].store(false, Ordering::SeqCst);
+                grants.fetch_add(usize::from(was_held), Ordering::SeqCst);
+                guard.release().await.ok();
+            }
+        });
+    }
+    let goes_on = async |what: &str| {
+        let (before, started) = (grants.load(Ordering::SeqCst), Instant::now());
+        while grants.load(Ordering::SeqCst) < before + 50 {
+            assert!(started.elapsed() < PATIENCE, "nobody gets a key {what}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    goes_on("at the start").await;
+    cluster.nodes[0].kill().unwrap();
+    cluster.promoted(0).unwrap();
+    goes_on("of the other nodes").await;
+    cluster.nodes[0].start_again().unwrap();
+    cluster.follows(0).unwrap();
+    cluster.nodes[1].pause().unwrap();
+    cluster.promoted(1).unwrap();
+    cluster.nodes[1].resume().unwrap();
+    cluster.follows(1).unwrap();
+    goes_on("after two fail-overs").await;
+    is_over.store(true, Ordering::Relaxed);
+    while let Some(ended) = tasks.join_next().await {
+        ended.unwrap();
+    }
+    let store = RedisStore::connect(&url).await.unwrap();
+    for key in keys {
+        let answer = store.acquire(&lease(key)).await;
+        assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
+    }
+}

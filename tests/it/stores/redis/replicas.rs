@@ -1,0 +1,120 @@
+//! A replica that must have each lock (`replicas=1`), and is missing for a while.
+
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, Lease, Mode, Released};
+use lockattr::store::{RedisStore, Store};
+
+use super::server;
+use crate::servers::Server;
+use crate::servers::redis::Redis;
+use crate::stores::common::{TTL, eventually, why};
+use crate::support::Warnings;
+
+const MISSING: &str = "0 of the 1 replicas";
+
+/// A primary and its replica, and a store that waits for both.
+async fn servers() -> (Server, Server, RedisStore) {
+    let primary = Server::start(Redis::default()).unwrap();
+    let replica = Server::start(Redis::replica_of(primary.place.port)).unwrap();
+    let store = RedisStore::connect(&format!("{}?replicas=1", primary.url())).await.unwrap();
+    (primary, replica, store)
+}
+
+fn lease(key: &str, mode: Mode) -> Lease {
+    let mut lease = server::lease(key);
+    lease.mode = mode;
+    lease
+}
+
+async fn take(store: &RedisStore, lease: &Lease) {
+    let answer = eventually(async || store.acquire(lease).await).await;
+    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_reader_leaves_while_a_replica_is_missing() {
+    let (_primary, mut replica, store) = servers().await;
+    let readers = [(); 2].map(|()| lease("job", Mode::Shared));
+    for reader in &readers {
+        take(&store, reader).await;
+    }
+    replica.kill().unwrap();
+    for reader in &readers {
+        assert_eq!(store.release(reader, None).await.unwrap(), Released::Released);
+    }
+}
+
+/// The store asks over a new connection after each failure, and that has written nothing before.
+#[tokio::test]
+async fn a_minimum_hold_that_is_asked_for_again_still_needs_the_replica() {
+    let (_primary, replica, store) = servers().await;
+    for (key, mode) in [("alone", Mode::Exclusive), ("shared", Mode::Shared)] {
+        let job = lease(key, mode);
+        take(&store, &job).await;
+        replica.pause().unwrap();
+        for attempt in 1..=3 {
+            let answer = store.release(&job, Some(TTL)).await;
+            let is_missing = answer.as_ref().is_err_and(|error| why(error).contains(MISSING));
+            assert!(is_missing, "{key}, attempt {attempt}: {answer:?}");
+        }
+        replica.resume().unwrap();
+        let answer = eventually(async || store.release(&job, Some(TTL)).await).await;
+        assert_eq!(answer, Released::AlreadyReleased);
+    }
+}
+
+#[tokio::test]
+async fn a_caller_hears_after_its_wait_that_a_replica_is_missing() {
+    let (_primary, mut replica, store) = servers().await;
+    replica.kill().unwrap();
+    let locker = Locker::new(store);
+    let wait = Duration::from_secs(3);
+    let calls = (0..5).map(|key| {
+        let request = locker.lock(format!("job:{key}")).wait(wait);
+        tokio::spawn(async move {
+            let started = Instant::now();
+            (request.acquire().await.unwrap_err().to_string(), started.elapsed())
+        })
+    });
+    for call in calls.collect::<Vec<_>>() {
+        let (text, waited) = call.await.unwrap();
+        assert!(text.contains(MISSING), "{text}");
+        assert!(waited < wait + Duration::from_secs(1), "{waited:?}");
+    }
+}
+
+/// Releases succeed without the replica.
+#[tokio::test]
+async fn the_log_says_that_the_store_works_again_when_it_grants_again() {
+    let (_primary, mut replica, store) = servers().await;
+    let warnings = Warnings::default();
+    let _default = tracing::subscriber::set_default(warnings.clone());
+    let locker = Locker::new(store);
+    let held = [locker.lock("a").acquire().await.unwrap(), locker.lock("b").acquire().await.unwrap()];
+    replica.kill().unwrap();
+    locker.lock("job").wait(Duration::from_secs(3)).acquire().await.unwrap_err();
+    assert_eq!(warnings.count(), 1, "the store fails");
+    for guard in held {
+        guard.release().await.unwrap();
+    }
+    assert_eq!(warnings.count(), 1, "it still fails");
+    replica.start_again().unwrap();
+    drop(locker.lock("job").wait(TTL).acquire().await.unwrap());
+    assert_eq!(warnings.count(), 2, "it works again");
+}
+
+/// From Redis 7.2 the stalled replica is noticed only after the grant.
+#[tokio::test]
+async fn an_unconfirmed_grant_leaves_its_window_open() {
+    let (_primary, replica, store) = servers().await;
+    let yearly = |locker: &Locker| locker.lock("job").once_per(Duration::from_hours(366 * 24));
+    replica.pause().unwrap();
+    let first = Locker::new(store.clone());
+    let error = yearly(&first).try_acquire().await.unwrap_err();
+    assert!(error.to_string().contains("lockattr reopen"), "{error}");
+    first.shutdown(TTL).await;
+    replica.resume().unwrap();
+    drop(yearly(&Locker::new(store)).wait(TTL).acquire().await.unwrap());
+}

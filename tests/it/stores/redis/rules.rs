@@ -1,0 +1,257 @@
+//! Redis decides about a key that one holder has alone in its scripts, and the other stores in Rust. Random requests get
+//! the same answers from a server and from the memory store, whose clock has the same time, and leave records that mean
+//! the same. `LOCKATTR_RULES_SEED=7` runs one sequence.
+//!
+//! These differences are allowed:
+//! - Redis remembers one owner more. While the key is free, it also knows the owner before the last one: a late request of
+//!   that owner is spent. A sequence ends there.
+//! - Redis hands a key on only after a holder that had it alone. After several holders its waiters are told that it is
+//!   free. The sequences have no such keys, since the rules for them are the same code.
+//! - A request for several keys that is refused gives back those that its owner had. Redis frees them, and the others may
+//!   hand them to the next waiter. A sequence ends there.
+//! - After a minimum hold Redis does not know who had the key last. It cannot name the holder that used up a window.
+//! - A queue of Redis is limited by its bytes, the other by its places. The sequences stay far below both.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use lockattr::Moment;
+use lockattr::lease::{
+    Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, RecordState, Released, Remark, Turn, Waiting,
+};
+use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch};
+
+use crate::servers::clock::{Clock, Clocked};
+use crate::servers::{Server, redis::Redis};
+use crate::simulation::chance::Chance;
+use crate::stores::common::TTL;
+
+const SEQUENCES: u64 = 100;
+const REQUESTS: u64 = 40;
+/// The wall clock at the start, in milliseconds.
+const START: u64 = 1_700_000_009_000;
+
+/// A store, and the watch on which it tells of turns.
+struct Side<S> {
+    store: S,
+    watch: Watch,
+}
+
+impl<S: Store> Side<S> {
+    fn new(store: S) -> Self {
+        let watch = store.watch().unwrap();
+        Self { store, watch }
+    }
+
+    async fn turn(&mut self, patience: Duration) -> Option<Turn> {
+        let turn = async {
+            loop {
+                if let Wake::Granted(turn) = self.watch.next().await? {
+                    return Some(turn);
+                }
+            }
+        };
+        tokio::time::timeout(patience, turn).await.ok().flatten()
+    }
+
+    async fn records(&self, keys: &[Arc<str>]) -> Vec<Option<(FencingToken, RecordState)>> {
+        let mut records = Vec::new();
+        for key in keys {
+            let record = self.store.inspect(key).await.unwrap();
+            records.push(record.map(|record| (record.token, record.state)));
+        }
+        records
+    }
+}
+
+struct Sequence<'a> {
+    chance: Chance,
+    clock: &'a Clock,
+    /// Milliseconds since 1970.
+    now: Arc<AtomicU64>,
+    keys: [Arc<str>; 2],
+    owners: [Owner; 5],
+    /// The owners that have had each key, in this order.
+    had: BTreeMap<Arc<str>, Vec<Owner>>,
+    trace: Vec<String>,
+}
+
+impl Sequence<'_> {
+    fn lease(&mut self) -> Lease {
+        let chance = &mut self.chance;
+        let key = Arc::clone(&self.keys[chance.below(2)]);
+        let ttl = Duration::from_millis(chance.pick(&[100, 900, 2_500, 60_000]));
+        let mut lease = Lease::new(key, chance.pick(&self.owners), ttl);
+        lease.lock_delay = Duration::from_millis(chance.pick(&[0, 0, 0, 700]));
+        lease.tokens = chance.pick(&[1, 1, 5]);
+        lease.token_floor = chance.pick(&[None, None, None, Some((START + 50_000) * 1000)]);
+        lease.once_per = chance.pick(&[None, None, None, None, Some(Duration::from_secs(10))]);
+        if lease.once_per.is_some() && lease.key == self.keys[1] {
+            lease.window_offset = Duration::from_millis(9_500);
+        }
+        lease.holder = Arc::new(Holder::new("host", 7, "line\nand {other}"));
+        lease
+    }
+
+    fn pass(&mut self, span: u64) {
+        let now = self.now.fetch_add(span, Ordering::SeqCst) + span;
+        self.clock.stop_at(Duration::from_millis(now)).unwrap();
+    }
+
+    fn granted(&mut self, lease: &Lease) {
+        let had = self.had.entry(Arc::clone(&lease.key)).or_default();
+        if had.last() != Some(&lease.owner) {
+            had.push(lease.owner);
+        }
+    }
+
+    /// Whether only Redis can know that this owner has had the key.
+    fn is_forgotten(&self, lease: &Lease) -> bool {
+        self.had.get(&lease.key).is_some_and(|had| had.iter().rev().nth(1) == Some(&lease.owner))
+    }
+
+    #[track_caller]
+    fn same<T: Debug + PartialEq>(&mut self, what: &str, redis: &T, memory: &T) {
+        self.trace.push(format!("{what}: {redis:?}"));
+        assert!(redis == memory, "{:#?}\nbut `step` says {memory:?}", self.trace);
+    }
+
+    /// Sends one random request to both. Returns whether the sequence can go on.
+    async fn ask(&mut self, redis: &mut Side<RedisStore>, memory: &mut Side<MemoryStore>) -> bool {
+        let (lease, stays) =
+            (self.lease(), Duration::from_millis(self.chance.pick(&[0, 400, 60_000, 60_000])));
+        let asked = Moment::from_nanos(self.now.load(Ordering::SeqCst));
+        let (one, other) = (&redis.store, &memory.store);
+        let is_forgotten = self.is_forgotten(&lease);
+        match self.chance.below(16) {
+            0..=3 => {
+                let span = self.chance.pick(&[1, 90, 450, 1_400, 3_000]);
+                self.pass(span);
+                self.trace.push(format!("{span} ms pass"));
+            }
+            choice @ 4..=8 => {
+                let wait = |watch: &Watch| Waiting::new(watch.number(), asked, stays);
+                let joins = choice < 7;
+                let first = if joins {
+                    one.join(&lease, wait(&redis.watch)).await
+                } else {
+                    one.acquire(&lease).await
+                };
+                let said = lease.take_remark();
+                let second = if joins {
+                    other.join(&lease, wait(&memory.watch)).await
+                } else {
+                    other.acquire(&lease).await
+                };
+                let answers = (first.unwrap(), second.unwrap());
+                if is_forgotten && answers.0 == Acquired::Spent && answers.1 != Acquired::Spent {
+                    return false;
+                }
+                self.same(&format!("{lease:?}, {stays:?}"), &answers.0, &answers.1);
+                match lease.take_remark() {
+                    Some(Remark::WindowUsed(_)) if said == Some(Remark::WindowUsed(None)) => {}
+                    remark => self.same("remark", &said, &remark),
+                }
+                if matches!(answers.1, Acquired::Granted { .. }) {
+                    self.granted(&lease);
+                }
+            }
+            9 => {
+                let leases = self.keys.clone().map(|key| {
+                    let mut lease = lease.clone();
+                    lease.key = key;
+                    lease
+                });
+                let answers =
+                    (one.acquire_many(&leases).await.unwrap(), other.acquire_many(&leases).await.unwrap());
+                let is_spent = matches!(answers.0, AcquiredMany::Spent { .. });
+                if is_spent && answers.0 != answers.1 && leases.iter().any(|lease| self.is_forgotten(lease)) {
+                    return false;
+                }
+                self.same(&format!("both: {lease:?}"), &answers.0, &answers.1);
+                if matches!(answers.1, AcquiredMany::Granted { .. }) {
+                    for lease in &leases {
+                        self.granted(lease);
+                    }
+                } else if memory.turn(Duration::ZERO).await.is_some() {
+                    return false;
+                }
+            }
+            10 | 11 => {
+                let answers = (one.renew(&lease).await.unwrap(), other.renew(&lease).await.unwrap());
+                self.same(&format!("renew {lease:?}"), &answers.0, &answers.1);
+            }
+            12..=14 => {
+                let keep = self.chance.pick(&[None, None, Some(Duration::from_millis(700)), Some(TTL)]);
+                let answers =
+                    (one.release(&lease, keep).await.unwrap(), other.release(&lease, keep).await.unwrap());
+                self.same(&format!("release {lease:?}, {keep:?}"), &answers.0, &answers.1);
+                if let Some(turn) = memory.turn(Duration::ZERO).await {
+                    self.same("turn", &redis.turn(TTL).await, &Some(turn.clone()));
+                    self.granted(&Lease::new(turn.key, turn.owner, TTL));
+                }
+                if answers.1 == Released::Released && self.chance.percent(60) {
+                    let next = Owner::random();
+                    self.owners = self.owners.map(|owner| if owner == lease.owner { next } else { owner });
+                }
+            }
+            _ => {
+                let token = other.inspect(&lease.key).await.unwrap().map_or(1, |record| record.token.get());
+                let token = FencingToken::new(token - self.chance.pick(&[0, 0, 1]));
+                let answers = (
+                    one.force_release(&lease.key, token).await,
+                    other.force_release(&lease.key, token).await,
+                );
+                self.same(&format!("force {} {token}", lease.key), &answers.0.unwrap(), &answers.1.unwrap());
+            }
+        }
+        let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);
+        self.same("records", &records.0, &records.1);
+        true
+    }
+}
+
+#[tokio::test]
+async fn the_scripts_have_the_same_rules_as_all_other_stores() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let (program, clock) = Clocked::new(Redis::default(), directory.path()).unwrap();
+    let server = Server::start(program).unwrap();
+    let mut redis = Side::new(RedisStore::connect(&server.url()).await.unwrap());
+    // Until the server has confirmed the subscription, nobody has a place in a queue.
+    let (holder, waiter) = (crate::stores::common::lease("held"), crate::stores::common::lease("held"));
+    redis.store.acquire(&holder).await.unwrap();
+    let waiting = Waiting::new(redis.watch.number(), Moment::now(), TTL);
+    while !matches!(redis.store.join(&waiter, waiting).await.unwrap(), Acquired::Taken { queued: true, .. }) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let chosen = std::env::var("LOCKATTR_RULES_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
+    let mut requests = 0;
+    for seed in chosen.map_or(0..SEQUENCES, |seed| seed..seed + 1) {
+        let now = Arc::new(AtomicU64::new(START + seed * 1_000_000));
+        let read = Arc::clone(&now);
+        let mut memory = Side::new(MemoryStore::with_clock(move || {
+            let now = Duration::from_millis(read.load(Ordering::SeqCst));
+            (Moment::default() + now, now)
+        }));
+        let mut sequence = Sequence {
+            chance: Chance::new(seed),
+            clock: &clock,
+            now,
+            keys: ["a", "b"].map(|key| format!("{seed}:{key}").into()),
+            owners: std::array::from_fn(|_| Owner::random()),
+            had: BTreeMap::new(),
+            trace: vec![format!("LOCKATTR_RULES_SEED={seed}")],
+        };
+        sequence.pass(0);
+        for _ in 0..REQUESTS {
+            requests += 1;
+            if !sequence.ask(&mut redis, &mut memory).await {
+                break;
+            }
+        }
+    }
+    assert!(chosen.is_some() || requests > SEQUENCES * REQUESTS / 2, "only {requests} were compared");
+}

@@ -1,0 +1,187 @@
+//! A primary with replicas that Sentinels watch: the suite with a replica that must have each lock, and fail-overs.
+
+use std::time::Duration;
+
+use lockattr::lease::{Acquired, Released, Renewed};
+use lockattr::redis::Client;
+use lockattr::store::{Level, RedisOptions, RedisStore, Store};
+
+use super::server::{self, Server, lease};
+use crate::servers::redis::Redis;
+use crate::servers::sentinel::{self, Sentinel, Watched};
+use crate::servers::{self, Program};
+use crate::stores::common::{self, eventually, refusal, why};
+
+/// A storage of the suite: a database on a primary that has one replica, and that three Sentinels watch.
+async fn storage(name: String) -> RedisStore {
+    let shared = |name: &str, program: Box<dyn Program>| servers::Server::shared(name, || program).unwrap();
+    let primary = shared("redis-primary", Box::new(Redis::with(&["--databases", "1000"])));
+    shared("redis-replica", Box::new(Redis::replica_of(primary.port).and(&["--databases", "1000"])));
+    let url = sentinel::url(["a", "b", "c"].map(|name| {
+        let sentinel = Sentinel { primary: primary.port, quorum: 2, options: Vec::new() };
+        shared(&format!("redis-sentinel-{name}"), Box::new(sentinel)).address()
+    }));
+    let primary = format!("redis://{}", primary.address());
+    server::make_user(&primary, &["+wait"]);
+    let (url, number) = (url.replacen("//", "//locks:any@", 1), server::number(&primary, &name));
+    RedisStore::connect(&format!("{url}/{number}?replicas=1")).await.unwrap()
+}
+
+lockattr::conformance! {
+    name: suite,
+    open: storage,
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: yes,
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: "no replica could have a lock that a release hands on",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}
+
+/// A primary that was stopped goes on as one until it is told otherwise, and answers on the connections that stayed
+/// open.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_primary_grants_nothing_that_counts() {
+    let watched = Watched::start(1).unwrap();
+    let url = watched.url();
+    let open = async |url: &str| RedisStore::connect(url).await.unwrap();
+    let (safe, unsafe_) = (open(&format!("{url}?replicas=1")).await, open(&url).await);
+    let held = lease("held");
+    assert!(matches!(safe.acquire(&held).await, Ok(Acquired::Granted { .. })));
+    let level = async |store: &RedisStore| store.audit().await.unwrap().level;
+    assert_eq!((level(&safe).await, level(&unsafe_).await), (Level::P2, Level::None));
+
+    let former = watched.primary().unwrap();
+    watched.servers[former].pause().unwrap();
+    let primary = watched.promoted(former).unwrap();
+    let elsewhere = open(&url).await;
+    assert!(
+        matches!(elsewhere.acquire(&lease("held")).await, Ok(Acquired::Taken { .. })),
+        "it was forgotten"
+    );
+    for key in ["job", "other"] {
+        assert!(matches!(elsewhere.acquire(&lease(key)).await, Ok(Acquired::Granted { .. })));
+    }
+    watched.servers[former].resume().unwrap();
+    // This is why the option exists.
+    assert!(matches!(unsafe_.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    let late = lease("other");
+    let error = safe.acquire(&late).await.unwrap_err();
+    assert!(error.is_unknown() && why(&error).contains("0 of the 1 replicas"), "{error:?}");
+    let answer = eventually(async || safe.acquire(&late).await).await;
+    assert!(matches!(answer, Acquired::Taken { .. }), "{answer:?}");
+
+    // The new primary has no replica yet.
+    assert!(safe.renew(&held).await.is_err_and(|error| error.is_unknown()));
+    watched.follow(former, primary).unwrap();
+    assert!(matches!(eventually(async || safe.renew(&held).await).await, Renewed::Renewed { .. }));
+    assert_eq!(safe.release(&held, None).await.unwrap(), Released::Released);
+}
+
+/// A former primary that was cut off from its replicas and is reached again, before anybody has told it of the new one.
+#[tokio::test]
+async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
+    let [former, next] = [(); 2].map(|()| Server::start_with_port(&[]));
+    let sentinel = Sentinel { primary: former.port(), quorum: 1, options: Vec::new() };
+    let sentinel = servers::Server::start(sentinel).unwrap();
+    let store = RedisStore::connect(&sentinel.url()).await.unwrap();
+    former.tell(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    let refused = async || {
+        let error = store.acquire(&lease("job")).await.unwrap_err();
+        assert!(!error.is_unknown() && why(&error).contains("`min-replicas-to-write`"), "{error:?}");
+        let clients: String = former.ask(&["CLIENT", "LIST"]);
+        let ours = clients.lines().find(|client| client.contains("cmd=eval"));
+        ours.and_then(|client| client.split(' ').next())
+            .map(ToOwned::to_owned)
+            .expect("the store is connected")
+    };
+    let connection = refused().await;
+    for _ in 0..25 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(refused().await, connection, "there is no other primary yet");
+    }
+    let ask = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
+    ask(&["SENTINEL", "REMOVE", "locks"]);
+    ask(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
+    let answer = eventually(async || store.acquire(&lease("job")).await).await;
+    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+}
+
+/// A former primary that is cut off from the Sentinels and its replicas, and still answers this process.
+#[tokio::test]
+async fn a_primary_that_was_replaced_is_left_though_it_answers() {
+    let [former, next] = [(); 2].map(|()| Server::start_with_port(&[]));
+    let sentinel = Sentinel { primary: former.port(), quorum: 1, options: Vec::new() };
+    let sentinel = servers::Server::start(sentinel).unwrap();
+    let store = RedisStore::connect(&sentinel.url()).await.unwrap();
+    store.acquire(&lease("job")).await.unwrap();
+    let ask = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
+    ask(&["SENTINEL", "REMOVE", "locks"]);
+    ask(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
+    // Less than the lease: after that the former primary would grant the key too.
+    for _ in 0..300 {
+        // No answer, while it connects.
+        if let Ok(Acquired::Granted { .. }) = store.acquire(&lease("job")).await {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("it stays with the server that has the lock");
+}
+
+#[tokio::test]
+async fn a_lock_outlives_its_primary() {
+    let mut watched = Watched::start(1).unwrap();
+    let store = RedisStore::connect(&format!("{}?replicas=1", watched.url())).await.unwrap();
+    let held = lease("held");
+    assert!(matches!(store.acquire(&held).await, Ok(Acquired::Granted { .. })));
+    let former = watched.primary().unwrap();
+    watched.servers[former].kill().unwrap();
+    let primary = watched.promoted(former).unwrap();
+    let answer = eventually(async || store.acquire(&lease("held")).await).await;
+    assert!(matches!(answer, Acquired::Taken { .. }), "{answer:?}");
+    watched.servers[former].start_again().unwrap();
+    watched.follow(former, primary).unwrap();
+    assert!(matches!(eventually(async || store.renew(&held).await).await, Renewed::Renewed { .. }));
+}
+
+#[tokio::test]
+async fn what_is_wrong_with_sentinels_is_named() {
+    let primary = Server::start_with_port(&["--requirepass", "hunter2"]);
+    let port = primary.port();
+    let sentinel =
+        servers::Server::start(Sentinel { primary: port, quorum: 1, options: Vec::new() }).unwrap();
+    let address = sentinel.place.address();
+    let named = |name: &str| format!("redis+sentinel://:hunter2@{address}/{name}");
+    common::use_all(&RedisStore::connect(&named("locks")).await.unwrap()).await.unwrap();
+    let refused = async |url: &str| refusal(RedisStore::connect(url).await);
+    assert!(refused(&named("lock")).await.contains("no primary that is named `lock`"));
+    assert!(refused(&format!("redis+sentinel://{address}/locks")).await.contains("password"));
+    assert!(refused(&format!("redis://{address}")).await.contains("redis+sentinel://"));
+    let text = refused("redis+sentinel://:hunter2@127.0.0.1:1/locks").await;
+    assert!(text.contains("the Sentinel at 127.0.0.1:1") && text.contains("refused"), "{text}");
+    let other = Server::start_with_port(&[]);
+    let text = refused(&format!("redis+sentinel://127.0.0.1:{}/locks", other.port())).await;
+    assert!(text.contains("no Sentinel"), "{text}");
+
+    // Sentinels have users and passwords of their own.
+    Redis::ask(address, &["ACL", "SETUSER", "default", "resetpass", ">other:@", "on"]).unwrap();
+    assert!(refused(&named("locks")).await.contains("sentinel_password="));
+    let url = format!("{}?sentinel_password=other%3A%40", named("locks"));
+    let store = RedisStore::connect(&url).await.unwrap();
+    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+
+    let client = Client::open("redis://:hunter2@any").unwrap();
+    let sentinels = [Client::open(format!("redis://:other%3A%40@{address}")).unwrap()];
+    let store = RedisOptions::new().open_sentinel(&client, "locks", sentinels);
+    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+}

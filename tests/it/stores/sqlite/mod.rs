@@ -1,0 +1,29 @@
+//! The SQLite store: the conformance suite, and what is specific to it.
+
+mod boots;
+#[cfg(unix)]
+mod files;
+
+lockattr::conformance! {
+    name: suite,
+    open: |storage| async move {
+        let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("conformance");
+        std::fs::create_dir_all(&directory).unwrap();
+        lockattr::store::SqliteStore::open(directory.join(format!("{storage}.db"))).await.unwrap()
+    },
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: yes,
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: "waiters poll",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}

@@ -1,0 +1,297 @@
+//! The suite on ZooKeeper, and what is particular to it: marks that live by sessions, several servers, users and rights.
+
+mod sessions;
+
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use lockattr::lease::{Acquired, Lease, Mode, Owner, RecordState, Released, Renewed};
+use lockattr::store::{Cells as _, Level, Store, ZooKeeperOptions, ZooKeeperStore};
+use lockattr::zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
+
+use super::clusters;
+use super::common::{self, refusal};
+use crate::children::Running;
+use crate::servers::zookeeper::{ZooKeeper, describe};
+use crate::servers::{Program, Server};
+
+const TTL: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(60);
+/// What ZooKeeper makes of the name and password `ann:hunter2:@`.
+const ANN: &str = "ann:RP1pMBkJ+wlBhdSGVgQeYmzE8SM=";
+/// Names the process that is to hold a key until it is killed.
+const HOLDER: &str = "LOCKATTR_TEST_HOLDER";
+
+/// One server for all tests that leave it as it is.
+fn shared() -> String {
+    let place = Server::shared("zookeeper", || Box::new(ZooKeeper::alone())).unwrap();
+    ZooKeeper::alone().url(place.address())
+}
+
+async fn at(root: &str) -> ZooKeeperStore {
+    ZooKeeperOptions::new().root(root).connect(&shared()).await.unwrap()
+}
+
+lockattr::conformance! {
+    name: suite,
+    open: |storage: String| async move { at(&storage).await },
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: "several keys are taken one by one",
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: yes,
+        one_step: yes,
+        queue: "waiters are told that the key is free",
+        any_executor: yes,
+        processes: yes,
+        fresh_clients: yes,
+    }
+}
+
+fn lease(key: &str) -> Lease {
+    Lease::new(key, Owner::random(), TTL)
+}
+
+async fn store(url: &str) -> ZooKeeperStore {
+    ZooKeeperStore::connect(url).await.unwrap()
+}
+
+/// The holder's process goes on, and its session with it.
+#[tokio::test]
+async fn a_key_that_nobody_gives_back_is_free_for_a_process_that_has_never_seen_it() {
+    clusters::a_dead_holders_key_is_free(async || at("forgotten").await, TTL).await;
+}
+
+/// The holder is this test again, in a process of its own.
+#[tokio::test]
+async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
+    let store = at("killed").await;
+    if std::env::var_os(HOLDER).is_some() {
+        let _guard = Locker::new(store).lock("job").expires(TTL).acquire().await.unwrap();
+        return std::future::pending().await;
+    }
+    let test = "stores::zookeeper::a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it";
+    let holder = Running::start(test, HOLDER, "");
+    let started = Instant::now();
+    while store.inspect("job").await.unwrap().is_none() {
+        assert!(started.elapsed() < PATIENCE, "nobody holds the key");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    // Its renewals go on, and so does the lease.
+    tokio::time::sleep(TTL * 2).await;
+    assert!(matches!(at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    drop(holder);
+    let killed = Instant::now();
+    while !matches!(at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. }) {
+        assert!(killed.elapsed() < PATIENCE, "its session does not end");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn grants_outlive_a_crash_of_the_server() {
+    let mut server = Server::start(ZooKeeper::alone()).unwrap();
+    let store = store(&server.url()).await;
+    common::grants_outlive_a_crash(&mut server, &store, &["answers", "lost", "reset"]).await;
+}
+
+/// Its session begins its time anew with the server, and the holder's process has given it up meanwhile.
+#[tokio::test]
+async fn a_key_whose_server_was_away_is_free_in_time() {
+    let mut server = Server::start(ZooKeeper::alone()).unwrap();
+    let store = store(&server.url()).await;
+    let (started, held) = (Instant::now(), Lease::new("job", Owner::random(), TTL * 4));
+    store.acquire(&held).await.unwrap();
+    tokio::time::sleep(TTL * 2).await;
+    server.kill().unwrap();
+    while started.elapsed() < TTL * 3 {
+        store.release(&held, None).await.unwrap_err();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    server.start_again().unwrap();
+    let other = ZooKeeperStore::connect(&server.url()).await.unwrap();
+    while !matches!(other.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })) {
+        assert!(started.elapsed() < TTL * 6, "the mark stays");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// One member after the other is killed, or stopped for so long that another leads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "it takes most of a minute, and ci/full.sh runs it"]
+async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
+    let members = ZooKeeper::ensemble(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
+    let mut members: Vec<_> = members.collect();
+    let hosts: Vec<_> = members.iter().map(|member| member.place.address().to_string()).collect();
+    let url = format!("zookeeper://{}", hosts.join(","));
+    clusters::a_fail_over_lets_nobody_in(&url, &mut members, TTL * 5, replace_leader).await;
+}
+
+fn leads(member: &Server) -> bool {
+    describe(member.place.address()).is_ok_and(|answer| answer.contains("Mode: leader"))
+}
+
+/// Stops the leader until there is another.
+async fn replace_leader(members: &[Server]) {
+    let started = Instant::now();
+    let first = loop {
+        if let Some(first) = members.iter().position(leads) {
+            break first;
+        }
+        assert!(started.elapsed() < PATIENCE, "nobody leads");
+    };
+    members[first].pause().unwrap();
+    let others: Vec<_> = members.iter().enumerate().filter(|(member, _)| *member != first).collect();
+    while !others.iter().any(|(_, member)| leads(member)) {
+        assert!(started.elapsed() < PATIENCE, "nobody else leads");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    members[first].resume().unwrap();
+}
+
+#[tokio::test]
+async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
+    let (store, held) = (at("marks").await, lease("a/b"));
+    store.acquire(&held).await.unwrap();
+    let client = Client::connect(shared().trim_start_matches("zookeeper://")).await.unwrap();
+    client.delete("/marks/mark/a%2Fb", None).await.unwrap();
+    assert_eq!(store.inspect("a/b").await.unwrap().unwrap().state, RecordState::Free);
+    assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
+    // Nothing stays behind but the record.
+    let next = lease("a/b");
+    assert!(matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }));
+    assert_eq!(client.list_children("/marks/mark").await.unwrap(), ["a%2Fb"]);
+    assert_eq!(store.release(&next, None).await.unwrap(), Released::Released);
+    assert!(client.list_children("/marks/mark").await.unwrap().is_empty());
+}
+
+/// How many requests the server has got.
+fn received(server: &Server) -> usize {
+    let answer = describe(server.place.address()).unwrap();
+    answer.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn abandoned_requests_are_not_sent() {
+    let server = Server::start(ZooKeeper::alone()).unwrap();
+    // Reading a key takes four requests.
+    clusters::abandoned_requests_are_not_sent(&server, &store(&server.url()).await, || received(&server) / 4)
+        .await;
+}
+
+#[tokio::test]
+async fn the_pages_of_a_list_come_from_one_look_at_the_directories() {
+    const PAGE: usize = 10;
+    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let store = store(&server.url()).await;
+    let mut keys: Vec<_> = (0..10 * PAGE).map(|number| format!("job:{number}")).collect();
+    for key in &keys {
+        common::take(&store, &lease(key)).await;
+    }
+    keys.sort_unstable();
+    let (before, mut seen, mut after) = (received(&server), Vec::new(), None::<String>);
+    loop {
+        let page = store.cells().scan("job:", after.as_deref(), PAGE).await.unwrap();
+        let Some((last, _)) = page.last() else { break };
+        after = Some(last.clone());
+        seen.extend(page.into_iter().map(|(key, _)| key));
+    }
+    assert_eq!(seen, keys);
+    // Two for each record, one for each directory, and the signs of life of some sessions.
+    let sent = received(&server) - before;
+    assert!(sent < 4 * keys.len(), "{sent}");
+    // A new list shows what has come since.
+    common::take(&store, &lease("job:")).await;
+    assert_eq!(store.cells().scan("job:", None, PAGE).await.unwrap()[0].0, "job:");
+}
+
+#[tokio::test]
+async fn a_store_opens_whatever_key_is_held() {
+    at("opened").await.acquire(&lease("check")).await.unwrap();
+    at("opened").await;
+}
+
+/// Its version is the same again, though it is another record.
+#[tokio::test]
+async fn a_record_that_was_removed_and_made_again_is_not_taken_for_the_one_before() {
+    let (one, other) = (at("again").await, at("again").await);
+    let first = lease("job");
+    one.acquire(&first).await.unwrap();
+    one.release(&first, None).await.unwrap();
+    let started = Instant::now();
+    while other.collect(Duration::ZERO, 10).await.unwrap() == 0 {
+        assert!(started.elapsed() < PATIENCE, "it is not removed");
+    }
+    // As many writes as before, and then it is held.
+    let (second, third) = (lease("job"), lease("job"));
+    other.acquire(&second).await.unwrap();
+    assert!(matches!(one.acquire(&third).await.unwrap(), Acquired::Taken { .. }));
+    other.release(&second, None).await.unwrap();
+    let fourth = lease("job");
+    other.acquire(&fourth).await.unwrap();
+    assert!(matches!(one.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    assert!(matches!(other.renew(&fourth).await.unwrap(), Renewed::Renewed { .. }));
+}
+
+/// A minimum hold may be longer than any session, and than the lease of a holder beside it that is dead.
+#[tokio::test]
+async fn a_long_minimum_hold_outlives_its_process_and_ends() {
+    let server = Server::start(ZooKeeper::alone().and("maxSessionTimeout=5000")).unwrap();
+    let keep = Duration::from_secs(7);
+    let (started, held) = (Instant::now(), lease("job"));
+    let permit = || {
+        let mut lease = lease("shared");
+        lease.mode = Mode::Permits(NonZeroU32::MAX);
+        lease
+    };
+    let (left, dead) = (permit(), permit());
+    {
+        let store = store(&server.url()).await;
+        assert!(keep > store.ttl_range().max);
+        for lease in [&held, &left, &dead] {
+            assert!(matches!(store.acquire(lease).await.unwrap(), Acquired::Granted { .. }));
+        }
+        for lease in [&held, &left] {
+            assert_eq!(store.release(lease, Some(keep)).await.unwrap(), Released::Released);
+        }
+    }
+    for key in ["job", "shared"] {
+        while !matches!(
+            store(&server.url()).await.acquire(&lease(key)).await.unwrap(),
+            Acquired::Granted { .. }
+        ) {
+            assert!(started.elapsed() < PATIENCE, "{key}: it does not end");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(started.elapsed() >= keep, "{key}: {:?}", started.elapsed());
+    }
+}
+
+#[tokio::test]
+async fn users_need_the_right_to_create_below_the_root_and_own_what_they_make() {
+    let url = shared();
+    let address = url.trim_start_matches("zookeeper://");
+    let admin = Client::connect(address).await.unwrap();
+    let acls = [Acl::new(Permission::CREATE, AuthId::new("digest", ANN))];
+    admin.create("/team", b"", &CreateMode::Persistent.with_acls(Acls::new(&acls))).await.unwrap();
+    let locks = store(&format!("zookeeper://ann:hunter2%3A%40@{address}/team")).await;
+    common::use_all(&locks).await.unwrap();
+    for user in ["ann:hunter2@", "bob:hunter2%3A%40@", ""] {
+        let refused = refusal(ZooKeeperStore::connect(&format!("zookeeper://{user}{address}/team")).await);
+        assert!(refused.contains("right to create below"), "{refused}");
+    }
+}
+
+#[tokio::test]
+async fn a_server_alone_is_audited_and_a_server_that_hangs_fails() {
+    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let store = store(&server.url()).await;
+    let audit = store.audit().await.unwrap();
+    assert!(audit.level == Level::P2 && audit.findings[0].text.contains("three members"), "{audit:?}");
+    common::a_server_that_hangs_is_a_store_failure_within_the_wait(&server, store).await;
+}
