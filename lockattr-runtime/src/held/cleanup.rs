@@ -13,7 +13,7 @@ const NONE: Moment = Moment::from_nanos(0);
 
 /// What the store may hold for an owner. Each moment says when such a lease has run out if nobody renews it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct LeaseState {
+pub(crate) struct Cleanup {
     /// A lease that the store has told us of, or one that its queue may grant.
     known: Moment,
     /// What the request that is on its way may get.
@@ -25,7 +25,7 @@ pub(crate) struct LeaseState {
     unanswered_until: Moment,
 }
 
-impl LeaseState {
+impl Cleanup {
     /// A request is sent now.
     pub(crate) fn asked(&mut self, until: Moment) {
         self.not_answered();
@@ -120,8 +120,8 @@ mod tests {
     }
 
     /// A request without an answer at 0, and one at 5 that was granted anew. Leases last 30 seconds.
-    fn asked_twice() -> LeaseState {
-        let mut state = LeaseState::default();
+    fn asked_twice() -> Cleanup {
+        let mut state = Cleanup::default();
         state.asked(at(30));
         state.asked(at(35));
         state.granted(at(35), Duration::from_millis(1), Duration::ZERO);
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn a_lease_that_began_earlier_shows_that_its_request_has_arrived() {
         for (took, is_settled) in [(SECOND, true), (SECOND * 5, false)] {
-            let mut state = LeaseState::default();
+            let mut state = Cleanup::default();
             state.asked(at(30));
             state.asked(at(35));
             state.granted(at(30), SECOND * 5, took);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_lease_that_the_queue_may_have_granted_shows_nothing() {
-        let mut state = LeaseState::default();
+        let mut state = Cleanup::default();
         state.asked(at(30));
         state.asked(at(31));
         state.taken(Some(at(34)));
@@ -168,8 +168,8 @@ mod tests {
 
     #[test]
     fn an_answer_settles_its_own_request_only() {
-        for answer in [LeaseState::did_nothing, |state: &mut LeaseState| state.taken(None)] {
-            let mut state = LeaseState::default();
+        for answer in [Cleanup::did_nothing, |state: &mut Cleanup| state.taken(None)] {
+            let mut state = Cleanup::default();
             state.asked(at(30));
             answer(&mut state);
             assert!(state.is_clear());
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn a_grant_of_the_queue_answers_the_request_that_it_names() {
         for (asked, later) in [(30, None), (31, None), (29, Some(at(30)))] {
-            let mut state = LeaseState::default();
+            let mut state = Cleanup::default();
             state.asked(at(30));
             state.granted_by_queue(at(35), at(asked));
             state.released(true);
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn rounding_by_the_store_does_not_settle_an_earlier_request() {
         for (gone, is_settled) in [(1_010, false), (1_011, true)] {
-            let mut state = LeaseState::default();
+            let mut state = Cleanup::default();
             state.asked(at(30));
             state.asked(at(35));
             state.granted(at(35), Duration::from_millis(gone), SECOND);
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn without_an_unanswered_request_there_is_nothing_to_settle() {
-        let mut state = LeaseState::default();
+        let mut state = Cleanup::default();
         state.asked(at(30));
         state.granted(at(25), SECOND * 5, SECOND);
         assert!(state.is_known());

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub(crate) use self::state::IsKept;
-pub(crate) use self::state::{Grant, Hold, Origin, Relay};
+pub(crate) use self::state::{Grant, HandoffBudget, HeldState, Origin};
 use self::validity::Standing;
 use crate::error::{LockError, Locked, LossCause};
 use crate::lease::FencingToken;
@@ -42,24 +42,27 @@ use crate::lease::FencingToken;
 /// ```
 #[derive(Clone)]
 pub struct Held {
-    hold: Arc<Hold>,
+    hold: Arc<HeldState>,
     /// The outer locks that have some of the keys, if the body entered only those again.
-    around: Option<Arc<[Arc<Hold>]>>,
+    around: Option<Arc<[Arc<HeldState>]>>,
 }
 
 impl Held {
     /// A handle on one lock.
-    pub(crate) fn of(hold: Arc<Hold>) -> Self {
+    pub(crate) fn of(hold: Arc<HeldState>) -> Self {
         Self { hold, around: None }
     }
 
     /// A handle on `hold` and on the locks `around` it, if there are any.
-    pub(crate) fn of_all(hold: Arc<Hold>, around: impl ExactSizeIterator<Item = Arc<Hold>>) -> Self {
+    pub(crate) fn of_all(
+        hold: Arc<HeldState>,
+        around: impl ExactSizeIterator<Item = Arc<HeldState>>,
+    ) -> Self {
         Self { hold, around: (around.len() > 0).then(|| around.collect()) }
     }
 
     /// The locks that this handle stands for, nearly always one.
-    pub(crate) fn holds(&self) -> impl Iterator<Item = &Arc<Hold>> {
+    pub(crate) fn holds(&self) -> impl Iterator<Item = &Arc<HeldState>> {
         std::iter::once(&self.hold).chain(self.around.iter().flat_map(|around| around.iter()))
     }
 
@@ -113,7 +116,7 @@ impl Held {
         if !self.is_held() {
             return Duration::ZERO;
         }
-        let left = |hold: &Arc<Hold>| hold.env.now().until(hold.step(|term| term.stop_at()));
+        let left = |hold: &Arc<HeldState>| hold.env.now().until(hold.step(|term| term.stop_at()));
         self.holds().map(left).min().unwrap_or_default()
     }
 
@@ -154,7 +157,7 @@ impl Held {
 }
 
 /// The first key, in byte order, of all that these locks hold.
-pub(crate) fn first<'a>(holds: impl Iterator<Item = &'a Arc<Hold>>) -> Option<&'a Locked> {
+pub(crate) fn first<'a>(holds: impl Iterator<Item = &'a Arc<HeldState>>) -> Option<&'a Locked> {
     holds.map(|hold| hold.locked()).min_by_key(|locked| locked.key())
 }
 

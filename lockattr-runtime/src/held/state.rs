@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::guards::Guards;
-use super::validity::{Due, LeaseState, Standing, Term};
+use super::validity::{Cleanup, Due, Standing, Validity};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::lease::{FencingToken, Lease, Owner};
 use crate::observe;
@@ -21,7 +21,7 @@ use crate::store::contract::erased::ErasedStore;
 use crate::time::Moment;
 
 /// One acquisition from its grant to its end. Several keys are one hold: if one of them is lost, all are.
-pub(crate) struct Hold {
+pub(crate) struct HeldState {
     /// The store that has the record.
     pub(crate) store: Arc<dyn ErasedStore>,
     /// Where the caller requested the lock.
@@ -31,10 +31,10 @@ pub(crate) struct Hold {
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
     /// What else the store may hold for the owner: earlier requests may still arrive.
-    pub(crate) state: LeaseState,
+    pub(crate) state: Cleanup,
     pub(crate) tokens: Vec<FencingToken>,
-    pub(crate) relay: Option<Relay>,
-    term: Mutex<Term>,
+    pub(crate) relay: Option<HandoffBudget>,
+    term: Mutex<Validity>,
     pub(crate) env: Env,
     /// Locked while a renewal is on its way. That has to end before the release is sent.
     pub(crate) renewing: tokio::sync::Mutex<()>,
@@ -60,14 +60,14 @@ pub(crate) struct Origin {
 /// What a hold begins with, from the store or from the task that had the lease before.
 pub(crate) struct Grant {
     pub(crate) tokens: Vec<FencingToken>,
-    pub(crate) term: Term,
+    pub(crate) term: Validity,
     /// How far the lease may be passed on to other tasks of this process; `None` if not at all.
-    pub(crate) relay: Option<Relay>,
+    pub(crate) relay: Option<HandoffBudget>,
 }
 
 /// How far a lease may be passed on from task to task.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Relay {
+pub(crate) struct HandoffBudget {
     /// The token of this task.
     pub(crate) token: FencingToken,
     /// The last token of the lease's block.
@@ -79,8 +79,8 @@ pub(crate) struct Relay {
     pub(crate) bound: Option<(u16, Moment)>,
 }
 
-impl Hold {
-    pub(crate) fn new(origin: Origin, leases: Arc<[Lease]>, state: LeaseState, grant: Grant) -> Self {
+impl HeldState {
+    pub(crate) fn new(origin: Origin, leases: Arc<[Lease]>, state: Cleanup, grant: Grant) -> Self {
         let Origin { store, env, place, names, least } = origin;
         let Grant { tokens, term, relay } = grant;
         observe::begins(&names[0], store.name(), term.entered());
@@ -109,7 +109,7 @@ impl Hold {
     }
 
     /// Does one step of the term. If that ends the lock, every waiting task is notified.
-    pub(crate) fn step<T>(&self, step: impl FnOnce(&mut Term) -> T) -> T {
+    pub(crate) fn step<T>(&self, step: impl FnOnce(&mut Validity) -> T) -> T {
         let (done, before, after) = {
             let mut term = self.term();
             let before = term.standing();
@@ -159,7 +159,7 @@ impl Hold {
         self.term().entered()
     }
 
-    fn term(&self) -> MutexGuard<'_, Term> {
+    fn term(&self) -> MutexGuard<'_, Validity> {
         // Every step leaves the term in order, so a panic in another thread does no harm.
         self.term.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -269,7 +269,7 @@ impl Hold {
 }
 
 /// Notifies the tasks that wait for the end of a lock when it is dropped, also by a panic in the application's log.
-struct TellsWaiters<'a>(&'a Hold);
+struct TellsWaiters<'a>(&'a HeldState);
 
 impl Drop for TellsWaiters<'_> {
     fn drop(&mut self) {
@@ -278,7 +278,7 @@ impl Drop for TellsWaiters<'_> {
     }
 }
 
-impl fmt::Debug for Hold {
+impl fmt::Debug for HeldState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hold").field("locked", self.locked()).finish_non_exhaustive()
     }

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use tracing::{Instrument as _, Span};
 
-use super::engine::claim::OwnedLease;
+use super::engine::claim::Claim;
 use super::engine::handoff;
 use super::engine::shared::Shared;
 use super::scope::Frame;
 use crate::error::{LockError, Locked, LossCause, Step};
 use crate::held::validity::Standing;
-use crate::held::{Held, Hold, first};
+use crate::held::{Held, HeldState, first};
 use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
@@ -61,7 +61,7 @@ use crate::options::{LockOptions, OnLost};
 #[must_use = "the lock is given back when its guard is dropped"]
 pub struct Guard {
     shared: Arc<Shared>,
-    hold: Arc<Hold>,
+    hold: Arc<HeldState>,
     frame: Arc<Frame>,
     /// Its number among the guards of the lock.
     number: u32,
@@ -74,19 +74,19 @@ pub struct Guard {
 
 impl Guard {
     /// The first guard of `hold`.
-    pub(crate) fn new(shared: &Arc<Shared>, hold: Arc<Hold>, options: &LockOptions) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>, hold: Arc<HeldState>, options: &LockOptions) -> Self {
         Self::of(shared, hold, 0, options)
     }
 
     /// One more guard of `hold`; `None` if the lock is being given back.
-    pub(crate) fn again(shared: &Arc<Shared>, hold: &Arc<Hold>, options: &LockOptions) -> Option<Self> {
+    pub(crate) fn again(shared: &Arc<Shared>, hold: &Arc<HeldState>, options: &LockOptions) -> Option<Self> {
         let number = hold.guards.join()?;
         let guard = Self::of(shared, Arc::clone(hold), number, options);
         observe::entered_again(hold.locked(), shared.store.name());
         Some(guard)
     }
 
-    fn of(shared: &Arc<Shared>, hold: Arc<Hold>, number: u32, options: &LockOptions) -> Self {
+    fn of(shared: &Arc<Shared>, hold: Arc<HeldState>, number: u32, options: &LockOptions) -> Self {
         let frame = Frame::new(Held::of(Arc::clone(&hold)));
         let (shared, on_lost, around) = (Arc::clone(shared), options.on_lost, Vec::new());
         let mut guard =
@@ -106,7 +106,7 @@ impl Guard {
         self
     }
 
-    pub(crate) fn hold(&self) -> &Hold {
+    pub(crate) fn hold(&self) -> &HeldState {
         &self.hold
     }
 
@@ -259,7 +259,7 @@ impl Guard {
     }
 
     /// Ends this guard. If it was the last, dropping what it returns gives the lock back.
-    fn end(&self) -> Option<OwnedLease> {
+    fn end(&self) -> Option<Claim> {
         self.hold.guards.leave(self.number).then(|| handoff::end(&self.shared, &self.hold)).flatten()
     }
 }

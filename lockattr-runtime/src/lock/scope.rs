@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::error::Locked;
 use crate::held::validity::Standing;
-use crate::held::{Held, Hold};
+use crate::held::{Held, HeldState};
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
@@ -64,8 +64,8 @@ impl Frame {
 /// lock.
 ///
 /// A lock whose body has ended does not count: a task that was handed a scope may outlive the lock.
-pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<Hold>, Locked)> {
-    let holds = |hold: &Arc<Hold>| {
+pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
+    let holds = |hold: &Arc<HeldState>| {
         let is_over = || hold.standing() == Standing::Closed || hold.guards.are_gone();
         if hold.store_id() != store || is_over() {
             return None;
@@ -196,7 +196,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::held::validity::{LeaseState, Term, Terms};
+    use crate::held::validity::{Cleanup, Terms, Validity};
     use crate::held::{Grant, Origin};
     use crate::lease::{FencingToken, Lease, Owner};
     use crate::rt::env::{Env, Machine};
@@ -210,14 +210,14 @@ mod tests {
     fn frame(store: &Arc<dyn ErasedStore>, key: &str) -> Arc<Frame> {
         let env: Env = Arc::new(Machine::new());
         let (now, ttl) = (env.now(), Duration::from_secs(60));
-        let term = Term::granted(Terms { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
+        let term = Validity::granted(Terms { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
         let leases = [Lease::new(key, Owner::random(), ttl)].into();
         let tokens = vec![FencingToken::new(1)];
         let place = std::panic::Location::caller();
         let (store, names) = (Arc::clone(store), vec![Locked::plain(key)]);
         let origin = Origin { store, env, place, names, least: None };
         let grant = Grant { tokens, term, relay: None };
-        Frame::new(Held::of(Arc::new(Hold::new(origin, leases, LeaseState::default(), grant))))
+        Frame::new(Held::of(Arc::new(HeldState::new(origin, leases, Cleanup::default(), grant))))
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::engine::shared::{RELEASE_TIMEOUT, Shared, either};
 use super::locker::Locker;
-use super::state::table::Leases;
+use super::state::table::LeaseTable;
 use crate::error::LossCause;
 use crate::held::Held;
 use crate::time::Moment;
@@ -74,7 +74,7 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
 }
 
 /// Waits until `done` is true for the leases of each locker, or its moment has come.
-async fn settle(lockers: &[(&Arc<Shared>, Moment)], done: impl Fn(&Leases) -> bool) {
+async fn settle(lockers: &[(&Arc<Shared>, Moment)], done: impl Fn(&LeaseTable) -> bool) {
     for (shared, end) in lockers {
         loop {
             let changed = shared.leases.changed.notified();

@@ -8,7 +8,7 @@ mod pin;
 use std::time::Duration;
 
 use self::pin::Pin;
-pub(crate) use super::cleanup::LeaseState;
+pub(crate) use super::cleanup::Cleanup;
 use crate::error::LossCause;
 use crate::time::{Moment, valid_until};
 
@@ -45,7 +45,7 @@ pub(crate) struct Terms {
 
 /// A held lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Term {
+pub(crate) struct Validity {
     terms: Terms,
     entered: Moment,
     /// How long the last grant or renewal lasts. Margins and intervals are shares of this.
@@ -61,7 +61,7 @@ pub(crate) struct Term {
     pin: Pin,
 }
 
-impl Term {
+impl Validity {
     /// A lease that was asked for at `sent`, and that the store, answering at `now`, says lasts `remaining`.
     pub(crate) fn granted(terms: Terms, sent: Moment, now: Moment, remaining: Duration, random: u64) -> Self {
         let mut term = Self {

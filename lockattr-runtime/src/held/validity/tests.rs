@@ -8,15 +8,15 @@ fn at(millis: u64) -> Moment {
     Moment::from_nanos(1_000_000_000_000) + Duration::from_millis(millis)
 }
 
-fn term(renews: bool, max_hold: Option<Duration>) -> Term {
-    Term::granted(Terms { ttl: TTL, renews, max_hold }, at(0), at(0), TTL, 10)
+fn term(renews: bool, max_hold: Option<Duration>) -> Validity {
+    Validity::granted(Terms { ttl: TTL, renews, max_hold }, at(0), at(0), TTL, 10)
 }
 
 #[test]
 fn it_is_renewed_after_a_third_with_a_tenth_of_spread() {
     for random in 0..100 {
         let mut term =
-            Term::granted(Terms { ttl: TTL, renews: true, max_hold: None }, at(0), at(0), TTL, random);
+            Validity::granted(Terms { ttl: TTL, renews: true, max_hold: None }, at(0), at(0), TTL, random);
         assert!(matches!(term.due(at(17_999)), Due::At(when) if when > at(17_999) && when <= at(22_000)));
         assert_eq!(term.due(at(22_000)), Due::Renew);
     }
@@ -131,7 +131,7 @@ fn a_transaction_that_ended_before_the_loss_gives_no_more_time() {
 fn what_is_left_of_a_grant_is_renewed_in_time_however_short_it_is() {
     let terms = Terms { ttl: Duration::from_millis(100), renews: true, max_hold: None };
     for (left, random) in (55..100).flat_map(|left| [(left, 0), (left, 20)]) {
-        let mut term = Term::granted(terms, at(0), at(0), Duration::from_millis(left), random);
+        let mut term = Validity::granted(terms, at(0), at(0), Duration::from_millis(left), random);
         assert!(matches!(term.due(at(0)), Due::At(when) if when < term.stop_at()), "{left} ms left");
     }
 }
@@ -139,7 +139,7 @@ fn what_is_left_of_a_grant_is_renewed_in_time_however_short_it_is() {
 #[test]
 fn the_shortest_ttl_leaves_time_to_renew() {
     let terms = Terms { ttl: Duration::from_millis(100), renews: true, max_hold: None };
-    let mut term = Term::granted(terms, at(0), at(0), terms.ttl, 20);
+    let mut term = Validity::granted(terms, at(0), at(0), terms.ttl, 20);
     assert_eq!(term.due(at(37)), Due::Renew);
     assert_eq!(term.check(at(46)), Standing::Held);
     assert_eq!(term.check(at(47)), Standing::Lost(LossCause::Expired));
@@ -148,7 +148,7 @@ fn the_shortest_ttl_leaves_time_to_renew() {
 #[test]
 fn the_renewal_time_follows_from_the_remaining_time_and_the_jitter() {
     let terms = Terms { ttl: TTL, renews: true, max_hold: None };
-    let due = |remaining, random| Term::granted(terms, at(0), at(0), remaining, random).due(at(0));
+    let due = |remaining, random| Validity::granted(terms, at(0), at(0), remaining, random).due(at(0));
     for (random, millis) in [(0, 18_000), (10, 20_000), (20, 22_000), (21, 18_000)] {
         assert_eq!(due(TTL, random), Due::At(at(millis)), "{random}");
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Acquisition;
 use crate::error::StoreError;
-use crate::held::validity::Term;
+use crate::held::validity::Validity;
 use crate::lock::engine::renewal;
 use crate::lock::state::flow::{Load, Rate};
 use crate::lock::state::retry::{Answer, drawn};
@@ -87,7 +87,7 @@ impl Acquisition<'_> {
     /// If many locks are held, moves the first renewal to a random earlier time. A burst then causes its full renewal load
     /// while it can still be stopped, instead of a whole interval later. Several keys are acquired in one request but
     /// renewed in one each, so their load has to show that much sooner.
-    pub(super) fn spread_first_renewal(&self, term: &mut Term) {
+    pub(super) fn spread_first_renewal(&self, term: &mut Validity) {
         let shared = &self.locker.shared;
         if shared.leases.are_many() {
             let keys = u32::try_from(self.request.keys.len()).unwrap_or(u32::MAX);

@@ -9,7 +9,7 @@ use super::Acquisition;
 use crate::error::{LockError, Step, StoreError, window_may_be_used};
 use crate::held::Grant;
 use crate::lease::Mode;
-use crate::lock::engine::claim::OwnedLease;
+use crate::lock::engine::claim::Claim;
 use crate::lock::guard::Guard;
 use crate::lock::state::retry::Reason;
 use crate::observe;
@@ -17,7 +17,7 @@ use crate::options::Wait;
 
 impl Acquisition<'_> {
     /// Makes the guard for a lease that the store granted, or that another task passed on.
-    pub(super) fn granted(self, lease: OwnedLease, grant: Grant) -> Result<Guard, LockError> {
+    pub(super) fn granted(self, lease: Claim, grant: Grant) -> Result<Guard, LockError> {
         // Nothing has run under this lease, so it goes back without a minimum hold.
         self.refuse_closed()?;
         let (shared, request) = (&self.locker.shared, self.request);
@@ -29,7 +29,7 @@ impl Acquisition<'_> {
         let hold = lease.begin(grant, request.names, request.place, options.min_hold);
         // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
         if shared.is_closing() {
-            OwnedLease::cancel(shared, &hold);
+            Claim::cancel(shared, &hold);
             return Err(LockError::ShuttingDown { locked });
         }
         let guard = Guard::new(shared, hold, options);
@@ -92,7 +92,7 @@ impl Acquisition<'_> {
         };
         let is_in_doubt = source.is_unknown()
             || self.is_window_in_doubt
-            || self.lease.as_ref().is_some_and(OwnedLease::may_waste_window);
+            || self.lease.as_ref().is_some_and(Claim::may_waste_window);
         if is_in_doubt && self.request.options.once_per.is_some() {
             return self.store_failed(Arc::new(window_may_be_used(source)));
         }

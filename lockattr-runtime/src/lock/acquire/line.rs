@@ -16,7 +16,7 @@ use crate::error::LockError;
 use crate::held::Grant;
 use crate::held::validity::Terms;
 use crate::lease::{Holder, Mode};
-use crate::lock::engine::claim::OwnedLease;
+use crate::lock::engine::claim::Claim;
 use crate::lock::engine::shared::{Shared, either, until};
 use crate::lock::engine::wakeups;
 use crate::lock::state::retry::{Answer, Reason, full_jitter};
@@ -44,10 +44,10 @@ impl Ticket {
     }
 
     /// The lease that the task before has left for this one, if that is in time.
-    pub(super) fn take_left(&self, terms: Terms, now: Moment) -> Option<(OwnedLease, Grant)> {
+    pub(super) fn take_left(&self, terms: Terms, now: Moment) -> Option<(Claim, Grant)> {
         let owner = self.line.take_left(self.number)?;
         let Ok(Some(Offer::ByTask(hold, grant))) = self.shared.leases.take(owner) else { return None };
-        let lease = OwnedLease::left_by(&self.shared, &hold);
+        let lease = Claim::left_by(&self.shared, &hold);
         let term = grant.term.passed_on(terms, now);
         grant.term.is_fresh(now).then_some((lease, Grant { term, ..grant }))
     }
@@ -80,7 +80,7 @@ impl Drop for Ticket {
             && let Ok(Some(Offer::ByTask(hold, _))) = self.shared.leases.take(owner)
         {
             // Nobody takes over the lease that was left here.
-            drop(OwnedLease::left_by(&self.shared, &hold));
+            drop(Claim::left_by(&self.shared, &hold));
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use self::attempt::{Answers, send};
 use self::line::Ticket;
 use self::request::Request;
-use super::engine::claim::OwnedLease;
+use super::engine::claim::Claim;
 use super::engine::renewal;
 use super::engine::shared::until;
 use super::guard::Guard;
@@ -25,8 +25,8 @@ use super::state::budget;
 use super::state::retry::{Answer, Next, Reason, Retry};
 use super::state::table::Missed;
 use crate::error::{LockError, Locked};
-use crate::held::validity::{Standing, Term};
-use crate::held::{Grant, Relay};
+use crate::held::validity::{Standing, Validity};
+use crate::held::{Grant, HandoffBudget};
 use crate::lease::{FencingToken, Mode, Waiting};
 use crate::observe;
 use crate::options::{LockOptions, Wait};
@@ -44,7 +44,7 @@ struct Acquisition<'a> {
     retry: Retry,
     answers: Answers,
     /// The lease of the last attempt. The next one asks for it again, unless that needs a new owner.
-    lease: Option<OwnedLease>,
+    lease: Option<Claim>,
     /// The place in the line of this process, once the request stands there.
     ticket: Option<Ticket>,
     /// Whether the store's queue may grant the key. A task that has missed a grant may be polled too rarely to take
@@ -153,7 +153,7 @@ impl<'a> Acquisition<'a> {
     }
 
     /// A lease that needs no request: the task before has left it, or the store's queue has granted it since the last one.
-    fn offered(&mut self, now: Moment) -> Option<(OwnedLease, Grant)> {
+    fn offered(&mut self, now: Moment) -> Option<(Claim, Grant)> {
         let terms = self.request.terms;
         if let Some(left) = self.ticket.as_ref().and_then(|ticket| ticket.take_left(terms, now)) {
             return Some(left);
@@ -213,13 +213,13 @@ impl<'a> Acquisition<'a> {
 
     /// The lease of the last attempt, or a new one if more tokens are needed. While the store may hold something for the
     /// last one, it must stay the same.
-    fn lease_to_ask_for(&mut self) -> OwnedLease {
+    fn lease_to_ask_for(&mut self) -> Claim {
         let (shared, tokens) = (&self.locker.shared, self.tokens());
         let same = self.lease.take().filter(|lease| !lease.is_idle() || lease.has_tokens(tokens));
         same.unwrap_or_else(|| {
             let wake = self.ticket.as_ref().map(|ticket| Arc::clone(&ticket.wake));
             let leases = self.request.leases(shared.env.owner(), tokens);
-            OwnedLease::new(shared, leases, &self.request.names[0], wake)
+            Claim::new(shared, leases, &self.request.names[0], wake)
         })
     }
 
@@ -250,18 +250,13 @@ impl<'a> Acquisition<'a> {
 
     /// The lease that the store has granted with these `tokens`. `None` if its queue had granted it before, and it goes
     /// back already.
-    fn keep(
-        &mut self,
-        mut term: Term,
-        tokens: Vec<FencingToken>,
-        now: Moment,
-    ) -> Option<(OwnedLease, Grant)> {
+    fn keep(&mut self, mut term: Validity, tokens: Vec<FencingToken>, now: Moment) -> Option<(Claim, Grant)> {
         let Some(lease) = self.lease.take().filter(|lease| lease.keep().is_ok()) else {
             self.takes_turns = false;
             return None;
         };
         self.spread_first_renewal(&mut term);
-        let relay = Relay::of(lease.leases(), &tokens, now);
+        let relay = HandoffBudget::of(lease.leases(), &tokens, now);
         Some((lease, Grant { tokens, term, relay }))
     }
 
@@ -278,7 +273,7 @@ impl<'a> Acquisition<'a> {
         }
         // A hint says that the key was given back. After any answer but "taken" we gave it back ourselves, and such a
         // hint must not wake us.
-        let listens = is_taken || self.lease.as_ref().is_some_and(OwnedLease::has_place);
+        let listens = is_taken || self.lease.as_ref().is_some_and(Claim::has_place);
         self.pause(at, listens).await
     }
 

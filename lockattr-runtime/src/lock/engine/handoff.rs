@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::claim::OwnedLease;
+use super::claim::Claim;
 use super::shared::Shared;
 use crate::held::validity::Standing;
-use crate::held::{Grant, Hold};
+use crate::held::{Grant, HeldState};
 use crate::lock::state::waiters::Wish;
 use crate::observe;
 use crate::store::contract::Feature;
 
 /// Ends `hold`, whose last guard is gone. Returns the lease to give back, unless the next task of this process gets it.
-pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<Hold>) -> Option<OwnedLease> {
+pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
     if let Some(grant) = next(shared, hold) {
         shared.leases.leave_to_next(hold, grant, now);
@@ -39,11 +39,11 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<Hold>) -> Option<OwnedLease> 
         // It was offered to the next task above, for so long that it was given back.
         return None;
     }
-    Some(OwnedLease::of_ended(shared, hold))
+    Some(Claim::of_ended(shared, hold))
 }
 
 /// Closes `hold`, and returns what the next task would begin with. `None` if the lease has to go back in any case.
-fn next(shared: &Shared, hold: &Hold) -> Option<Grant> {
+fn next(shared: &Shared, hold: &HeldState) -> Option<Grant> {
     let may_pass = hold.least.is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
     let relay = hold.relay.filter(|_| may_pass)?.next(&hold.leases[0].key, now, &shared.others)?;

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 
 use super::throttle::Throttle;
 use crate::lease::Holder;
-use crate::lock::state::contention::Others;
+use crate::lock::state::contention::Contention;
 use crate::lock::state::flow::Renewals;
-use crate::lock::state::table::Leases;
-use crate::lock::state::waiters::WaitQueue;
+use crate::lock::state::table::LeaseTable;
+use crate::lock::state::waiters::Waiters;
 use crate::observe::Waiting;
 use crate::rt::env::Env;
 use crate::rt::fork::OfProcess;
@@ -29,11 +29,11 @@ pub(crate) struct Shared {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,
     pub(crate) host: Arc<Holder>,
-    pub(crate) queue: WaitQueue,
-    pub(crate) leases: Leases,
+    pub(crate) queue: Waiters,
+    pub(crate) leases: LeaseTable,
     pub(crate) renewals: Renewals,
     pub(crate) throttle: Throttle,
-    pub(crate) others: Others,
+    pub(crate) others: Contention,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
     pub(crate) collected: AtomicU64,
@@ -53,11 +53,11 @@ impl Shared {
             store,
             env,
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
-            queue: WaitQueue::default(),
-            leases: Leases::default(),
+            queue: Waiters::default(),
+            leases: LeaseTable::default(),
             renewals: Renewals::default(),
             throttle: Throttle::default(),
-            others: Others::default(),
+            others: Contention::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             collected: AtomicU64::new(0),

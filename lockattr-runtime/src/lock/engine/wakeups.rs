@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use super::claim::OwnedLease;
+use super::claim::Claim;
 use super::shared::{Shared, either, until};
 use crate::error::Locked;
 use crate::store::contract::{Feature, Wake, Watch};
@@ -101,7 +101,7 @@ fn hear(shared: &Arc<Shared>, watch: &Watch, wake: Wake) {
             if let Err(turn) = shared.leases.deliver(turn, shared.env.now()) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 shared.leases.add([turn.clone().into_lease()].into(), locked.clone(), None);
-                drop(OwnedLease::of_nobody(shared, turn, locked));
+                drop(Claim::of_nobody(shared, turn, locked));
             }
         }
         Wake::Wanted(key) => shared.others.want(key, shared.env.now()),

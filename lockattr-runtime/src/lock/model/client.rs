@@ -1,4 +1,4 @@
-//! A client: the real decisions (`Retry`, `LeaseState`, `Term`), and around them the model's version of the wait loop,
+//! A client: the real decisions (`Retry`, `Cleanup`, `Validity`), and around them the model's version of the wait loop,
 //! the keeper and the guard. What a client does by itself is in `moves.rs`.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::network::{Answer, Network};
 use super::system::{Bounds, far};
 use super::variants::Rules;
 use crate::error::LossCause;
-use crate::held::validity::{LeaseState, Standing, Term};
+use crate::held::validity::{Cleanup, Standing, Validity};
 use crate::lease::{Owner, Released};
 use crate::lock::state::retry::{Answer as Attempt, News, Next, Retry};
 use crate::time::Moment;
@@ -39,7 +39,7 @@ pub(super) struct Client {
     pub(super) owners: u8,
     pub(super) phase: Phase,
     /// Owners that it does not use any more, with what the store may hold for them. It goes on releasing that.
-    pub(super) left: Vec<(Name, LeaseState)>,
+    pub(super) left: Vec<(Name, Cleanup)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,19 +47,19 @@ pub(super) enum Phase {
     Idle,
     Acquiring {
         retry: Retry,
-        state: LeaseState,
+        state: Cleanup,
         /// When the attempt was sent whose answer the client waits for; none between two attempts.
         sent: Option<Moment>,
     },
     Holding(Holding),
     /// The lock is lost, and the body may not be gone yet.
-    Lost(LeaseState),
+    Lost(Cleanup),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
-    pub(super) term: Term,
-    pub(super) state: LeaseState,
+    pub(super) term: Validity,
+    pub(super) state: Cleanup,
     pub(super) token: u64,
     pub(super) grant: u8,
     /// When the renewal was sent whose answer the client waits for.
@@ -123,14 +123,14 @@ impl Client {
     }
 
     /// Does what a lease does that is dropped before it is granted.
-    pub(super) fn give_up(&mut self, mut state: LeaseState, network: &mut Network) {
+    pub(super) fn give_up(&mut self, mut state: Cleanup, network: &mut Network) {
         network.forget(self.me);
         state.not_answered();
         self.leave(self.name(), state);
     }
 
     /// Goes on releasing what the store may hold for `owner`.
-    pub(super) fn leave(&mut self, owner: Name, state: LeaseState) {
+    pub(super) fn leave(&mut self, owner: Name, state: Cleanup) {
         if !state.is_clear() {
             self.left.push((owner, state));
             self.left.sort_unstable_by_key(|(owner, _)| *owner);
@@ -181,7 +181,7 @@ impl Client {
                     !earlier.is_clear()
                 };
                 if rules.ends_all_doubt(answer) {
-                    state = LeaseState::default();
+                    state = Cleanup::default();
                 }
                 match answer {
                     Answer::Granted { remaining, .. } => {
@@ -228,7 +228,7 @@ impl Client {
     pub(super) fn hear_turn(&mut self, rules: Rules, now: Moment, network: &mut Network, turn: Turn) {
         if !self.knows_of(turn.owner) {
             // Nobody waits for it.
-            let mut state = LeaseState::default();
+            let mut state = Cleanup::default();
             state.given_up(far());
             self.leave(turn.owner, state);
         }
@@ -255,7 +255,7 @@ impl Client {
     fn attempted(
         &mut self,
         mut retry: Retry,
-        state: LeaseState,
+        state: Cleanup,
         sent: Moment,
         now: Moment,
         answer: Attempt,
@@ -275,7 +275,7 @@ impl Client {
             Next::Again { fresh: true, .. } => {
                 self.give_up(state, network);
                 self.owners += 1;
-                Phase::Acquiring { retry, state: LeaseState::default(), sent: None }
+                Phase::Acquiring { retry, state: Cleanup::default(), sent: None }
             }
             Next::GiveUp(_) => {
                 self.give_up(state, network);

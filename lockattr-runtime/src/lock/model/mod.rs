@@ -1,7 +1,7 @@
 //! The rules of the core, tried in every order of events within bounds: a model of two clients of one key.
 //!
-//! **Real** are the state machines [`Retry`](super::state::retry::Retry), [`LeaseState`](crate::held::validity::LeaseState) and
-//! [`Term`](crate::held::validity::Term), and the rules of the store in `rules::ops`, its queue among them. **Written again**
+//! **Real** are the state machines [`Retry`](super::state::retry::Retry), [`Cleanup`](crate::held::validity::LeaseState) and
+//! [`Validity`](crate::held::validity::Term), and the rules of the store in `rules::ops`, its queue among them. **Written again**
 //! for the model is the code between them: that a renewal is dropped before the release is sent (`claim::release`),
 //! and that one renewal is on its way at a time (`engine::renewal`).
 //!

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::client::{Body, Client, Phase};
 use super::network::{Message, Network};
 use super::system::{Bounds, far};
-use crate::held::validity::{Due, LeaseState, Standing, Terms};
+use crate::held::validity::{Cleanup, Due, Standing, Terms};
 use crate::lock::state::retry::Retry;
 use crate::options::Wait;
 use crate::time::Moment;
@@ -86,7 +86,7 @@ impl Client {
                 self.owners += 1;
                 let terms = Terms { ttl: bounds.ttl(), renews: true, max_hold: None };
                 let retry = Retry::new(terms, Wait::AtMost(bounds.wait()), now);
-                self.ask(bounds, retry, LeaseState::default(), now, network);
+                self.ask(bounds, retry, Cleanup::default(), now, network);
             }
             Move::AskAgain => {
                 if let Phase::Acquiring { retry, state, .. } = self.stop() {
@@ -136,14 +136,7 @@ impl Client {
         std::mem::replace(&mut self.phase, Phase::Idle)
     }
 
-    fn ask(
-        &mut self,
-        bounds: Bounds,
-        retry: Retry,
-        mut state: LeaseState,
-        now: Moment,
-        network: &mut Network,
-    ) {
+    fn ask(&mut self, bounds: Bounds, retry: Retry, mut state: Cleanup, now: Moment, network: &mut Network) {
         state.asked(far());
         let asked = if bounds.queue { now } else { Moment::default() };
         network.send(Message::Acquire { owner: self.name(), awaited: true, asked });

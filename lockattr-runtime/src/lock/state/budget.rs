@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use super::contention::{MOST, MOST_WHILE_WANTED, Others};
-use crate::held::Relay;
+use super::contention::{Contention, MOST, MOST_WHILE_WANTED};
+use crate::held::HandoffBudget;
 use crate::lease::{FencingToken, Lease};
 use crate::time::Moment;
 
@@ -16,7 +16,7 @@ const LONGEST: Duration = Duration::from_millis(5);
 /// line, which held its last lease for `lasted`. Tokens are made from the store's clock, in microseconds. If
 /// a lease took more of them than it lasts microseconds, they would run ahead of that clock, and would not
 /// grow after the store has lost its data.
-pub(crate) fn block(behind: usize, lasted: Duration, others: &Others) -> u16 {
+pub(crate) fn block(behind: usize, lasted: Duration, others: &Contention) -> u16 {
     let behind = u16::try_from(behind).unwrap_or(u16::MAX).saturating_add(1).min(MOST);
     if behind == 1 || others.watch().is_none() {
         return behind;
@@ -25,7 +25,7 @@ pub(crate) fn block(behind: usize, lasted: Duration, others: &Others) -> u16 {
     behind.max(MOST_WHILE_WANTED).max(lasted)
 }
 
-impl Relay {
+impl HandoffBudget {
     /// How far leases may be passed on that were granted at `now`, with `tokens` as the first ones of their
     /// blocks. `None` if they are for one task only.
     pub(crate) fn of(leases: &[Lease], tokens: &[FencingToken], now: Moment) -> Option<Self> {
@@ -36,7 +36,7 @@ impl Relay {
 
     /// The same for the task that would take the lease over at `now`. `None` if the lease must go back to the
     /// store.
-    pub(crate) fn next(self, key: &str, now: Moment, others: &Others) -> Option<Self> {
+    pub(crate) fn next(self, key: &str, now: Moment, others: &Contention) -> Option<Self> {
         let token = self.token.get() + 1;
         // If the store does not tell us about other waiters, they may have waited since the grant.
         let since = if others.watch().is_some() { now } else { self.since };

@@ -18,7 +18,7 @@ pub(crate) const MOST_WHILE_WANTED: u16 = 16;
 const LASTS: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, Default)]
-pub(crate) struct Others {
+pub(crate) struct Contention {
     /// The number under which the store sends messages to this locker; 0 if it sends none.
     watch: AtomicU64,
     told: Mutex<Told>,
@@ -33,7 +33,7 @@ struct Told {
     most: usize,
 }
 
-impl Others {
+impl Contention {
     /// From `now` on the store tells us about other waiters, under the number `watch`. With 0 it does not.
     pub(crate) fn listen(&self, watch: u64, now: Moment) {
         self.missed(now);

@@ -20,7 +20,7 @@ use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{
     self, Acquire, Force, Join, News, Open, Release, Renew, Reopen, Request, step,
 };
-use crate::store::support::broadcast::Hints;
+use crate::store::support::broadcast::Broadcast;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
@@ -38,7 +38,7 @@ type Records = BTreeMap<Arc<str>, Entry>;
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     records: Arc<Mutex<Records>>,
-    hints: Hints,
+    hints: Broadcast,
     clock: Clock,
 }
 

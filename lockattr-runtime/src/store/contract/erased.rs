@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::health::Reach;
+use super::health::Health;
 use super::{Audit, Feature, Store, TtlRange, Watch};
 use crate::error::StoreError;
 use crate::lease::{
@@ -19,7 +19,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     fn as_any(&self) -> &dyn Any;
     /// Whether it answers.
-    fn reach(&self) -> &Reach;
+    fn reach(&self) -> &Health;
     fn name(&self) -> &'static str;
     fn default_prefix(&self) -> &'static str;
     fn ttl_range(&self) -> TtlRange;
@@ -60,13 +60,13 @@ pub(crate) trait ErasedStore: Send + Sync {
 
 /// Hides the type of `store`.
 pub(crate) fn erase(store: impl Store) -> Arc<dyn ErasedStore> {
-    Arc::new(Erased { reach: Reach::of(store.name()), store })
+    Arc::new(Erased { reach: Health::of(store.name()), store })
 }
 
 struct Erased<S> {
     store: S,
     /// Taking, keeping and releasing locks counts. Whoever may not list or remove records can lock all the same.
-    reach: Reach,
+    reach: Health,
 }
 
 impl<S: Store> ErasedStore for Erased<S> {
@@ -74,7 +74,7 @@ impl<S: Store> ErasedStore for Erased<S> {
     fn as_any(&self) -> &dyn Any {
         &self.store
     }
-    fn reach(&self) -> &Reach {
+    fn reach(&self) -> &Health {
         &self.reach
     }
     fn name(&self) -> &'static str {

@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 
 /// An answer of a store.
 pub(crate) trait Answer {
-    /// Whether the caller has a time limit for it, and says by [`Reach::silent`] when that is over.
+    /// Whether the caller has a time limit for it, and says by [`Health::silent`] when that is over.
     const IS_TIMED: bool = false;
 
     /// What it shows to work.
@@ -62,7 +62,7 @@ impl Answer for AcquiredMany {
 
 /// What is known of a store from its answers.
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct Health {
     store: &'static str,
     /// Whether there is an outage, so that a request of a store that works takes no mutex.
     fails: AtomicBool,
@@ -91,7 +91,7 @@ impl Outage {
     }
 }
 
-impl Reach {
+impl Health {
     pub(crate) fn of(store: &'static str) -> Self {
         Self { store, fails: AtomicBool::new(false), state: Mutex::default() }
     }
@@ -178,7 +178,7 @@ impl Reach {
 
 /// A request on its way. If it is dropped after a long time, the store has not answered.
 struct Unanswered<'a> {
-    reach: &'a Reach,
+    reach: &'a Health,
     since: Option<Instant>,
 }
 
@@ -214,13 +214,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_outage_ends_when_that_works_which_failed() {
-        async fn goes_on<T: Answer>(reach: &Reach, answer: Result<T, StoreError>) -> bool {
+        async fn goes_on<T: Answer>(reach: &Health, answer: Result<T, StoreError>) -> bool {
             let _ = reach.note(pin!(async { answer })).await;
             reach.fails.load(Ordering::Relaxed)
         }
         let remaining = Duration::from_secs(1);
         for duty in [Duty::Answer, Duty::Renew, Duty::Grant] {
-            let reach = Reach::of("redis");
+            let reach = Health::of("redis");
             assert!(goes_on::<Acquired>(&reach, Err(StoreError::refused("no").failing_at(duty))).await);
             assert_eq!(reach.fails_for().is_some(), duty < Duty::Grant);
             // A server that answers nothing endangers locks, whatever failed before.

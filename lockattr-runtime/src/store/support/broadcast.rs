@@ -17,7 +17,7 @@ use crate::store::contract::{Wake, Watch};
 const MOST: usize = 1024;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Hints(Arc<Mutex<Vec<Weak<Mailbox>>>>);
+pub(crate) struct Broadcast(Arc<Mutex<Vec<Weak<Mailbox>>>>);
 
 pub(crate) struct Mailbox {
     /// No other mailbox of this process has this number.
@@ -105,7 +105,7 @@ impl Drop for Reader {
     }
 }
 
-impl Hints {
+impl Broadcast {
     /// Tells every watcher that `key` may be free.
     pub(crate) fn send(&self, key: &Arc<str>) {
         self.tell_others(0, &Wake::Freed(Arc::clone(key)));
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_said_to_be_missed() {
-        let hints = Hints::default();
+        let hints = Broadcast::default();
         let mut watch = hints.watch();
         let key = Arc::from("k");
         (0..=MOST).for_each(|_| hints.send(&key));
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn watchers_that_are_gone_leave_nothing_even_where_nothing_is_sent() {
-        let hints = Hints::default();
+        let hints = Broadcast::default();
         (0..1_000).for_each(|_| drop(hints.watch()));
         assert!(hints.watchers().len() <= 1);
     }

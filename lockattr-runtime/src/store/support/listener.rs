@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::broadcast::Hints;
+use super::broadcast::Broadcast;
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
@@ -26,7 +26,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// Receives the hints of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Listener {
-    hints: Hints,
+    hints: Broadcast,
     task: Mutex<Weak<Task>>,
 }
 
@@ -41,7 +41,7 @@ impl Listener {
     ///
     /// `listen` starts with the first watcher, and again whenever it ends. It reports [missed hints](Hints::miss)
     /// once it is ready to receive, sends what it receives, and returns the reason why it ended.
-    pub(crate) fn watch<W>(&self, listen: impl Fn(Hints) -> W + Send + 'static) -> Option<Watch>
+    pub(crate) fn watch<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Watch>
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
@@ -54,7 +54,7 @@ impl Listener {
         }))
     }
 
-    fn task<W>(&self, listen: impl Fn(Hints) -> W + Send + 'static) -> Option<Arc<Task>>
+    fn task<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Arc<Task>>
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
@@ -71,7 +71,7 @@ impl Listener {
     }
 }
 
-async fn listen_again<W: Future<Output = StoreError>>(hints: Hints, listen: impl Fn(Hints) -> W) {
+async fn listen_again<W: Future<Output = StoreError>>(hints: Broadcast, listen: impl Fn(Broadcast) -> W) {
     let mut pause = PAUSE;
     loop {
         let began = Instant::now();

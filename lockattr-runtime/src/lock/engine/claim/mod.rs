@@ -11,22 +11,22 @@ use tokio::sync::Notify;
 
 use super::shared::Shared;
 use crate::error::Locked;
-use crate::held::validity::LeaseState;
-use crate::held::{Grant, Hold, Origin, Relay};
+use crate::held::validity::Cleanup;
+use crate::held::{Grant, HandoffBudget, HeldState, Origin};
 use crate::lease::{Lease, Turn};
 use crate::lock::state::retry::{Answer, News, Retry};
 use crate::lock::state::table::{Missed, Offer};
 use crate::time::Moment;
 
-pub(crate) struct OwnedLease {
+pub(crate) struct Claim {
     shared: Arc<Shared>,
     leases: Arc<[Lease]>,
     locked: Locked,
-    state: LeaseState,
+    state: Cleanup,
     /// When the last attempt was sent that the store answered with "taken".
     refused: Moment,
     /// The lock that had the lease, until the store has answered its release.
-    ended: Option<Arc<Hold>>,
+    ended: Option<Arc<HeldState>>,
     /// A `once_per` lease under which no body has started, so releasing it reopens its window. Once a body has started
     /// this stays false even after the release, because a failover may bring the lease back.
     is_unused: bool,
@@ -36,7 +36,7 @@ pub(crate) struct OwnedLease {
     is_done: bool,
 }
 
-impl OwnedLease {
+impl Claim {
     /// The lease that a task is about to ask for. If the task waits, a grant of the store's queue wakes it.
     pub(crate) fn new(
         shared: &Arc<Shared>,
@@ -45,27 +45,27 @@ impl OwnedLease {
         wake: Option<Arc<Notify>>,
     ) -> Self {
         shared.leases.add(Arc::clone(&leases), locked.clone(), wake);
-        let mut lease = Self::with(shared, leases, locked.clone(), LeaseState::default());
+        let mut lease = Self::with(shared, leases, locked.clone(), Cleanup::default());
         lease.is_unused = lease.leases[0].once_per.is_some();
         lease
     }
 
     /// The lease that `hold` has left for the next task.
-    pub(crate) fn left_by(shared: &Arc<Shared>, hold: &Hold) -> Self {
+    pub(crate) fn left_by(shared: &Arc<Shared>, hold: &HeldState) -> Self {
         let mut lease = Self::with(shared, Arc::clone(&hold.leases), hold.locked().clone(), hold.state);
         lease.given_up();
         lease
     }
 
     /// The lease of `hold`, which has ended. It is to be released.
-    pub(crate) fn of_ended(shared: &Arc<Shared>, hold: &Arc<Hold>) -> Self {
+    pub(crate) fn of_ended(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Self {
         let mut lease = Self::left_by(shared, hold);
         lease.ended = Some(Arc::clone(hold));
         lease
     }
 
     /// Closes `hold`, which never had a guard, and releases its lease in the background.
-    pub(crate) fn cancel(shared: &Arc<Shared>, hold: &Hold) {
+    pub(crate) fn cancel(shared: &Arc<Shared>, hold: &HeldState) {
         hold.close();
         let mut lease = Self::left_by(shared, hold);
         lease.is_unused = lease.leases[0].once_per.is_some();
@@ -73,12 +73,12 @@ impl OwnedLease {
 
     /// A lease that the store's queue has granted, and that no task takes.
     pub(crate) fn of_nobody(shared: &Arc<Shared>, turn: Turn, locked: Locked) -> Self {
-        let mut lease = Self::with(shared, [turn.into_lease()].into(), locked, LeaseState::default());
+        let mut lease = Self::with(shared, [turn.into_lease()].into(), locked, Cleanup::default());
         lease.given_up();
         lease
     }
 
-    fn with(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked, state: LeaseState) -> Self {
+    fn with(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked, state: Cleanup) -> Self {
         let (shared, refused) = (Arc::clone(shared), Moment::default());
         Self {
             shared,
@@ -167,7 +167,7 @@ impl OwnedLease {
         if turn.others_wait {
             shared.others.want(turn.key, now);
         }
-        let relay = Relay::of(&self.leases, &[turn.token], now);
+        let relay = HandoffBudget::of(&self.leases, &[turn.token], now);
         Ok(Some(Grant { tokens: vec![turn.token], term, relay }))
     }
 
@@ -183,11 +183,11 @@ impl OwnedLease {
         names: Vec<Locked>,
         place: &'static Location<'static>,
         least: Option<Duration>,
-    ) -> Arc<Hold> {
+    ) -> Arc<HeldState> {
         self.is_done = true;
         let Shared { store, env, leases, .. } = &*self.shared;
         let origin = Origin { store: Arc::clone(store), env: Arc::clone(env), place, names, least };
-        let hold = Arc::new(Hold::new(origin, Arc::clone(&self.leases), self.state, grant));
+        let hold = Arc::new(HeldState::new(origin, Arc::clone(&self.leases), self.state, grant));
         let now = env.now();
         leases.hold(&hold, hold.look_at(now).unwrap_or(now));
         hold
@@ -204,7 +204,7 @@ fn over_at(sent: Moment, lease: &Lease) -> Moment {
     sent + lease.ttl + lease.lock_delay
 }
 
-impl Drop for OwnedLease {
+impl Drop for Claim {
     fn drop(&mut self) {
         if self.is_done || self.shared.env.is_forked() {
             return;

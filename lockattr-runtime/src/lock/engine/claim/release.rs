@@ -7,13 +7,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::OwnedLease;
+use super::Claim;
 use crate::error::{LossCause, MAY_BE_USED, StoreError};
 use crate::held::validity::Standing;
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::engine::shared::{RELEASE_TIMEOUT, Shared};
 use crate::lock::state::retry::full_jitter;
-use crate::lock::state::table::Leases;
+use crate::lock::state::table::LeaseTable;
 use crate::observe;
 use crate::store::contract::Feature;
 
@@ -22,7 +22,7 @@ const MANY: usize = 100;
 /// How long to keep trying to reopen a window, which stays used after its lease has expired.
 const REOPEN_FOR: Duration = Duration::from_hours(1);
 
-impl OwnedLease {
+impl Claim {
     /// Sends one release. If that fails, or an earlier request may still arrive, dropping the lease sends more.
     pub(crate) async fn release(&mut self) -> Result<Released, StoreError> {
         let (mut held_for, mut keep) = (Duration::ZERO, None);
@@ -140,7 +140,7 @@ async fn send(shared: &Shared, leases: &[Lease], keep: Option<Duration>) -> Resu
 }
 
 /// Takes a lease out of the table when it is dropped, also by a panic in the store. A shutdown would wait for it.
-struct Settled<'a>(&'a Leases, Owner);
+struct Settled<'a>(&'a LeaseTable, Owner);
 
 impl Drop for Settled<'_> {
     fn drop(&mut self) {

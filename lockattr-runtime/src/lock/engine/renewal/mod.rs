@@ -1,6 +1,6 @@
 //! Upkeep of leases: one task waits for what is due, and each renewal is a task of its own.
 //!
-//! Invariants: renewal never re-creates a record; an error is not a loss; this and `Hold::standing` are the only places
+//! Invariants: renewal never re-creates a record; an error is not a loss; this and `HeldState::standing` are the only places
 //! that decide a loss.
 
 mod pinned;
@@ -12,10 +12,10 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use super::claim::OwnedLease;
+use super::claim::Claim;
 use super::shared::{RELEASE_TIMEOUT, Shared, either, until};
 use crate::error::{LockError, Locked, LossCause, StoreError};
-use crate::held::Hold;
+use crate::held::HeldState;
 use crate::held::validity::{self, Standing};
 use crate::lease::{Lease, Mode, Renewed};
 use crate::lock::state::flow::{self, Load, Slot};
@@ -61,14 +61,14 @@ async fn run(weak: Weak<Shared>) {
 
 fn give_back(shared: &Arc<Shared>, locked: &Locked, offer: Offer) {
     let _lease = match offer {
-        Offer::ByStore(turn) => OwnedLease::of_nobody(shared, turn, locked.clone()),
-        Offer::ByTask(hold, _) => OwnedLease::left_by(shared, &hold),
+        Offer::ByStore(turn) => Claim::of_nobody(shared, turn, locked.clone()),
+        Offer::ByTask(hold, _) => Claim::left_by(shared, &hold),
     };
     observe::not_taken_up(locked, shared.store.name());
 }
 
 /// Does what is due for one hold, once.
-async fn attend(shared: Arc<Shared>, hold: Arc<Hold>) {
+async fn attend(shared: Arc<Shared>, hold: Arc<HeldState>) {
     if let Some((slot, now)) = wait_for_slot(&shared, &hold).await {
         renew(&shared, &hold, slot, now).await;
         if hold.state.may_be_late(now, hold.leases[0].ttl) {
@@ -84,7 +84,7 @@ async fn attend(shared: Arc<Shared>, hold: Arc<Hold>) {
 }
 
 /// Waits until a renewal may be sent, and returns the time. `None` if none is due, or no longer.
-async fn wait_for_slot<'a>(shared: &'a Shared, hold: &Hold) -> Option<(Slot<'a>, Moment)> {
+async fn wait_for_slot<'a>(shared: &'a Shared, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
     let due =
         || Some(shared.env.now()).filter(|now| hold.step(|term| term.due(*now)) == validity::Due::Renew);
     let mut now = due()?;
@@ -106,7 +106,7 @@ async fn wait_for_slot<'a>(shared: &'a Shared, hold: &Hold) -> Option<(Slot<'a>,
 }
 
 /// If a renewal ends by a panic, of the store or of whoever is told, or with its runtime, the lock counts as lost.
-struct Alarm<'a>(Option<&'a Hold>);
+struct Alarm<'a>(Option<&'a HeldState>);
 
 impl Drop for Alarm<'_> {
     fn drop(&mut self) {
@@ -116,7 +116,7 @@ impl Drop for Alarm<'_> {
     }
 }
 
-async fn renew(shared: &Shared, hold: &Hold, slot: Slot<'_>, sent: Moment) {
+async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) {
     let _renewing = hold.renewing.lock().await;
     if hold.last_standing() != Standing::Held {
         return;
@@ -160,7 +160,7 @@ async fn renew(shared: &Shared, hold: &Hold, slot: Slot<'_>, sent: Moment) {
 
 /// Ends when a renewal has to be retried. On a very slow link even the smallest window takes longer than `limit`. Retrying
 /// would then waste every response, so a renewal keeps its place while those ahead of it complete.
-async fn time_out(shared: &Shared, hold: &Hold, slot: &Slot<'_>, sent: Moment, limit: Duration) {
+async fn time_out(shared: &Shared, hold: &HeldState, slot: &Slot<'_>, sent: Moment, limit: Duration) {
     let (deadline, is_retry) = hold.step(|term| (term.stop_at(), term.is_retrying()));
     let is_crowded = || shared.leases.load().0 as u64 > flow::MIN_WINDOW;
     // A retry may be behind the abandoned attempts of other locks, whose responses nobody sees.
@@ -202,7 +202,7 @@ pub(crate) async fn renew_all(shared: &Shared, leases: &[Lease]) -> Result<Optio
 
 /// Whether others have had a key since its grant. Somebody may have ended the lease by hand, and then a late request of the
 /// same owner got the key once more. The store renews that lease as if it were the first.
-async fn look_for_others(shared: Arc<Shared>, hold: Arc<Hold>) {
+async fn look_for_others(shared: Arc<Shared>, hold: Arc<HeldState>) {
     // A shared key gets new tokens while the lease lasts, and the nodes of a quorum may get them at a renewal.
     if hold.leases[0].mode != Mode::Exclusive || !shared.store.supports(Feature::OneStep) {
         return;
@@ -223,7 +223,7 @@ async fn look_for_others(shared: Arc<Shared>, hold: Arc<Hold>) {
 
 /// Wakes a body that has been idle for long. If it is not polled even then, its task is stuck, and we log a
 /// warning: its lock would be renewed for ever.
-fn look_at_body(shared: &Shared, hold: &Hold) {
+fn look_at_body(shared: &Shared, hold: &HeldState) {
     let Some(polled) = hold.guards.last_polled() else { return };
     let idle = shared.env.now().since(polled);
     let ttl = hold.leases[0].ttl;

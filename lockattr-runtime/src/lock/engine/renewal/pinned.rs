@@ -5,25 +5,25 @@
 
 use std::time::Duration;
 
-use crate::held::Hold;
-use crate::held::validity::Term;
+use crate::held::HeldState;
+use crate::held::validity::Validity;
 use crate::lock::engine::shared::{Shared, until};
 
 /// The pause between two questions.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Ends the time of the bodies, also if the store's driver panics.
-struct End<'a>(&'a Hold);
+struct End<'a>(&'a HeldState);
 
 impl Drop for End<'_> {
     fn drop(&mut self) {
-        self.0.step(Term::forget_pin);
+        self.0.step(Validity::forget_pin);
         self.0.guards.wake_bodies();
     }
 }
 
 /// Waits until the bodies of a lost lock have to stop, and wakes them.
-pub(super) async fn watch(shared: &Shared, hold: &Hold) {
+pub(super) async fn watch(shared: &Shared, hold: &HeldState) {
     let end = End(hold);
     while let Some(last) = hold.runs_on_until()
         && !hold.guards.are_gone()

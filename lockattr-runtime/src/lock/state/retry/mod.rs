@@ -9,7 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::held::validity::{Term, Terms};
+use crate::held::validity::{Terms, Validity};
 use crate::options::Wait;
 use crate::time::Moment;
 
@@ -74,7 +74,7 @@ pub(crate) enum News {
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Next {
-    Enter(Term),
+    Enter(Validity),
     /// Ask again at that moment, or sooner on a hint. `fresh` is for a new owner, since the old one is used
     /// up.
     Again {
@@ -156,8 +156,8 @@ impl Retry {
     /// The store's queue has granted the key. That is the late answer to a request that was sent at `asked`,
     /// so the lease counts from then. `None` if too little of it is left at `now`: the store has to be asked
     /// how much.
-    pub(crate) fn turn(&self, asked: Moment, now: Moment, random: u64) -> Option<Term> {
-        let term = Term::granted(self.terms, asked, now, self.terms.ttl, random);
+    pub(crate) fn turn(&self, asked: Moment, now: Moment, random: u64) -> Option<Validity> {
+        let term = Validity::granted(self.terms, asked, now, self.terms.ttl, random);
         // The lease counts from `asked`, but the time that the holder may have the lock (`max_hold`) counts
         // from `now`.
         (self.started <= asked && asked <= now && term.is_fresh(now)).then(|| term.passed_on(self.terms, now))
@@ -178,7 +178,7 @@ impl Retry {
             std::mem::replace(&mut self.has_just_failed, matches!(answer, Answer::Failed { .. }));
         let step = match answer {
             Answer::Granted { remaining } => {
-                let term = Term::granted(self.terms, sent, now, remaining, random);
+                let term = Validity::granted(self.terms, sent, now, remaining, random);
                 if now < term.stop_at() {
                     Next::Enter(term)
                 } else {

@@ -19,7 +19,7 @@ use self::totals::Totals;
 use super::flow::Rate;
 use crate::error::Locked;
 use crate::held::validity::Standing;
-use crate::held::{Grant, Hold};
+use crate::held::{Grant, HeldState};
 use crate::lease::{Lease, Owner, Turn};
 use crate::time::Moment;
 
@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_millis(20);
 const MANY: usize = 64;
 
 #[derive(Default)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseTable {
     table: Mutex<Table>,
     are_many: AtomicBool,
     /// Notified when a lease is due earlier than any other, and when the locker is gone.
@@ -71,7 +71,7 @@ enum Stage {
     /// Nobody, until then: the task that is to take it has not seen it yet.
     Offered(Box<Offer>, Moment),
     /// The guards of this lock, or the keeper for the rest of its minimum hold.
-    Held(Arc<Hold>),
+    Held(Arc<HeldState>),
     /// Its last guard or a background task, which releases it.
     GoingBack,
 }
@@ -81,12 +81,12 @@ pub(crate) enum Offer {
     /// The store's queue has granted it, in answer to an earlier request.
     ByStore(Turn),
     /// The task that held it has left it for the next one of this process.
-    ByTask(Arc<Hold>, Grant),
+    ByTask(Arc<HeldState>, Grant),
 }
 
 /// What has to be done for a lease.
 pub(crate) enum Due {
-    Look(Arc<Hold>),
+    Look(Arc<HeldState>),
     /// It was not taken in time.
     GiveBack(Locked, Box<Offer>),
 }
@@ -95,7 +95,7 @@ pub(crate) enum Due {
 #[derive(Debug)]
 pub(crate) struct Missed;
 
-impl Leases {
+impl LeaseTable {
     /// A task is about to ask for `leases`.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
         let owner = leases[0].owner;
@@ -120,7 +120,7 @@ impl Leases {
     }
 
     /// Leaves the lease of `hold`, which has ended, for the next task of this process.
-    pub(crate) fn leave_to_next(&self, hold: &Arc<Hold>, grant: Grant, now: Moment) {
+    pub(crate) fn leave_to_next(&self, hold: &Arc<HeldState>, grant: Grant, now: Moment) {
         self.offer(&mut self.table(), hold.owner(), Offer::ByTask(Arc::clone(hold), grant), now);
         self.changed.notify_waiters();
     }
@@ -151,7 +151,7 @@ impl Leases {
     }
 
     /// `hold` begins. It is to be looked at when it is `at`.
-    pub(crate) fn hold(&self, hold: &Arc<Hold>, at: Moment) {
+    pub(crate) fn hold(&self, hold: &Arc<HeldState>, at: Moment) {
         let mut table = self.table();
         table.put(hold.owner(), Stage::Held(Arc::clone(hold)));
         self.are_many.store(table.held.keys > MANY, Ordering::Relaxed);
@@ -159,7 +159,7 @@ impl Leases {
     }
 
     /// Has `hold` looked at when it is `at`, or earlier.
-    pub(crate) fn look_at(&self, hold: &Hold, at: Moment) {
+    pub(crate) fn look_at(&self, hold: &HeldState, at: Moment) {
         self.plan(&mut self.table(), hold.owner(), at);
     }
 
@@ -217,7 +217,7 @@ impl Leases {
     }
 
     /// The locks that are held, in the order in which they were taken.
-    pub(crate) fn held(&self) -> Vec<Arc<Hold>> {
+    pub(crate) fn held(&self) -> Vec<Arc<HeldState>> {
         let mut held: Vec<_> = self.table().of.values().filter_map(|entry| entry.hold().cloned()).collect();
         // The guard of a lost lock may still be there.
         held.retain(|hold| hold.standing() == Standing::Held);
@@ -335,7 +335,7 @@ impl Entry {
         leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
     }
 
-    fn hold(&self) -> Option<&Arc<Hold>> {
+    fn hold(&self) -> Option<&Arc<HeldState>> {
         match &self.stage {
             Stage::Held(hold) => Some(hold),
             _ => None,
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn only_leases_that_go_back_are_named_and_the_others_cost_nothing() {
-        let leases = Leases::default();
+        let leases = LeaseTable::default();
         let add = |key: &str| {
             let lease = Lease::new(key, Owner::random(), PATIENCE);
             let owner = lease.owner;

@@ -42,7 +42,7 @@ pub(crate) struct Wish {
 }
 
 #[derive(Default)]
-pub(crate) struct WaitQueue(Mutex<Lines>);
+pub(crate) struct Waiters(Mutex<Lines>);
 
 #[derive(Default)]
 struct Lines {
@@ -110,7 +110,7 @@ pub(crate) enum Seen {
     Failed(Arc<StoreError>),
 }
 
-impl WaitQueue {
+impl Waiters {
     /// Joins the line of this `kind` for `keys`. Returns it with the waiter's number, and what wakes the waiter. If
     /// `limit` tasks wait already, `Err` says how many.
     pub(crate) fn join(

@@ -4,12 +4,12 @@ const NOW: Moment = Moment::from_nanos(1);
 
 type Place = (Arc<Line>, u64, Arc<Notify>);
 
-fn join(queue: &WaitQueue, names: &[&str], limit: usize) -> Result<Place, usize> {
+fn join(queue: &Waiters, names: &[&str], limit: usize) -> Result<Place, usize> {
     let keys = names.iter().map(|name| Arc::from(*name)).collect();
     queue.join(&keys, Kind::Alone, None, limit, NOW)
 }
 
-fn leave(queue: &WaitQueue, (line, number, _): Place) {
+fn leave(queue: &Waiters, (line, number, _): Place) {
     assert_eq!(queue.leave(&line, number, NOW), None);
 }
 
@@ -19,7 +19,7 @@ fn is_woken((_, _, wake): &Place) -> bool {
 
 #[test]
 fn the_turn_goes_in_order_and_past_waiters_that_left() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     let join = || join(&queue, &["k"], 10).expect("there is room");
     let (first, second, third) = (join(), join(), join());
     assert!(is_woken(&first) && !is_woken(&second) && !is_woken(&third));
@@ -33,7 +33,7 @@ fn the_turn_goes_in_order_and_past_waiters_that_left() {
 
 #[test]
 fn a_hint_reaches_the_first_of_every_line_with_the_key() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     let join = |names: &[&str]| join(&queue, names, 10).expect("there is room");
     let (one, both, behind) = (join(&["a"]), join(&["a", "b"]), join(&["a"]));
     assert!(is_woken(&one) && is_woken(&both));
@@ -45,7 +45,7 @@ fn a_hint_reaches_the_first_of_every_line_with_the_key() {
 
 #[test]
 fn a_waiter_that_does_not_ask_is_passed_over_until_it_does() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     let join = || join(&queue, &["k"], 10).expect("there is room");
     let (first, second, third) = (join(), join(), join());
     let has_to_ask = |(line, number, _): &Place, later| line.has_to_ask(*number, NOW + later);
@@ -64,7 +64,7 @@ fn a_waiter_that_does_not_ask_is_passed_over_until_it_does() {
 
 #[test]
 fn a_key_that_was_given_back_is_held_here_for_no_line() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     for kind in [Kind::Alone, Kind::Shared, Kind::OncePerWindow] {
         let (line, ..) = queue.join(&["k".into()].into(), kind, None, 10, NOW).expect("there is room");
         line.tell_held(Arc::default());
@@ -76,7 +76,7 @@ fn a_key_that_was_given_back_is_held_here_for_no_line() {
 
 #[test]
 fn a_hint_wakes_few_of_thousands_that_also_want_other_keys() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     let names: Vec<_> = (0..100).map(|number| format!("a{number}")).collect();
     let waiters: Vec<_> =
         names.iter().map(|name| join(&queue, &[name, "b"], 1_000).expect("there is room")).collect();
@@ -88,7 +88,7 @@ fn a_hint_wakes_few_of_thousands_that_also_want_other_keys() {
 
 #[test]
 fn a_lease_that_is_left_goes_to_a_head_that_can_take_it_over() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     let wish = Wish { ttl: Duration::from_secs(3), lock_delay: Duration::ZERO };
     let (key, owner) = (Arc::from("k"), Owner::random());
     let keys = [Arc::clone(&key)].into();
@@ -118,7 +118,7 @@ fn a_lease_that_is_left_goes_to_a_head_that_can_take_it_over() {
 
 #[test]
 fn the_number_of_waiters_is_bounded() {
-    let queue = WaitQueue::default();
+    let queue = Waiters::default();
     let first = join(&queue, &["a"], 1).expect("there is room");
     assert!(matches!(join(&queue, &["b"], 1), Err(1)));
     leave(&queue, first);

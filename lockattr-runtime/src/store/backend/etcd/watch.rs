@@ -10,10 +10,10 @@ use super::codec::Names;
 use super::connection::Link;
 use super::error::text;
 use crate::error::StoreError;
-use crate::store::support::broadcast::Hints;
+use crate::store::support::broadcast::Broadcast;
 
 /// Sends hints until the stream fails, and returns the reason.
-pub(super) async fn listen(link: Arc<Link>, names: Names, hints: Hints) -> StoreError {
+pub(super) async fn listen(link: Arc<Link>, names: Names, hints: Broadcast) -> StoreError {
     let member = link.current();
     let ended = receive(&link, member, &names, &hints).await;
     link.leave(member);
@@ -23,7 +23,7 @@ pub(super) async fn listen(link: Arc<Link>, names: Names, hints: Hints) -> Store
     })
 }
 
-async fn receive(link: &Link, member: usize, names: &Names, hints: &Hints) -> Result<String, Error> {
+async fn receive(link: &Link, member: usize, names: &Names, hints: &Broadcast) -> Result<String, Error> {
     let client = link.client(member).await?;
     let (first, end) = names.all_marks();
     let options = WatchOptions::new().with_range(end).with_filters([WatchFilterType::NoPut]);

@@ -11,21 +11,21 @@ use super::connection::Connection;
 use super::error;
 use super::records::LEFT_AT;
 use crate::error::StoreError;
-use crate::store::support::broadcast::Hints;
+use crate::store::support::broadcast::Broadcast;
 
 /// How long the server delays an answer when there is nothing to report.
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// Sends hints until the stream fails, and returns the reason. After a passing failure the driver resumes the
 /// stream by itself, and misses nothing.
-pub(super) async fn listen(connection: Arc<Connection>, hints: Hints) -> StoreError {
+pub(super) async fn listen(connection: Arc<Connection>, hints: Broadcast) -> StoreError {
     match receive(&connection, &hints).await {
         Ok(()) => StoreError::refused("the change stream has ended"),
         Err(error) => error,
     }
 }
 
-async fn receive(connection: &Connection, hints: &Hints) -> Result<(), StoreError> {
+async fn receive(connection: &Connection, hints: &Broadcast) -> Result<(), StoreError> {
     let collection = connection.collection().await?;
     let stream = collection.watch().pipeline(releases()).max_await_time(SILENCE).await;
     let mut stream = stream.map_err(|error| error::of_read(&error))?.with_type::<Document>();

@@ -25,7 +25,7 @@ use crate::lease::{
 use crate::store::adapter::cas::{self, Records as _};
 use crate::store::contract::{Audit, Feature, Store};
 use crate::store::rules::ops::{Force, Reopen};
-use crate::store::support::sql::{Connections, Failed, Row, Table, Urgency};
+use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
 
 /// Keeps leases in a table of a MySQL or MariaDB database, for all processes that reach the same primary.
 ///
@@ -50,7 +50,7 @@ pub struct MySqlStore(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    connections: Arc<Connections<MySql>>,
+    connections: Arc<Pool<MySql>>,
     table: Table,
 }
 

@@ -9,7 +9,7 @@ use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 use super::{MySqlStore, Shared, error, not_connected, queries, url};
 use crate::error::{LockError, StoreError};
 use crate::store::support::credentials::{Credentials, Giver};
-use crate::store::support::sql::{Connections, Login, Settings, Table, Urgency, parameters, unknown};
+use crate::store::support::sql::{Login, Pool, Settings, Table, Urgency, parameters, unknown};
 
 const QUOTE: char = '`';
 
@@ -108,7 +108,7 @@ impl MySqlOptions {
 
     fn open_with(self, settings: Settings<MySql>) -> MySqlStore {
         let login = Login { settings, giver: self.giver };
-        MySqlStore(Arc::new(Shared { connections: Arc::new(Connections::new(login)), table: self.table }))
+        MySqlStore(Arc::new(Shared { connections: Arc::new(Pool::new(login)), table: self.table }))
     }
 
     /// Opens the store with the connection settings of the application's pool. It sends nothing yet.

@@ -28,7 +28,7 @@ use crate::store::adapter::cas;
 use crate::store::contract::{Audit, Feature, Store, Watch};
 use crate::store::rules::ops::{Force, Reopen};
 use crate::store::support::listener::Listener;
-use crate::store::support::sql::{Connections, Failed, Row, Table, Urgency};
+use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
 
 /// The oldest version that the statements allow, as `server_version_num`.
 const OLDEST: i64 = 110_000;
@@ -60,7 +60,7 @@ pub struct PostgresStore(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    connections: Arc<Connections<Postgres>>,
+    connections: Arc<Pool<Postgres>>,
     table: Table,
     notifies: bool,
     listener: Listener,

@@ -12,9 +12,7 @@ use super::{PostgresStore, Shared, error, queries, url};
 use crate::error::{LockError, Step, StoreError};
 use crate::store::support::credentials::{Credentials, Giver};
 use crate::store::support::listener::Listener;
-use crate::store::support::sql::{
-    Connections, Login, Settings, Table, Urgency, ignored, parameters, unknown,
-};
+use crate::store::support::sql::{Login, Pool, Settings, Table, Urgency, ignored, parameters, unknown};
 
 const QUOTE: char = '"';
 
@@ -129,7 +127,7 @@ impl PostgresOptions {
 
     fn open_with(self, settings: Settings<Postgres>) -> PostgresStore {
         PostgresStore(Arc::new(Shared {
-            connections: Arc::new(Connections::new(Login { settings, giver: self.giver })),
+            connections: Arc::new(Pool::new(Login { settings, giver: self.giver })),
             table: self.table,
             notifies: self.notify,
             listener: Listener::default(),

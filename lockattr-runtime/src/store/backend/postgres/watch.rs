@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::queries;
 use crate::error::StoreError;
-use crate::store::support::broadcast::Hints;
-use crate::store::support::sql::{Connections, Server, Table};
+use crate::store::support::broadcast::Broadcast;
+use crate::store::support::sql::{Pool, Server, Table};
 
 /// How long connecting may take, and every answer.
 const ANSWER: Duration = Duration::from_secs(5);
@@ -21,11 +21,7 @@ const ANSWER: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_secs(30);
 
 /// Receives notifications until that fails, and returns the reason.
-pub(super) async fn listen(
-    connections: Arc<Connections<Postgres>>,
-    table: Table,
-    hints: Hints,
-) -> StoreError {
+pub(super) async fn listen(connections: Arc<Pool<Postgres>>, table: Table, hints: Broadcast) -> StoreError {
     let options = match connections.options().await {
         Ok(options) => options,
         Err(why) => return StoreError::refused(why),
@@ -36,7 +32,7 @@ pub(super) async fn listen(
     })
 }
 
-async fn receive(options: PgConnectOptions, table: &Table, hints: &Hints) -> Result<(), Error> {
+async fn receive(options: PgConnectOptions, table: &Table, hints: &Broadcast) -> Result<(), Error> {
     // The driver's listener accepts only a connection from a pool.
     let pool = PgPoolOptions::new()
         .max_connections(1)

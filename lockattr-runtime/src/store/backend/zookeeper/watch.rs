@@ -7,10 +7,10 @@ use zookeeper_client::{AddWatchMode, EventType};
 use super::codec;
 use super::records::Nodes;
 use crate::error::StoreError;
-use crate::store::support::broadcast::Hints;
+use crate::store::support::broadcast::Broadcast;
 
 /// Sends hints until the connection breaks, and returns the reason. The driver does not renew such a watch by itself.
-pub(super) async fn listen(nodes: Arc<Nodes>, hints: Hints) -> StoreError {
+pub(super) async fn listen(nodes: Arc<Nodes>, hints: Broadcast) -> StoreError {
     // It would keep the marks of a session that it shares.
     let client = match nodes.sessions.apart().await {
         Ok(client) => client,

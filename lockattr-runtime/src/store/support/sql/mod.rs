@@ -14,7 +14,7 @@ mod rows;
 mod table;
 
 pub(crate) use self::login::{Login, Settings};
-pub(crate) use self::pool::{Connections, Failed, Server};
+pub(crate) use self::pool::{Failed, Pool, Server};
 pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::table::Table;
 pub(crate) use super::priority::Urgency;

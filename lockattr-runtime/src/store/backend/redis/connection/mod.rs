@@ -33,7 +33,7 @@ use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
-use crate::store::support::broadcast::Hints;
+use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
 /// The pause after a failed attempt. It doubles with each further failure.
@@ -55,7 +55,7 @@ pub(super) struct Connection {
     number: AtomicU64,
     cluster: AtomicBool,
     eviction: Eviction,
-    hints: Hints,
+    hints: Broadcast,
     pub(super) groups: Lines,
     watched: AtomicBool,
     /// The user has no right to subscribe.
@@ -86,7 +86,7 @@ impl Connection {
             number: AtomicU64::new(0),
             cluster: AtomicBool::new(false),
             eviction: Eviction::default(),
-            hints: Hints::default(),
+            hints: Broadcast::default(),
             groups: Lines::default(),
             watched: AtomicBool::new(false),
             deaf: AtomicBool::new(false),

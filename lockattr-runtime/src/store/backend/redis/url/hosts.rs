@@ -2,7 +2,7 @@
 
 use redis::Client;
 
-use super::{CLUSTER, Others, SENTINEL, open};
+use super::{CLUSTER, Contention, SENTINEL, open};
 use crate::store::backend::redis::place::Place;
 use crate::store::backend::redis::sentinel::Sentinels;
 
@@ -20,7 +20,7 @@ pub(super) fn watched(
     place: &str,
     fragment: &str,
     query: &str,
-    others: &Others<'_>,
+    others: &Contention<'_>,
 ) -> Result<Place, String> {
     let form = || format!("a URL with Sentinels is written as in {SENTINEL}");
     let (login, hosts, path) = read_place(place).filter(|_| !others.has_user).ok_or_else(form)?;
@@ -71,7 +71,7 @@ pub(super) fn cluster(
     server: &str,
     place: &str,
     fragment: &str,
-    others: &Others<'_>,
+    others: &Contention<'_>,
 ) -> Result<Place, String> {
     let form = || format!("a URL of a Redis Cluster is written as in {CLUSTER}; it has one database, 0");
     let (login, hosts, path) = read_place(place).filter(|_| !others.has_user).ok_or_else(form)?;

@@ -39,7 +39,7 @@ const OF_TLS: [(&str, &[&str]); 9] = [
 
 /// The parameters that are not options of the store.
 #[derive(Default)]
-struct Others<'a> {
+struct Contention<'a> {
     database: Option<&'a str>,
     /// `user=` or `pass=`.
     has_user: bool,
@@ -99,8 +99,8 @@ fn open(url: &str, form: &str) -> Result<Client, String> {
 }
 
 impl RedisOptions {
-    fn take<'a>(&mut self, query: &'a str, is_secure: bool) -> Result<Others<'a>, String> {
-        let mut others = Others::default();
+    fn take<'a>(&mut self, query: &'a str, is_secure: bool) -> Result<Contention<'a>, String> {
+        let mut others = Contention::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair.split_once('=').unwrap_or((pair, "")) {
                 ("allow_eviction", "true") => self.allow_eviction = true,

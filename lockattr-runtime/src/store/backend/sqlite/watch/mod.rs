@@ -15,7 +15,7 @@ use self::notifier::Ear;
 use super::Shared;
 use crate::error::StoreError;
 use crate::lease::{Lease, Mode};
-use crate::store::support::broadcast::Hints;
+use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
 /// How long a key is checked after it was refused, at least. Callers that still wait for it ask again sooner.
@@ -82,7 +82,7 @@ impl Refused {
 }
 
 /// Sends hints until that fails, and returns the reason.
-pub(super) async fn listen(shared: Arc<Shared>, hints: Hints) -> StoreError {
+pub(super) async fn listen(shared: Arc<Shared>, hints: Broadcast) -> StoreError {
     let mut ear = loop {
         match shared.file.index() {
             Some(index) => break Ear::new(index),

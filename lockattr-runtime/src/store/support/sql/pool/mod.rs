@@ -73,7 +73,7 @@ pub(crate) enum Failed {
     Silent,
 }
 
-pub(crate) struct Connections<DB: Server> {
+pub(crate) struct Pool<DB: Server> {
     login: Login<DB>,
     open: Open<DB::Connection>,
     all: Semaphore,
@@ -87,7 +87,7 @@ pub(crate) struct Connections<DB: Server> {
     process: Process,
 }
 
-impl<DB: Server> Connections<DB>
+impl<DB: Server> Pool<DB>
 where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
 {
@@ -306,14 +306,14 @@ impl Failed {
     }
 }
 
-impl<DB: Server> fmt::Debug for Connections<DB> {
+impl<DB: Server> fmt::Debug for Pool<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The driver's options contain the password.
         f.debug_struct("Connections").field("server", &DB::PRODUCT).finish_non_exhaustive()
     }
 }
 
-impl<DB: Server> Drop for Connections<DB> {
+impl<DB: Server> Drop for Pool<DB> {
     fn drop(&mut self) {
         if self.process.is_forked() {
             // Closing the connections here would end the parent process's sessions.
