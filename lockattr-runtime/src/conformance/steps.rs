@@ -3,9 +3,10 @@
 use std::any::Any;
 use std::collections::{HashMap, VecDeque};
 use std::fmt::{Debug, Write as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use crate::lease::{Lease, Mode, Owner};
+use crate::rt::sync::Mutex;
 use crate::store::StoreError;
 
 /// The text of a failure has this many steps, the last ones.
@@ -44,7 +45,7 @@ impl Steps {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn of(&self, store: &'static str) {

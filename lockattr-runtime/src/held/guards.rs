@@ -2,9 +2,10 @@
 //!
 //! Invariant: once the last guard has ended, no other can join: the lock is being given back.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::task::Waker;
 
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 pub(crate) struct Guards(Mutex<List>);
@@ -85,6 +86,6 @@ impl Guards {
     }
 
     fn list(&self) -> MutexGuard<'_, List> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::panic::Location;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -17,6 +17,7 @@ use crate::lease::{FencingToken, Lease, Owner};
 use crate::observe;
 use crate::rt::env::Env;
 use crate::rt::future::Boxed;
+use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::time::Moment;
 
@@ -161,7 +162,7 @@ impl HeldState {
 
     fn term(&self) -> MutexGuard<'_, Validity> {
         // Every step leaves the term in order, so a panic in another thread does no harm.
-        self.term.lock().unwrap_or_else(PoisonError::into_inner)
+        self.term.lock()
     }
 
     /// The lock's name: its first key.
@@ -232,14 +233,14 @@ impl HeldState {
     /// certain. `is_kept` asks the store.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn pin(&self, is_kept: IsKept, is_certain: bool) {
-        *self.is_kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(is_kept);
+        *self.is_kept.lock() = Some(is_kept);
         let now = self.env.now();
         self.step(|term| if is_certain { term.pinned(now) } else { term.may_be_pinned() });
     }
 
     /// Asks whether a transaction keeps the lease. `None` if none has pinned it.
     pub(crate) fn ask_if_kept(&self) -> Option<Boxed<'static, Result<bool, StoreError>>> {
-        let is_kept = self.is_kept.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let is_kept = self.is_kept.lock().clone()?;
         Some(is_kept(Arc::clone(&self.leases)))
     }
 

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::panic::Location;
-use std::sync::{Mutex, PoisonError};
 
 use crate::error::LockError;
 use crate::observe;
 use crate::rt::fork::OfProcess;
+use crate::rt::sync::Mutex;
 
 /// The places in the source code that were told about.
 static TOLD: OfProcess<Mutex<BTreeSet<&'static Location<'static>>>> = OfProcess::new();
@@ -17,7 +17,7 @@ static TOLD: OfProcess<Mutex<BTreeSet<&'static Location<'static>>>> = OfProcess:
 /// Whether `error` says that the lock is in use, for a caller that then goes on without it.
 pub(crate) fn is_taken(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place, .. } = error
-        && TOLD.get().lock().unwrap_or_else(PoisonError::into_inner).insert(place)
+        && TOLD.get().lock().insert(place)
     {
         observe::left_out(error);
     }

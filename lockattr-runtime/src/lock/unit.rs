@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::sync::Notify;
@@ -18,6 +18,7 @@ use super::scope::{self, Frame, Keeps};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;
+use crate::rt::sync::Mutex;
 
 thread_local! {
     /// The innermost unit that is being polled.
@@ -50,13 +51,9 @@ impl Unit {
         }
     }
 
-    fn guards(&self) -> MutexGuard<'_, Guards> {
-        self.guards.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps `guard` until the unit ends. Returns it if the unit has ended already.
     fn keep(&self, guard: Guard) -> Result<(), Guard> {
-        let mut guards = self.guards();
+        let mut guards = self.guards.lock();
         if guards.has_ended {
             return Err(guard);
         }
@@ -75,7 +72,7 @@ impl Unit {
     }
 
     fn end(&self) -> Vec<Guard> {
-        let mut guards = self.guards();
+        let mut guards = self.guards.lock();
         guards.has_ended = true;
         std::mem::take(&mut guards.list)
     }
@@ -83,7 +80,7 @@ impl Unit {
 
 impl Keeps for Unit {
     fn held(&self) -> Vec<Held> {
-        self.guards().list.iter().rev().map(Guard::held).collect()
+        self.guards.lock().list.iter().rev().map(Guard::held).collect()
     }
 }
 
@@ -163,7 +160,7 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         std::future::poll_fn(|cx| {
             // The first poll decides which body or unit this one is inside of.
             let frame = frame.get_or_insert_with(|| Frame::of_unit(Arc::clone(taken) as _));
-            let look = |cx: &_| taken.guards().list.iter().try_for_each(|guard| guard.look(cx));
+            let look = |cx: &_| taken.guards.lock().list.iter().try_for_each(|guard| guard.look(cx));
             if let Err(lost) = look(cx) {
                 return Poll::Ready(Err(lost));
             }

@@ -4,8 +4,9 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
+
+use crate::rt::sync::Mutex;
 
 /// Runs `F` in a box. A locked function's future is then `Sync` wherever the plain one is, whatever
 /// futures the store makes, and it does not grow by their size.
@@ -22,6 +23,6 @@ impl<F: Future> Future for Alone<F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         // The mutex is never locked, so it is never poisoned; and a poisoned one would still hold the future.
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
+        self.0.get_mut().as_mut().poll(cx)
     }
 }

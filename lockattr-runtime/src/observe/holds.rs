@@ -3,9 +3,9 @@
 //! Invariant: all lockers of a process share one list, so none hides the locks of another.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 
 use crate::rt::fork::OfProcess;
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// By store and template.
@@ -22,7 +22,7 @@ pub(super) fn change(
     change: impl FnOnce(&mut Since),
     tell: impl FnOnce(Option<Moment>),
 ) {
-    let mut series = SERIES.get().lock().unwrap_or_else(PoisonError::into_inner);
+    let mut series = SERIES.get().lock();
     let since = series.entry((store, template.to_owned())).or_default();
     change(since);
     tell(since.first_key_value().map(|(oldest, _)| *oldest));

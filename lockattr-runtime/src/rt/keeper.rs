@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::fork::OfProcess;
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// How often the keeper checks whether the machine was suspended, and by how much the clocks must then
@@ -44,7 +45,7 @@ pub(crate) struct Keeper {
 impl Keeper {
     /// The keeper of this process, started if there is none. After a fork the child gets its own.
     pub(crate) fn get() -> io::Result<Arc<Self>> {
-        let mut current = CURRENT.get().lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = CURRENT.get().lock();
         if let Some(keeper) = current.as_ref() {
             return Ok(Arc::clone(keeper));
         }

@@ -4,3 +4,4 @@ pub(crate) mod env;
 pub(crate) mod fork;
 pub(crate) mod future;
 pub(crate) mod keeper;
+pub(crate) mod sync;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::lease::Owner;
 use crate::lock::Locker;
 use crate::rt::env::Environment;
 use crate::rt::future::Boxed;
+use crate::rt::sync::Mutex;
 use crate::store::backend::quorum::Quorum;
 use crate::store::contract::Store;
 use crate::store::contract::erased::erase;
@@ -134,7 +135,7 @@ impl SimMachine {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

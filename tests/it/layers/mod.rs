@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("store::support", &["rt", "store::contract", "store::rules", "store::adapter"]),
     ("store::backend", &["rt", "store::contract", "store::rules", "store::adapter", "store::support"]),
     ("store::connect", &["rt", "store::contract", "store::backend"]),
-    ("store::fault", &["store::contract"]),
+    ("store::fault", &["rt", "store::contract"]),
     ("observe", &["rt", "store::contract"]),
     ("held", &["rt", "store::contract", "observe"]),
     ("pin", &["store::contract", "store::backend", "held"]),
@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lock::locker", &["rt", "store::contract", "store::connect", "held", "lock::engine"]),
     ("lock", &["rt", "store::contract", "observe", "held", "lock::state", "lock::engine", "lock::locker"]),
     ("registry", &["rt", "lock"]),
-    ("macro_support", &["held", "lock", "registry"]),
+    ("macro_support", &["rt", "held", "lock", "registry"]),
 ];
 
 /// Besides those of each layer, the children of these modules must not form a cycle.

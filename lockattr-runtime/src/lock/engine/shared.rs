@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::lock::state::waiters::Waiters;
 use crate::observe::Waiting;
 use crate::rt::env::Env;
 use crate::rt::fork::OfProcess;
+use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 
 /// Longest time an attempt to give a lock back may take before it is tried again.
@@ -67,7 +68,7 @@ impl Shared {
             waiting: Waiting::default(),
             releasing: Arc::default(),
         });
-        let mut lockers = LOCKERS.get().lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);
         lockers.push(Arc::downgrade(&shared));
         drop(lockers);
@@ -76,7 +77,7 @@ impl Shared {
 
     /// Those of all lockers of this process.
     pub(crate) fn all() -> Vec<Arc<Self>> {
-        let lockers = LOCKERS.get().lock().unwrap_or_else(PoisonError::into_inner);
+        let lockers = LOCKERS.get().lock();
         lockers.iter().filter_map(Weak::upgrade).collect()
     }
 

@@ -1,7 +1,7 @@
 //! Requests for one throwaway key, sent straight to the store: the locker's wait queue and retries would hide faults.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use crate::error::{StoreError, causes};
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Released, Renewed};
 use crate::lock::locker::Locker;
 use crate::rt::future::Boxed;
+use crate::rt::sync::Mutex;
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
@@ -86,7 +87,7 @@ impl<'a> Probe<'a> {
 
     pub(super) async fn try_acquire(&self, side: usize, ttl: Duration) -> Result<Option<Grant>, Stop> {
         let (lease, sent) = (self.lease(side, ttl), self.now());
-        self.outstanding().push((side, lease.clone()));
+        self.outstanding.lock().push((side, lease.clone()));
         match self.send(self.lockers[side].shared.store.acquire(&lease)).await? {
             Acquired::Granted { token, .. } => {
                 Ok(Some(Grant { side, lease, token, sent, received: self.now() }))
@@ -111,7 +112,7 @@ impl<'a> Probe<'a> {
 
     /// Releases what the check left. A lease that cannot be released expires.
     pub(super) async fn clean_up(&self) {
-        let leases = std::mem::take(&mut *self.outstanding());
+        let leases = std::mem::take(&mut *self.outstanding.lock());
         join_all(leases.into_iter().map(|(side, lease)| async move { self.release(side, &lease).await }))
             .await;
     }
@@ -124,11 +125,7 @@ impl<'a> Probe<'a> {
     }
 
     fn forget(&self, owner: Owner) {
-        self.outstanding().retain(|(_, lease)| lease.owner != owner);
-    }
-
-    fn outstanding(&self) -> MutexGuard<'_, Vec<(usize, Lease)>> {
-        self.outstanding.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outstanding.lock().retain(|(_, lease)| lease.owner != owner);
     }
 }
 

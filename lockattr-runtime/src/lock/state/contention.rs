@@ -3,10 +3,11 @@
 //! Invariant: if nothing is known about a key, we assume that another process waits for it.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// How many tasks may share one lease while we do not know whether other processes wait.
@@ -47,7 +48,7 @@ impl Contention {
 
     /// Notes that another process waits for `key`.
     pub(crate) fn want(&self, key: Arc<str>, now: Moment) {
-        let mut told = self.told();
+        let mut told = self.told.lock();
         if told.of_key.len() >= told.most {
             told.of_key.retain(|_, until| now < *until);
             told.most = (told.of_key.len() * 2).max(64);
@@ -57,7 +58,7 @@ impl Contention {
 
     /// Notes that we may have missed a message of the store.
     pub(crate) fn missed(&self, now: Moment) {
-        self.told().of_any = now + LASTS;
+        self.told.lock().of_any = now + LASTS;
     }
 
     /// How many more tasks may share a lease of `key`. `None` if no other process waits for it.
@@ -65,14 +66,10 @@ impl Contention {
         if self.watch().is_none() {
             return Some(MOST);
         }
-        let told = self.told();
+        let told = self.told.lock();
         if told.of_key.get(key).is_some_and(|until| now < *until) {
             return Some(MOST_WHILE_WANTED);
         }
         (now < told.of_any).then_some(MOST)
-    }
-
-    fn told(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,14 +8,15 @@
 //! Invariant: only successful responses count as evidence of overload. A store that fails or stalls is not overloaded.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use crate::lease::Lease;
 use crate::rt::env::Env;
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// The smallest window, in keys. A locker that holds no more than this never queues a renewal.
@@ -110,7 +111,7 @@ pub(crate) struct Slot<'a> {
 
 impl Lane {
     pub(crate) fn enter<'a>(&'a self, env: &'a Env, load: Load) -> Slot<'a> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let id = state.next_id;
         state.next_id += 1;
         let ready = (!state.has_room()).then(Arc::<Notify>::default);
@@ -134,20 +135,16 @@ impl Lane {
 
     /// The recent throughput, if requests are queued. Zero before the first response.
     pub(crate) fn throughput_if_queued(&self) -> Option<Rate> {
-        self.has_queue.load(Ordering::Relaxed).then(|| self.state().throughput)?.into_iter().max()
+        self.has_queue.load(Ordering::Relaxed).then(|| self.state.lock().throughput)?.into_iter().max()
     }
 
     fn saturated_at(&self, now: Moment) -> Option<Rate> {
         if !self.has_queue.load(Ordering::Relaxed) {
             return None;
         }
-        let state = self.state();
+        let state = self.state.lock();
         let capacity = state.throughput.into_iter().max()?;
         (now < state.measured_until && state.queued_demand > capacity / LAG_DIVISOR).then_some(capacity)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -200,7 +197,7 @@ impl Slot<'_> {
     /// Whether the request may be sent. If the window has not moved for `patience`, one request is sent regardless: those
     /// in flight may be stuck, with timeouts longer than this lease lasts.
     pub(crate) fn try_start(&mut self, patience: Duration) -> bool {
-        let (mut state, now) = (self.lane.state(), self.env.now());
+        let (mut state, now) = (self.lane.state.lock(), self.env.now());
         let place = (self.load.deadline, self.id);
         if now.since(state.last_sent) >= patience && state.dequeue(place).is_some() {
             state.send(self.id, self.load.keys, now);
@@ -213,20 +210,20 @@ impl Slot<'_> {
 
     /// Whether responses are still arriving for requests from about the time when this one was `sent`.
     pub(crate) fn is_advancing(&self, sent: Moment, now: Moment) -> bool {
-        let (state, timeout) = (self.lane.state(), self.load.timeout);
+        let (state, timeout) = (self.lane.state.lock(), self.load.timeout);
         now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
     }
 
     /// Raises the latency up to which this request grows the window, if the link alone is about that slow.
     pub(crate) fn allow_for_base_latency(mut self) -> Self {
-        self.load.timeout = self.load.timeout.max(self.lane.state().base_latency * 2);
+        self.load.timeout = self.load.timeout.max(self.lane.state.lock().base_latency * 2);
         self
     }
 
     /// Records the successful response to the request that was sent at `sent`.
     pub(crate) fn succeeded(mut self, sent: Moment, now: Moment) {
         self.has_succeeded = true;
-        let mut state = self.lane.state();
+        let mut state = self.lane.state.lock();
         // Requests that this one has overtaken are not waiting for the link, so they leave the window too.
         if let Some(position) = state.position(self.id) {
             let keys: u64 = state.in_flight.drain(..=position).map(|(_, keys)| keys).sum();
@@ -248,7 +245,7 @@ impl Slot<'_> {
 
     /// Records a timeout, which shrinks the window unless later requests have succeeded.
     pub(crate) fn timed_out(self) {
-        let mut state = self.lane.state();
+        let mut state = self.lane.state.lock();
         if state.position(self.id).is_some() {
             state.growth = state.growth.saturating_sub(2 * self.load.keys);
         }
@@ -261,7 +258,7 @@ impl Drop for Slot<'_> {
         if self.env.is_forked() {
             return;
         }
-        let mut state = self.lane.state();
+        let mut state = self.lane.state.lock();
         if !self.has_succeeded
             && state.dequeue((self.load.deadline, self.id)).is_none()
             && let Some(position) = state.position(self.id)

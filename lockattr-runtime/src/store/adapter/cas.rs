@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
 use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
@@ -49,7 +50,7 @@ impl Lines {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let place = &self.0[usize::try_from(hasher.finish() % 32).unwrap_or_default()];
-        let current = || place.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = || place.lock();
         loop {
             let line = Arc::clone(&current());
             if let Ok(turn) = Arc::clone(&line).try_lock_owned() {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use crate::error::StoreError;
@@ -14,6 +14,7 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
     Waiting,
 };
+use crate::rt::sync::Mutex;
 use crate::store::contract::{Audit, Feature, Finding, Level, Store, Wake, Watch};
 use crate::store::rules::clock::{Clock, Reading};
 use crate::store::rules::entry::Entry;
@@ -65,7 +66,7 @@ impl MemoryStore {
 
     fn records(&self) -> MutexGuard<'_, Records> {
         // Every step leaves the map consistent, so a panic elsewhere does not damage it.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 
     fn step<R: Request>(&self, key: &Arc<str>, request: R) -> Result<R::Answer, StoreError> {
@@ -254,10 +255,10 @@ mod tests {
         const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
         let wall = Arc::new(Mutex::new(MONTH));
         let read = Arc::clone(&wall);
-        let store = MemoryStore::with_clock(move || (Moment::from_nanos(1), *read.lock().unwrap()));
+        let store = MemoryStore::with_clock(move || (Moment::from_nanos(1), *read.lock()));
         let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
         store.acquire(&lease).await.unwrap();
-        *wall.lock().unwrap() += MONTH;
+        *wall.lock() += MONTH;
         assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 0);
         assert!(matches!(store.renew(&lease).await.unwrap(), Renewed::Renewed { .. }));
     }

@@ -8,7 +8,6 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -16,6 +15,7 @@ use tracing::warn;
 
 use crate::error::{Duty, StoreError};
 use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
+use crate::rt::sync::Mutex;
 
 /// A request that was dropped sooner says nothing about the store: its caller may have gone.
 const PATIENCE: Duration = Duration::from_millis(900);
@@ -121,7 +121,7 @@ impl Health {
 
     /// For how long the store has failed, if held locks may be lost by that.
     pub(crate) fn fails_for(&self) -> Option<Duration> {
-        let state = self.state();
+        let state = self.state.lock();
         let outages = state.outages[..Duty::Grant as usize].iter().flatten();
         outages.map(|outage| outage.since.elapsed()).max()
     }
@@ -129,18 +129,18 @@ impl Health {
     /// Whether the log says that the store fails.
     pub(crate) fn is_told(&self) -> bool {
         self.fails.load(Ordering::Relaxed)
-            && self.state().outages.iter().flatten().any(|outage| outage.is_told)
+            && self.state.lock().outages.iter().flatten().any(|outage| outage.is_told)
     }
 
     /// A lock was lost. The line that ends an outage says how many.
     pub(crate) fn lost(&self) {
-        for outage in self.state().outages.iter_mut().flatten() {
+        for outage in self.state.lock().outages.iter_mut().flatten() {
             outage.lost += 1;
         }
     }
 
     fn failed(&self, duty: Duty, why: &dyn fmt::Display) {
-        let (mut state, now) = (self.state(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let may_tell = state.told.is_none_or(|told| told.elapsed() >= PAUSE);
         let outage = &mut state.outages[duty as usize];
         // Nothing may have shown meanwhile that it works again: a process that waits for a key is granted none.
@@ -161,7 +161,7 @@ impl Health {
 
     /// An answer has shown that the store does `duty`, and what comes before it.
     fn works(&self, duty: Duty) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let ended = state.outages[..=duty as usize].iter_mut().filter_map(Option::take);
         let ended = ended.filter(|outage| outage.is_told).min_by_key(|outage| outage.since);
         self.fails.store(state.outages.iter().any(Option::is_some), Ordering::Relaxed);
@@ -169,10 +169,6 @@ impl Health {
         if let Some(Outage { since, failures, lost, .. }) = ended {
             warn!(store = self.store, after = ?since.elapsed(), failures, lost, "the store works again");
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! The script: what goes wrong, when, and how often.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use crate::rt::sync::Mutex;
 use crate::store::contract::Feature;
 
 /// A kind of request to a store, as [`Faults`] name it.
@@ -136,6 +137,6 @@ impl Faults {
     }
 
     fn script(&self) -> MutexGuard<'_, Script> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -6,11 +6,12 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 
 use crate::lease::Turn;
 use crate::rt::fork::Process;
+use crate::rt::sync::Mutex;
 use crate::store::contract::watch::Direct;
 use crate::store::contract::{Wake, Watch};
 
@@ -44,13 +45,9 @@ struct Mail {
 }
 
 impl Mailbox {
-    fn mail(&self) -> MutexGuard<'_, Mail> {
-        self.mail.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds `wake`, and returns the waker of the watcher's task. `Err` if the watcher is gone.
     fn put(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
-        let mut mail = self.mail();
+        let mut mail = self.mail.lock();
         if mail.closed {
             return Err(wake);
         }
@@ -73,7 +70,7 @@ struct Reader {
 
 impl Reader {
     fn poll(&self, cx: &Context<'_>) -> Poll<Option<Wake>> {
-        let mut mail = self.mailbox.mail();
+        let mut mail = self.mailbox.mail.lock();
         if std::mem::take(&mut mail.missed) {
             mail.wakes.retain(|wake| matches!(wake, Wake::Granted(_)));
             return Poll::Ready(Some(Wake::Missed));
@@ -93,7 +90,7 @@ impl Drop for Reader {
             return;
         }
         let unread = {
-            let mut mail = self.mailbox.mail();
+            let mut mail = self.mailbox.mail.lock();
             mail.closed = true;
             std::mem::take(&mut mail.wakes)
         };
@@ -161,7 +158,7 @@ impl Broadcast {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
-            let mut mail = mailbox.mail();
+            let mut mail = mailbox.mail.lock();
             mail.missed = true;
             wakers.extend(mail.waker.take());
             true
@@ -198,7 +195,7 @@ impl Broadcast {
     }
 
     pub(crate) fn watchers(&self) -> MutexGuard<'_, Vec<Weak<Mailbox>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use std::error::Error as _;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use super::broadcast::Broadcast;
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
 use crate::store::contract::Watch;
 
 /// The pause before it listens again after a failure. It doubles with each failure.
@@ -58,7 +59,7 @@ impl Listener {
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
-        let mut slot = self.task.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.task.lock();
         if let Some(task) = slot.upgrade() {
             return Some(task);
         }

@@ -9,7 +9,7 @@ mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -21,6 +21,7 @@ use crate::error::Locked;
 use crate::held::validity::Standing;
 use crate::held::{Grant, HeldState};
 use crate::lease::{Lease, Owner, Turn};
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// The next task has this long to take a lease. If it is not being polled, other processes should not have to wait
@@ -300,7 +301,7 @@ impl LeaseTable {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

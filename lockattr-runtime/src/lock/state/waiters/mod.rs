@@ -5,13 +5,14 @@
 //! head, when a key may be free, and when the task before has left its lease there.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// How many lines hear that a key may be free. The others ask about once a second.
@@ -225,7 +226,7 @@ impl Waiters {
     }
 
     fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -323,7 +324,7 @@ impl Line {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,12 +6,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::format::Written;
+use crate::rt::sync::Mutex;
 use crate::store::rules::entry::Entry;
 use crate::time::Moment;
 
@@ -88,7 +88,7 @@ impl<V> Default for Memory<V> {
 impl<V: Clone> Memory<V> {
     fn with<T>(&self, key: &str, work: impl FnOnce(&mut Known<V>) -> T) -> T {
         // Each use leaves the maps consistent, so a panic elsewhere does not damage them.
-        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.lock();
         if let Some(known) = keys.young.get_mut(key) {
             return work(known);
         }

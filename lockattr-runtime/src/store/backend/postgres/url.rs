@@ -1,10 +1,9 @@
 //! What a `postgres:` URL says to the driver.
 
-use std::sync::{Mutex, PoisonError};
-
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tracing::dispatcher::{self, Dispatch};
 
+use crate::rt::sync::Mutex;
 use crate::store::support::sql::{Driver, Other, Place, Table, check_places, host_is_missing, read_by};
 
 /// The names are those of libpq (PostgreSQL's manual, "Parameter Key Words"), and some of other languages' drivers.
@@ -122,7 +121,7 @@ fn unlogged<T>(read: impl FnOnce() -> T) -> T {
         return dispatcher::with_default(&Dispatch::none(), read);
     }
     // The program may log by the crate `log`. A dispatcher, even for a moment, would silence that for good.
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let level = log::max_level();
     log::set_max_level(log::LevelFilter::Off);
     let read = read();

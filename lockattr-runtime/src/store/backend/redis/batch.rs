@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use redis::{Arg, Cmd, RedisError, Value};
 use tokio::sync::oneshot;
@@ -15,6 +15,7 @@ use super::link::{Link, no_answer};
 use super::queries::BATCH;
 use crate::error::StoreError;
 use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
 use crate::store::support::task;
 
 /// How many requests may be unanswered before further ones are sent together. So many are under way at once only if the
@@ -82,7 +83,7 @@ impl Queue {
 
 impl Batches {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Cmd, ErrorKind, RedisError, ServerErrorKind};
@@ -18,6 +18,7 @@ use super::queries::Script;
 use super::slots::{Address, Primary, Slots, slot};
 use super::{error, slots};
 use crate::error::StoreError;
+use crate::rt::sync::Mutex;
 
 /// How many nodes a script may be sent to. Usually the second has the key.
 const HOPS: usize = 8;
@@ -43,17 +44,13 @@ struct Known {
 }
 
 impl Nodes {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The addresses of all primaries, for a new connection to any of them.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        self.known().slots.primaries.iter().map(|primary| primary.address.clone()).collect()
+        self.known.lock().slots.primaries.iter().map(|primary| primary.address.clone()).collect()
     }
 
     fn learned(&self, slots: Slots) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.connections.retain(|address, _| slots.primaries.iter().any(|one| one.address == *address));
         known.slots = slots;
         known.readings += 1;
@@ -103,7 +100,7 @@ impl Connection {
             // The key is about to move there.
             is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
             if !is_asking {
-                nodes.known().slots.moved(slot, next.clone());
+                nodes.known.lock().slots.moved(slot, next.clone());
             }
             node = self.node(nodes, next);
         }
@@ -114,7 +111,7 @@ impl Connection {
     pub(super) async fn primaries(self: &Arc<Self>) -> Result<Vec<(Arc<Self>, u32)>, StoreError> {
         let Some(nodes) = &self.nodes else { return Ok(vec![(Arc::clone(self), 0)]) };
         self.learn(nodes, None).await?;
-        let primaries = nodes.known().slots.primaries.clone();
+        let primaries = nodes.known.lock().slots.primaries.clone();
         let open = |Primary { address, replicas }| (self.node(nodes, address), replicas);
         Ok(primaries.into_iter().map(open).collect())
     }
@@ -122,7 +119,7 @@ impl Connection {
     async fn owner(self: &Arc<Self>, nodes: &Nodes, slot: u16) -> Result<Arc<Self>, StoreError> {
         self.refuse_forks()?;
         for is_last in [false, true] {
-            let owner = nodes.known().slots.owner(slot).cloned();
+            let owner = nodes.known.lock().slots.owner(slot).cloned();
             match owner {
                 Some(owner) => return Ok(self.node(nodes, owner)),
                 None if is_last => break,
@@ -133,7 +130,7 @@ impl Connection {
     }
 
     fn node(self: &Arc<Self>, nodes: &Nodes, address: Address) -> Arc<Self> {
-        match nodes.known().connections.entry(address) {
+        match nodes.known.lock().connections.entry(address) {
             Entry::Occupied(known) => Arc::clone(known.get()),
             Entry::Vacant(new) => {
                 let place = Place::node(self, new.key());
@@ -152,7 +149,7 @@ impl Connection {
     /// Asks where the slots are. Requests that want to know it at the same time share the answer.
     async fn learn(self: &Arc<Self>, nodes: &Nodes, failed: Option<Failed>) -> Result<(), StoreError> {
         self.refuse_forks()?;
-        let before = nodes.known().readings;
+        let before = nodes.known.lock().readings;
         let (caller, answer) = oneshot::channel();
         // On the keeper: the others wait for this reading, and a caller that is not polled would block them.
         let keeper = self.keeper().map_err(StoreError::refused)?;
@@ -183,7 +180,7 @@ impl Connection {
         if caller.is_closed() {
             return;
         }
-        let is_known = nodes.known().readings > before;
+        let is_known = nodes.known.lock().readings > before;
         let answer = if is_known { Ok(()) } else { self.ask_for_slots(nodes, failed).await };
         let _ = caller.send(answer);
     }

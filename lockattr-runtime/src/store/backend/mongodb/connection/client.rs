@@ -3,13 +3,14 @@
 //! Invariant: a client is replaced only after the server has refused its login and the application gives another one, or
 //! after the server has forgotten it. Requests on their way end on the client that they began with.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mongodb::Client;
 use mongodb::options::{ClientOptions, Credential};
 
 use crate::error::StoreError;
+use crate::rt::sync::Mutex;
 use crate::store::backend::mongodb::error::{self, BadLogin};
 use crate::store::support::credentials::{Credentials, Giver};
 use crate::time::Moment;
@@ -52,12 +53,8 @@ impl Clients {
         self.settings.max_pool_size.unwrap_or(10) as usize
     }
 
-    fn made(&self) -> MutexGuard<'_, Option<Arc<Made>>> {
-        self.made.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn found(&self) -> Option<Arc<Made>> {
-        self.made().clone()
+        self.made.lock().clone()
     }
 
     pub(crate) async fn get(&self) -> Result<Arc<Made>, StoreError> {
@@ -130,14 +127,14 @@ impl Clients {
         }
         let client = Client::with_options(settings).map_err(|error| error::of_request(&error))?;
         let made = Arc::new(Made { client, login, at: Moment::now() });
-        *self.made() = Some(Arc::clone(&made));
+        *self.made.lock() = Some(Arc::clone(&made));
         Ok(made)
     }
 
     /// Never drops the client: its tasks stayed in the parent process, and their queues may be locked for ever here. So may
     /// the client itself, which this does not lock.
     pub(crate) fn forget(&mut self) {
-        std::mem::forget(self.made.get_mut().unwrap_or_else(PoisonError::into_inner).take());
+        std::mem::forget(self.made.get_mut().take());
     }
 }
 
@@ -171,7 +168,7 @@ mod tests {
     #[test]
     fn a_fork_forgets_a_client_that_a_thread_of_its_parent_had_locked() {
         let mut clients = Clients::new(ClientOptions::default(), None, None);
-        std::mem::forget(clients.made());
+        std::mem::forget(clients.made.lock());
         let (done, is_done) = channel();
         std::thread::spawn(move || {
             clients.forget();

@@ -14,7 +14,7 @@ mod waiters;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use redis::{Cmd, RedisError};
@@ -32,6 +32,7 @@ use super::place::Place;
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
 use crate::store::adapter::cas::Lines;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
@@ -245,15 +246,14 @@ impl Connection {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.is_forked()
-            && let State::Up(link) =
-                std::mem::replace(self.state.get_mut().unwrap_or_else(PoisonError::into_inner), State::Idle)
+            && let State::Up(link) = std::mem::replace(self.state.get_mut(), State::Idle)
         {
             Link::forget(link);
         }

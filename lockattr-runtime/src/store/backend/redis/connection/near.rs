@@ -4,7 +4,7 @@
 //! keeper's, so that a blocked runtime loses no lock.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::Connection;
 use super::waiters::{self, Waiters};
 use crate::lease::Owner;
+use crate::rt::sync::Mutex;
 use crate::store::backend::redis::codec;
 use crate::store::backend::redis::link::{Link, watch_over};
 use crate::store::contract::Wake;
@@ -38,7 +39,7 @@ struct Place {
 
 impl Near {
     fn places(&self) -> MutexGuard<'_, Vec<Place>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// `owner` waits no longer.

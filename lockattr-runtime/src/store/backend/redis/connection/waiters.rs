@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::runtime::RuntimeMetrics;
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Connection;
 use crate::lease::{Acquired, Lease, Owner, Turn, Waiting};
+use crate::rt::sync::Mutex;
 use crate::store::backend::redis::RedisStore;
 use crate::store::contract::Wake;
 use crate::time::Moment;
@@ -39,13 +40,9 @@ impl Waiters {
         Self { channel, of: Mutex::default(), is_watched: AtomicBool::new(true), changed: Notify::new() }
     }
 
-    fn of(&self) -> MutexGuard<'_, HashMap<Owner, (Lease, Waiting)>> {
-        self.of.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// `lease` is about to be asked for, and may get a place in the queue.
     pub(crate) fn add(&self, lease: &Lease, waiting: Waiting) {
-        self.of().insert(lease.owner, (lease.clone(), waiting));
+        self.of.lock().insert(lease.owner, (lease.clone(), waiting));
         if !self.is_watched.load(Ordering::Acquire) {
             self.changed.notify_one();
         }
@@ -53,7 +50,7 @@ impl Waiters {
 
     /// The owner has no place in the queue any more, or its turn has come.
     pub(crate) fn remove(&self, owner: Owner) {
-        self.of().remove(&owner);
+        self.of.lock().remove(&owner);
     }
 
     pub(super) fn end(&self) {
@@ -62,14 +59,14 @@ impl Waiters {
 
     /// Forgets those whose places have run out, since their callers have gone. Returns whether there are others.
     fn has_any(&self) -> bool {
-        let (now, mut of) = (Moment::now(), self.of());
+        let (now, mut of) = (Moment::now(), self.of.lock());
         of.retain(|_, (_, waiting)| now < waiting.asked + waiting.stays);
         !of.is_empty()
     }
 
     /// Those that have waited for longer than a look.
     fn take_old(&self) -> Vec<(Lease, Waiting)> {
-        let (now, mut of) = (Moment::now(), self.of());
+        let (now, mut of) = (Moment::now(), self.of.lock());
         of.extract_if(|_, (_, waiting)| waiting.asked + LOOK < now).map(|(_, waiter)| waiter).collect()
     }
 }

@@ -6,7 +6,7 @@
 pub(crate) mod notifier;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -15,6 +15,7 @@ use self::notifier::Ear;
 use super::Shared;
 use crate::error::StoreError;
 use crate::lease::{Lease, Mode};
+use crate::rt::sync::Mutex;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
@@ -69,7 +70,7 @@ impl Refused {
     }
 
     fn lately(&self) -> MutexGuard<'_, Lately> {
-        let mut lately = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lately = self.0.lock();
         let now = Moment::now();
         let age = now.since(lately.since);
         if age > FRESH {
@@ -127,7 +128,7 @@ mod tests {
         let refused = Refused::default();
         let lease = |key: &str| Lease::new(key, Owner::random(), FRESH);
         let age = |by: Duration| {
-            let mut lately = refused.0.lock().unwrap();
+            let mut lately = refused.0.lock();
             lately.since = lately.since - by;
         };
         refused.note(&lease("k"));

@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
@@ -20,6 +20,7 @@ use zookeeper_client::{Client, Connector, Error, SessionState};
 use self::heartbeat::Monitored;
 use super::error::{is_unknown, of};
 use crate::error::StoreError;
+use crate::rt::sync::Mutex;
 use crate::store::contract::TtlRange;
 use crate::store::support::cluster::queues;
 use crate::time::Moment;
@@ -100,7 +101,7 @@ impl Session {
 
 fn lock(open: &Mutex<Open>) -> MutexGuard<'_, Open> {
     // Each use leaves the list consistent, so a panic elsewhere does not damage it.
-    open.lock().unwrap_or_else(PoisonError::into_inner)
+    open.lock()
 }
 
 /// Disconnects the sessions that are over, even while there are no requests.

@@ -30,7 +30,7 @@ impl Member {
         thread::spawn(move || {
             for (number, stream) in (1..).zip(listener.incoming()) {
                 let (stream, longest) = (stream.unwrap(), longest.load(Ordering::Relaxed));
-                connections.lock().unwrap().push(stream.try_clone().unwrap());
+                connections.lock().push(stream.try_clone().unwrap());
                 thread::spawn(move || serve(stream, number, longest));
             }
         });
@@ -38,7 +38,7 @@ impl Member {
     }
 
     fn hang_up(&self) {
-        for connection in self.connections.lock().unwrap().drain(..) {
+        for connection in self.connections.lock().drain(..) {
             connection.shutdown(Shutdown::Both).ok();
         }
     }

@@ -4,13 +4,14 @@
 //! Invariant: a mark is removed no earlier than its time after the last write that this process knows to have made it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::{Node, Nodes};
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// When to try again.
@@ -41,7 +42,7 @@ struct End {
 impl Marks {
     fn ends(&self) -> MutexGuard<'_, Ends> {
         // Each use leaves the map consistent, so a panic elsewhere does not damage it.
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ends.lock()
     }
 
     /// After a write that gave the key a mark for `span`, or left it without one.

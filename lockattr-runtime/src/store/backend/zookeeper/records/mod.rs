@@ -6,7 +6,7 @@
 pub(crate) mod markers;
 pub(crate) mod scan;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use zookeeper_client::{Acls, Client, CreateMode, Error, MultiWriteResult, MultiWriter, Stat};
@@ -17,6 +17,7 @@ use super::codec::Names;
 use super::connection::{Marker, Sessions};
 use super::error::{Conflict, conflict, of};
 use crate::error::StoreError;
+use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::Cell;
 
 /// ZooKeeper takes a request of 1,048,575 bytes, and closes the connection of whoever sends a longer one.

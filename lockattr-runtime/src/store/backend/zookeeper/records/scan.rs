@@ -1,6 +1,6 @@
 //! Lists of records.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use std::vec::IntoIter;
 
@@ -30,7 +30,7 @@ pub(crate) struct Rest {
 impl Nodes {
     fn rests(&self) -> MutexGuard<'_, Vec<Rest>> {
         // Each use leaves the list consistent, so a panic elsewhere does not damage it.
-        self.rests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rests.lock()
     }
 
     fn rest(&self, prefix: &str, after: &str) -> Option<IntoIter<(String, i32)>> {

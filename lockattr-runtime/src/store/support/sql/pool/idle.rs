@@ -4,11 +4,12 @@
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// An idle connection is used again within this time. Load balancers drop idle connections after some minutes, Azure's
@@ -98,7 +99,7 @@ impl<C> Open<C> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
