@@ -16,8 +16,6 @@ use super::error::{Meaning, is_outdated, meaning, of_request, text};
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
-use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::cluster;
 use crate::store::support::cluster::queues::{self, Queues};
 
 /// How long an answer may take. It is more than the core's own five seconds.
@@ -26,8 +24,6 @@ const ANSWER: Duration = Duration::from_secs(8);
 const SLOW: Duration = Duration::from_millis(400);
 /// How many unused leases are revoked at a time. Any others expire by themselves.
 const MAX_REVOCATIONS: usize = 1_024;
-/// The first releases that do not let a former leader end leases, see etcd's issue 15247.
-const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 pub(super) struct Link {
     members: Vec<Member>,
@@ -231,36 +227,6 @@ impl Link {
             }
         });
     }
-
-    pub(super) async fn audit(self: &Arc<Self>) -> Result<Audit, StoreError> {
-        let asked = |client: Arc<Client>| async move {
-            let status = client.maintenance_client().status().await?;
-            // A user without the right to see the members still learns the rest.
-            let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
-            Ok((status.version().to_owned(), members))
-        };
-        let (version, members) = self.read(asked).await?;
-        let mut findings = Vec::new();
-        if !is_safe(&version) {
-            let text = format!(
-                "etcd {version} may let a former leader that was stopped end leases early, and then two may hold a lock; use \
-                 3.4.31, 3.5.13 or later"
-            );
-            findings.push(Finding::new(Level::P1, text));
-        }
-        if members.is_some_and(|members| members < 3) {
-            findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
-        }
-        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
-        Ok(Audit::new(level, findings))
-    }
-}
-
-fn is_safe(version: &str) -> bool {
-    let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
-    let [major, minor, patch, ..] = numbers[..] else { return false };
-    let of_its_line = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
-    of_its_line.map_or((major, minor) > (3, 5), |safe| patch >= safe.2)
 }
 
 impl Drop for Link {
@@ -268,28 +234,6 @@ impl Drop for Link {
         if self.is_forked() {
             // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.
             std::mem::forget(std::mem::take(&mut self.members));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn releases_whose_old_leaders_end_leases_are_known() {
-        for (version, is_fine) in [
-            ("3.4.16", false),
-            ("3.4.31", true),
-            ("3.5.12", false),
-            ("3.5.13-rc.1", true),
-            ("3.6.0", true),
-            ("3.3.9", false),
-            ("4.0.0", true),
-            ("", false),
-            ("unknown", false),
-        ] {
-            assert_eq!(is_safe(version), is_fine, "{version}");
         }
     }
 }

@@ -1,25 +1,24 @@
 //! The etcd store: each key's record, and beside it a mark that etcd removes when the lease has ended.
-//!
-//! Invariant: record and mark are read in one transaction, and change in one that compares the record's revision.
 
+mod audit;
 mod codec;
 mod connection;
 mod error;
 mod options;
+mod records;
 #[cfg(test)]
 mod tests;
+mod url;
 mod watch;
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
-
 use self::codec::Names;
 use self::connection::Link;
 pub use self::options::EtcdOptions;
+use self::records::{Records, Revision};
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
 use crate::store::contract::{Audit, TtlRange, Watch};
@@ -27,8 +26,6 @@ use crate::store::support::listener::Listener;
 
 /// The shortest lease that etcd gives, with its usual election time-out.
 const SHORTEST: Duration = Duration::from_secs(2);
-/// The most bytes that one answer may have. A page of records has some hundred thousand.
-const LARGEST_ANSWER: usize = 64 << 20;
 
 /// Keeps leases in etcd 3.4 or later.
 ///
@@ -74,8 +71,7 @@ impl EtcdStore {
 
 /// The bytes of an [`EtcdStore`].
 pub struct Etcd {
-    link: Arc<Link>,
-    names: Names,
+    records: Records,
     listener: Listener,
 }
 
@@ -85,80 +81,15 @@ impl fmt::Debug for Etcd {
     }
 }
 
-/// What etcd has of a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Revision {
-    /// The one in which the record was written; 0 if there is none.
-    record: i64,
-    is_marked: bool,
-    /// The lease of the marker; 0 if there is none, or if etcd did not report it.
-    lease: i64,
-    /// Which of its two names the mark has.
-    mark: u8,
-}
-
 impl Etcd {
     fn new(link: Link, directory: &str) -> Self {
-        Self { link: Arc::new(link), names: Names::new(directory), listener: Listener::default() }
+        let records = Records { link: Arc::new(link), names: Names::new(directory) };
+        Self { records, listener: Listener::default() }
     }
 
     /// The members and the directory, for error messages.
     fn place(&self) -> String {
-        format!("{}, {}", self.link.hosts(), self.names.directory())
-    }
-
-    /// Reads records and marks in one step.
-    async fn look(&self, records: TxnOp, marks: TxnOp) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
-        let txn = Txn::new().and_then([records, marks]);
-        let read = move |client: Arc<etcd_client::Client>| {
-            let txn = txn.clone();
-            async move { client.kv_client().max_decoding_message_size(LARGEST_ANSWER).txn(txn).await }
-        };
-        let answer = self.link.read(read).await?;
-        let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &answer.op_responses()[..] else {
-            return Err(unexpected());
-        };
-        let is_truncated = marks.more();
-        let marks: HashMap<_, _> = marks
-            .kvs()
-            .iter()
-            .filter_map(|mark| {
-                let (key, name) = self.names.marked(mark.key())?;
-                Some((key, (mark.lease(), name)))
-            })
-            .collect();
-        let last_marked = marks.keys().max().copied();
-        let mut cells = Vec::new();
-        for record in records.kvs() {
-            let Some(key) = self.names.recorded(record.key()) else { continue };
-            let is_marked = marks.contains_key(key);
-            // No bytes would mean a free key. Unreadable ones are an error for this key alone.
-            let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
-            let (lease, mark) = marks.get(key).copied().unwrap_or_default();
-            let cell = Cell::new(bytes, Revision { record: record.mod_revision(), is_marked, lease, mark });
-            // A truncated response says nothing about the markers after its last one.
-            let is_known = !is_truncated || Some(key) <= last_marked;
-            cells.push((key.to_owned(), if is_known { cell.marked(is_marked) } else { cell }));
-        }
-        Ok(cells)
-    }
-
-    async fn change(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
-        let write = move |client: Arc<etcd_client::Client>| {
-            let txn = txn.clone();
-            async move { client.kv_client().txn(txn).await }
-        };
-        self.link.write(write).await
-    }
-
-    /// Sends a change that no record can allow, since etcd checks the rights before it compares. Only a reading looks for a
-    /// member that answers, and waits for a slow login.
-    async fn check(&self) -> Result<(), StoreError> {
-        self.scan("", None, 1).await?;
-        let (record, mark) = (self.names.record("check"), self.names.mark("check", 0));
-        let never = Compare::mod_revision(record.clone(), CompareOp::Less, 0);
-        let changes = [TxnOp::put(record, "", None), TxnOp::put(mark, "", None)];
-        self.change(Txn::new().when([never]).and_then(changes)).await.map(drop)
+        format!("{}, {}", self.records.link.hosts(), self.records.names.directory())
     }
 }
 
@@ -174,11 +105,7 @@ impl Cells for Etcd {
     }
 
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
-        let (first, end) = self.names.marks(key);
-        // Not keys-only: etcd 3.7 omits the lease from those reads.
-        let marks = TxnOp::get(first, Some(GetOptions::new().with_range(end)));
-        let found = self.look(TxnOp::get(self.names.record(key), None), marks).await?;
-        Ok(found.into_iter().next().map_or_else(|| Cell::new([], Revision::default()), |(_, cell)| cell))
+        self.records.read(key).await
     }
 
     async fn replace(
@@ -187,37 +114,7 @@ impl Cells for Etcd {
         seen: &Revision,
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
-        let lease = match change.mark() {
-            Some(span) => self.link.lease(span).await?,
-            None => 0,
-        };
-        // Waiters are told when a mark goes. So the mark gets its other name if it stays though a place is free.
-        let mark = if change.frees() && seen.is_marked { 1 - seen.mark } else { seen.mark };
-        let (record, name) = (self.names.record(key), |mark| self.names.mark(key, mark));
-        let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record);
-        let mut changes = vec![if change.bytes().is_empty() {
-            TxnOp::delete(record, None)
-        } else {
-            TxnOp::put(record, change.bytes(), None)
-        }];
-        if lease != 0 {
-            changes.push(TxnOp::put(name(mark), "", Some(PutOptions::new().with_lease(lease))));
-        }
-        if seen.is_marked && (lease == 0 || mark != seen.mark) {
-            changes.push(TxnOp::delete(name(seen.mark), None));
-        }
-        let answer =
-            self.change(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
-                if !error.is_unknown() {
-                    self.link.end(lease);
-                }
-            })?;
-        let is_done = answer.succeeded();
-        // What has no mark any more would only be counted by the server.
-        self.link.end(if is_done { seen.lease } else { lease });
-        let revision = answer.header().ok_or_else(unexpected)?.revision();
-        let record = if change.bytes().is_empty() { 0 } else { revision };
-        Ok(is_done.then_some(Revision { record, is_marked: lease != 0, lease, mark }))
+        self.records.replace(key, seen, change).await
     }
 
     async fn scan(
@@ -226,28 +123,18 @@ impl Cells for Etcd {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
-        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        // Marks stand in the order of their records, and no record has two. So the first of them belong to this page.
-        let [records, marks] = self
-            .names
-            .page(prefix, after)
-            .map(|(first, end)| TxnOp::get(first, Some(GetOptions::new().with_range(end).with_limit(limit))));
-        self.look(records, marks).await
+        self.records.scan(prefix, after, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {
-        if self.link.is_forked() {
+        if self.records.link.is_forked() {
             return None;
         }
-        let (link, names) = (Arc::clone(&self.link), self.names.clone());
+        let (link, names) = (Arc::clone(&self.records.link), self.records.names.clone());
         self.listener.watch(move |hints| watch::listen(Arc::clone(&link), names.clone(), hints))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.link.audit().await
+        audit::audit(&self.records.link).await
     }
-}
-
-fn unexpected() -> StoreError {
-    StoreError::unknown("etcd gave an answer that the store does not expect")
 }

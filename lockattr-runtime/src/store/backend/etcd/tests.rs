@@ -9,7 +9,7 @@ use std::time::Duration;
 use etcd_client::Client;
 
 use super::error::{Meaning, meaning, text};
-use super::options::settings;
+use super::url::settings;
 use crate::store::support::cluster::Address;
 
 /// Kinds of frames in HTTP/2.

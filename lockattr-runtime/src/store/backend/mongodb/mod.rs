@@ -10,6 +10,7 @@ mod error;
 mod options;
 mod queries;
 mod records;
+mod url;
 mod watch;
 
 use std::sync::Arc;

@@ -1,13 +1,9 @@
-//! Reads the server's rows.
+//! Errors for rows that cannot be decoded.
 //!
 //! Invariant: a row that cannot be read is a failure with an unknown outcome, because the statement may have
 //! been carried out.
 
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
-
 use crate::error::StoreError;
-use crate::store::contract::{Audit, Finding, Level};
 
 pub(super) fn unexpected() -> StoreError {
     StoreError::unknown("the PostgreSQL server's answer does not fit the statement")
@@ -16,50 +12,4 @@ pub(super) fn unexpected() -> StoreError {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn unreadable(error: sqlx::Error) -> StoreError {
     StoreError::unknown(format!("the PostgreSQL server's answer cannot be read: {error}"))
-}
-
-/// Which settings of the server put leases at risk.
-pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
-    let is = |column: &str, value: &str| -> Result<bool, StoreError> {
-        Ok(row.try_get::<&str, _>(column).map_err(unreadable)? == value)
-    };
-    let mut findings = Vec::new();
-    let mut find = |found: bool, text: &str| {
-        if found {
-            findings.push(Finding::new(Level::None, text));
-        }
-    };
-    find(is("fsync", "off")?, "`fsync` is off: a crash of the machine may undo grants; switch it on");
-    find(
-        is("synchronous_commit", "off")?,
-        "`synchronous_commit` is off: a crash of the server undoes the last grants; switch it on for this user \
-         or database",
-    );
-    find(
-        is("synchronous_commit", "local")? && !is("standbys", "")?,
-        "`synchronous_commit` is `local`: the server does not wait for its replicas, and a fail-over may lose the last \
-         grants; set it to `on` for this user or database",
-    );
-    find(
-        is("persistence", "u")?,
-        "the table is unlogged: a crash of the server empties it; `alter table … set logged`",
-    );
-    let replicas = row.try_get::<i64, _>("replicas").map_err(unreadable)?;
-    find(
-        replicas > 0 && is("standbys", "")?,
-        "there are replicas, or a backup that looks like one, and `synchronous_standby_names` is empty: a fail-over may lose \
-         the last grants",
-    );
-    let level = if findings.is_empty() { Level::P2 } else { Level::None };
-    // The level stays, since a table per tenant is a valid setup.
-    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(unreadable)? {
-        let name: &str = row.try_get("name").map_err(unreadable)?;
-        let text = format!(
-            "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
-             tables do not exclude each other; to share locks, stop the processes and give all of them the same \
-             `lockattr_table=SCHEMA.TABLE` in the URL; to keep them separate, add `lockattr_table={name}`"
-        );
-        findings.push(Finding::new(Level::P2, text).urgent());
-    }
-    Ok(Audit::new(level, findings))
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a verb is one transaction in one message, and so one atomic step that no proxy can tear apart.
 
+mod audit;
 mod codec;
 mod error;
 mod options;
@@ -249,6 +250,6 @@ impl Store for PostgresStore {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let rows = self.run(Urgency::InLine, queries::audit(&self.0.table)).await?;
-        codec::audit(rows.first().ok_or_else(unexpected)?)
+        audit::audit(rows.first().ok_or_else(unexpected)?)
     }
 }

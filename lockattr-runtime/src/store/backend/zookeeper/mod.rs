@@ -3,11 +3,13 @@
 //! Invariant: nothing is granted by what was read, but only by a change that ZooKeeper refuses if the key has been written
 //! since. So a member that lags behind, or a leader that has been replaced, gives no lock away.
 
+mod audit;
 mod codec;
 mod connection;
 mod error;
 mod options;
 mod records;
+mod url;
 mod watch;
 
 use std::fmt;
@@ -18,8 +20,7 @@ use self::records::{Nodes, Revision, Write, cell};
 use crate::error::{LockError, StoreError};
 use crate::rt::fork::Process;
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
-use crate::store::contract::{Audit, Finding, Level, TtlRange, Watch};
-use crate::store::support::cluster;
+use crate::store::contract::{Audit, TtlRange, Watch};
 use crate::store::support::cluster::queues::Queues;
 use crate::store::support::listener::Listener;
 
@@ -137,12 +138,7 @@ impl Cells for ZooKeeper {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let nodes = Arc::clone(&self.nodes);
-        let members = self.queues.run(&self.process, async move { nodes.members().await }).await?;
-        let mut findings = Vec::new();
-        if members.is_some_and(|members| members < 3) {
-            findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
-        }
-        Ok(Audit::new(Level::P2, findings))
+        self.queues.run(&self.process, async move { audit::audit(&nodes.sessions).await }).await
     }
 }
 

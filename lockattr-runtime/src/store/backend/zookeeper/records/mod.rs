@@ -124,19 +124,6 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// How many servers vote; `None` if this user may not know it.
-    pub(super) async fn members(&self) -> Result<Option<usize>, StoreError> {
-        let ask = |client: Client| async move {
-            match client.get_config().await {
-                Err(Error::NoAuth | Error::NoNode) => Ok(None),
-                config => config.map(|(text, _)| Some(text)),
-            }
-        };
-        let config = self.sessions.read(ask).await?;
-        let votes = |line: &&str| line.starts_with("server.") && !line.contains(":observer");
-        Ok(config.map(|text| String::from_utf8_lossy(&text).lines().filter(votes).count()))
-    }
-
     pub(super) async fn read(&self, key: &str) -> Result<(Vec<u8>, Revision), StoreError> {
         let paths = [self.names.directory(key), self.names.record(key), self.names.mark(key)];
         let ask = |client: Client| {

@@ -1,0 +1,143 @@
+//! Parses a `mongodb:` URL, and resolves the hosts of a `mongodb+srv:` URL.
+
+use mongodb::options::{ClientOptions, ConnectionString};
+
+use super::error;
+use super::options::MongoDbOptions;
+use crate::error::{LockError, Step, StoreError};
+use crate::rt::keeper::Keeper;
+use crate::store::support::url::{leave_out, parameters, unknown};
+
+impl MongoDbOptions {
+    /// Errors must not repeat any part of the URL: the password may be anywhere in it.
+    pub(crate) fn read(&mut self, url: &str) -> Result<ConnectionString, String> {
+        let (url, ours) = parameters(url)?;
+        for (name, value) in ours {
+            match (name.as_str(), value.as_str()) {
+                ("lockattr_collection", name) if is_plain(name) => name.clone_into(&mut self.collection),
+                ("lockattr_notify", "true") => self.notify = true,
+                ("lockattr_notify", "false") => self.notify = false,
+                _ => {
+                    return Err(unknown(
+                        "`lockattr_collection=` with a name of letters, digits and underscores, `lockattr_notify=true` \
+                         or `=false`, and the driver's own, such as `replicaSet=`",
+                    ));
+                }
+            }
+        }
+        if cfg!(not(feature = "mongodb-srv")) && url.starts_with("mongodb+srv:") {
+            return Err("`mongodb+srv:` needs the Cargo feature `mongodb-srv` of lockattr, which this build does not have; \
+                        the long form, `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`, names the \
+                        same servers without it"
+                .to_owned());
+        }
+        let url = leave_out(&url, |name| OF_OTHERS.contains(&name)).into_owned();
+        let names_user = url.split('?').next().is_some_and(|url| url.contains('@'));
+        if self.giver.is_none() || names_user {
+            return ConnectionString::parse(url).map_err(|_| WRONG.to_owned());
+        }
+        // The driver reads `authSource=` only beside a user. The application's function names the right one.
+        let url = url.replacen("://", "://user@", 1);
+        let mut read = ConnectionString::parse(url).map_err(|_| WRONG.to_owned())?;
+        if let Some(credential) = &mut read.credential {
+            credential.username = None;
+        }
+        Ok(read)
+    }
+}
+
+const WRONG: &str = "the URL of the MongoDB server cannot be used, or has a parameter that the driver does not know; it is \
+                     written as in `mongodb://user:password@host:27017/database?authSource=admin`, with `%` before the \
+                     hexadecimal code of each special character in a name or password";
+/// Parameters of MongoDB's other drivers, above all of that for Node.js. This one refuses a URL that has them.
+const OF_OTHERS: [&str; 11] = [
+    "autoreconnect", "family", "keepalive", "poolsize", "timeoutms", "usecreateindex", "usefindandmodify",
+    "usenewurlparser", "useunifiedtopology", "waitqueuemultiple", "waitqueuetimeoutms",
+];
+
+/// Asks the name service for the servers if the URL is of the short form. On the keeper, since that needs tokio.
+pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, LockError> {
+    let failed = |source| LockError::of_store("mongodb+srv:", Step::Connect, "mongodb", source);
+    let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
+    let found = keeper.spawn(async move { ClientOptions::parse(url).await }).await;
+    match found.map_err(|error| failed(StoreError::refused(error)))? {
+        Ok(settings) => Ok(settings),
+        Err(error) if error::is_of_lookup(&error) => Err(failed(StoreError::refused(
+            "the name service does not answer, or names no MongoDB servers for the host of the URL",
+        ))),
+        Err(_) => Err(LockError::Setup { reason: WRONG.to_owned() }),
+    }
+}
+
+fn is_plain(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::support::credentials::Credentials;
+
+    #[tokio::test]
+    async fn urls_are_read() {
+        let mut options = MongoDbOptions::new();
+        let url = "mongodb://ann:p%40ss@one:7000,two/app?lockattr_collection=locks&lockattr_notify=true&replicaSet=rs0";
+        let settings = servers(options.read(url).unwrap()).await.unwrap();
+        assert_eq!(
+            settings.hosts.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            ["one:7000", "two:27017"]
+        );
+        assert_eq!((options.collection.as_str(), settings.repl_set_name.as_deref()), ("locks", Some("rs0")));
+        let shown = format!("{:?}", options.open(settings));
+        assert!(
+            shown.contains("one:7000") && shown.contains("app.locks") && !shown.contains("p@ss"),
+            "{shown}"
+        );
+        let settings = servers(MongoDbOptions::new().read("mongodb://host").unwrap()).await.unwrap();
+        assert!(MongoDbOptions::new().open(settings).connection.place().ends_with("lockattr.lockattr_lock"));
+    }
+
+    /// What follows, the question to the name service, is the driver's.
+    #[cfg(feature = "mongodb-srv")]
+    #[test]
+    fn the_short_form_names_one_host_to_ask_for() {
+        use mongodb::options::{HostInfo, Tls};
+
+        let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
+        let read = MongoDbOptions::new().read(url).unwrap();
+        assert_eq!(read.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
+        assert!(matches!(read.tls, Some(Tls::Enabled(_))) && read.default_database.as_deref() == Some("app"));
+        for wrong in
+            ["mongodb+srv://a.example.net,b.example.net/app", "mongodb+srv://a.example.net:27017/app"]
+        {
+            assert!(MongoDbOptions::new().read(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_source_of_users_is_read_without_a_user() {
+        let mut options =
+            MongoDbOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "x")) });
+        let read = options.read("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
+        assert_eq!((read.username, read.source.as_deref()), (None, Some("people")));
+    }
+
+    #[test]
+    fn wrong_urls_are_explained_and_not_shown() {
+        for (url, word) in [
+            ("mongodb://ann:hunter2@host:port/app", "special character"),
+            ("mongodb://ann:hunt@er2:hunter2@host/app", "special character"),
+            ("mongodb://ann:hunter2@host/app?replicaSte=hunter2", "special character"),
+            ("mongodb://ann:hunter2@host/app?lockattr_colection=hunter2", "lockattr_collection"),
+            ("mongodb://ann:hunter2@host/app?lockattr_collection=a.hunter2$", "lockattr_collection"),
+            #[cfg(not(feature = "mongodb-srv"))]
+            ("mongodb+srv://ann:hunter2@host.net/app", "`mongodb-srv`"),
+        ] {
+            let why = MongoDbOptions::new().read(url).unwrap_err();
+            assert!(
+                why.contains(word) && !why.contains("hunter2") && !why.contains("host.net"),
+                "{url}: {why}"
+            );
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! What the ensemble's size guarantees.
+
+use zookeeper_client::{Client, Error};
+
+use super::connection::Sessions;
+use crate::error::StoreError;
+use crate::store::contract::{Audit, Finding, Level};
+use crate::store::support::cluster;
+
+pub(super) async fn audit(sessions: &Sessions) -> Result<Audit, StoreError> {
+    let members = members(sessions).await?;
+    let mut findings = Vec::new();
+    if members.is_some_and(|members| members < 3) {
+        findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
+    }
+    Ok(Audit::new(Level::P2, findings))
+}
+
+/// How many servers vote; `None` if this user may not know it.
+async fn members(sessions: &Sessions) -> Result<Option<usize>, StoreError> {
+    let ask = |client: Client| async move {
+        match client.get_config().await {
+            Err(Error::NoAuth | Error::NoNode) => Ok(None),
+            config => config.map(|(text, _)| Some(text)),
+        }
+    };
+    let config = sessions.read(ask).await?;
+    let votes = |line: &&str| line.starts_with("server.") && !line.contains(":observer");
+    Ok(config.map(|text| String::from_utf8_lossy(&text).lines().filter(votes).count()))
+}
