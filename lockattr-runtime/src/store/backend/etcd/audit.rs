@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use etcd_client::Client;
 
-use super::connection::Link;
+use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::cluster;
@@ -12,14 +12,14 @@ use crate::store::support::cluster;
 /// The first releases that do not let a former leader end leases, see etcd's issue 15247.
 const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
-pub(super) async fn audit(link: &Arc<Link>) -> Result<Audit, StoreError> {
+pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let asked = |client: Arc<Client>| async move {
         let status = client.maintenance_client().status().await?;
         // A user without the right to see the members still learns the rest.
         let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
         Ok((status.version().to_owned(), members))
     };
-    let (version, members) = link.read(asked).await?;
+    let (version, members) = connection.read(asked).await?;
     let mut findings = Vec::new();
     if !is_safe(&version) {
         let text = format!(

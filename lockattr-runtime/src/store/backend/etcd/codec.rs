@@ -9,11 +9,11 @@ const AFTER_MARKS: u8 = 2;
 type Range = (Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug)]
-pub(super) struct Names {
+pub(super) struct Codec {
     directory: String,
 }
 
-impl Names {
+impl Codec {
     pub(super) fn new(directory: &str) -> Self {
         Self { directory: format!("{}/", directory.trim_matches('/')) }
     }
@@ -86,15 +86,15 @@ mod tests {
 
     #[test]
     fn a_name_is_read_back() {
-        let names = Names::new("/app/locks/");
-        assert_eq!(names.recorded(&names.record("a/b")), Some("a/b"));
-        assert_eq!(names.marked(&names.mark("ü", 1)), Some(("ü", 1)));
-        assert_eq!(names.recorded(&names.mark("a", 0)), None);
+        let codec = Codec::new("/app/locks/");
+        assert_eq!(codec.recorded(&codec.record("a/b")), Some("a/b"));
+        assert_eq!(codec.marked(&codec.mark("ü", 1)), Some(("ü", 1)));
+        assert_eq!(codec.recorded(&codec.mark("a", 0)), None);
     }
 
     #[test]
     fn a_page_begins_after_a_key_and_ends_with_the_prefix() {
-        let names = Names::new("x");
+        let codec = Codec::new("x");
         let is_in = |(first, end): &Range, name: &Vec<u8>| first <= name && name < end;
         for (prefix, after, inside, outside) in [
             ("", None, vec!["a", "🔒"], vec![]),
@@ -102,11 +102,11 @@ mod tests {
             ("a", Some("ab"), vec!["ab ", "abc", "ac"], vec!["a", "ab", "b"]),
             ("b", Some("a"), vec!["b", "bc"], vec!["a", "c"]),
         ] {
-            let [records, marks] = names.page(prefix, after);
+            let [records, marks] = codec.page(prefix, after);
             for (keys, wanted) in [(inside, true), (outside, false)] {
                 for key in keys {
-                    assert_eq!(is_in(&records, &names.record(key)), wanted, "{prefix} {after:?} {key}");
-                    assert_eq!(is_in(&marks, &names.mark(key, 1)), wanted, "{prefix} {after:?} {key}");
+                    assert_eq!(is_in(&records, &codec.record(key)), wanted, "{prefix} {after:?} {key}");
+                    assert_eq!(is_in(&marks, &codec.mark(key, 1)), wanted, "{prefix} {after:?} {key}");
                 }
             }
         }

@@ -25,7 +25,7 @@ const SLOW: Duration = Duration::from_millis(400);
 /// How many unused leases are revoked at a time. Any others expire by themselves.
 const MAX_REVOCATIONS: usize = 1_024;
 
-pub(super) struct Link {
+pub(super) struct Connection {
     members: Vec<Member>,
     settings: ConnectOptions,
     /// The member that is asked.
@@ -69,7 +69,7 @@ impl Member {
     }
 }
 
-impl Link {
+impl Connection {
     /// Connects nothing yet.
     pub(super) fn new(addresses: Vec<String>, settings: ConnectOptions) -> Self {
         let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
@@ -229,7 +229,7 @@ impl Link {
     }
 }
 
-impl Drop for Link {
+impl Drop for Connection {
     fn drop(&mut self) {
         if self.is_forked() {
             // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.

@@ -15,8 +15,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::codec::Names;
-use self::connection::Link;
+use self::codec::Codec;
+use self::connection::Connection;
 pub use self::options::EtcdOptions;
 use self::records::{Records, Revision};
 use crate::error::{LockError, StoreError};
@@ -82,14 +82,14 @@ impl fmt::Debug for Etcd {
 }
 
 impl Etcd {
-    fn new(link: Link, directory: &str) -> Self {
-        let records = Records { link: Arc::new(link), names: Names::new(directory) };
+    fn new(connection: Connection, directory: &str) -> Self {
+        let records = Records { connection: Arc::new(connection), codec: Codec::new(directory) };
         Self { records, listener: Listener::default() }
     }
 
     /// The members and the directory, for error messages.
     fn place(&self) -> String {
-        format!("{}, {}", self.records.link.hosts(), self.records.names.directory())
+        format!("{}, {}", self.records.connection.hosts(), self.records.codec.directory())
     }
 }
 
@@ -127,14 +127,14 @@ impl Cells for Etcd {
     }
 
     fn watch(&self) -> Option<Watch> {
-        if self.records.link.is_forked() {
+        if self.records.connection.is_forked() {
             return None;
         }
-        let (link, names) = (Arc::clone(&self.records.link), self.records.names.clone());
-        self.listener.watch(move |hints| watch::listen(Arc::clone(&link), names.clone(), hints))
+        let (connection, codec) = (Arc::clone(&self.records.connection), self.records.codec.clone());
+        self.listener.watch(move |hints| watch::listen(Arc::clone(&connection), codec.clone(), hints))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        audit::audit(&self.records.link).await
+        audit::audit(&self.records.connection).await
     }
 }

@@ -2,7 +2,7 @@
 
 use etcd_client::Client;
 
-use super::connection::Link;
+use super::connection::Connection;
 use super::url::{is_secure, settings};
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step};
@@ -51,7 +51,7 @@ impl EtcdOptions {
     /// leases are lost. [`connect`](Self::connect) makes clients that do not depend on it.
     #[must_use]
     pub fn from_client(self, client: &Client) -> EtcdStore {
-        EtcdStore::new(Etcd::new(Link::of_client(client.clone()), &self.directory))
+        EtcdStore::new(Etcd::new(Connection::of_client(client.clone()), &self.directory))
     }
 
     /// Connects to the cluster that `url` names, and checks it. [`EtcdStore::connect`] has the form of the URL.
@@ -66,7 +66,7 @@ impl EtcdOptions {
         let settings = settings(&address, is_secure).map_err(|reason| LockError::Setup { reason })?;
         let scheme = if is_secure { "https" } else { "http" };
         let hosts = address.hosts.iter().map(|host| format!("{scheme}://{host}")).collect();
-        let store = EtcdStore::new(Etcd::new(Link::new(hosts, settings), &self.directory));
+        let store = EtcdStore::new(Etcd::new(Connection::new(hosts, settings), &self.directory));
         match store.cells().records.check().await {
             Ok(()) => Ok(store),
             Err(source) => Err(LockError::of_store(&store.cells().place(), Step::Connect, "etcd", source)),

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 
-use super::codec::Names;
-use super::connection::Link;
+use super::codec::Codec;
+use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::adapter::cells::{Cell, Change};
 
@@ -28,16 +28,16 @@ pub struct Revision {
 }
 
 pub(super) struct Records {
-    pub(super) link: Arc<Link>,
-    pub(super) names: Names,
+    pub(super) connection: Arc<Connection>,
+    pub(super) codec: Codec,
 }
 
 impl Records {
     pub(super) async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
-        let (first, end) = self.names.marks(key);
+        let (first, end) = self.codec.marks(key);
         // Not keys-only: etcd 3.7 omits the lease from those reads.
         let marks = TxnOp::get(first, Some(GetOptions::new().with_range(end)));
-        let found = self.look(TxnOp::get(self.names.record(key), None), marks).await?;
+        let found = self.look(TxnOp::get(self.codec.record(key), None), marks).await?;
         Ok(found.into_iter().next().map_or_else(|| Cell::new([], Revision::default()), |(_, cell)| cell))
     }
 
@@ -48,12 +48,12 @@ impl Records {
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
         let lease = match change.mark() {
-            Some(span) => self.link.lease(span).await?,
+            Some(span) => self.connection.lease(span).await?,
             None => 0,
         };
         // Waiters are told when a mark goes. So the mark gets its other name if it stays though a place is free.
         let mark = if change.frees() && seen.is_marked { 1 - seen.mark } else { seen.mark };
-        let (record, name) = (self.names.record(key), |mark| self.names.mark(key, mark));
+        let (record, name) = (self.codec.record(key), |mark| self.codec.mark(key, mark));
         let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record);
         let mut changes = vec![if change.bytes().is_empty() {
             TxnOp::delete(record, None)
@@ -69,12 +69,12 @@ impl Records {
         let answer =
             self.change(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
                 if !error.is_unknown() {
-                    self.link.end(lease);
+                    self.connection.end(lease);
                 }
             })?;
         let is_done = answer.succeeded();
         // What has no mark any more would only be counted by the server.
-        self.link.end(if is_done { seen.lease } else { lease });
+        self.connection.end(if is_done { seen.lease } else { lease });
         let revision = answer.header().ok_or_else(unexpected)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
         Ok(is_done.then_some(Revision { record, is_marked: lease != 0, lease, mark }))
@@ -89,7 +89,7 @@ impl Records {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         // Marks stand in the order of their records, and no record has two. So the first of them belong to this page.
         let [records, marks] = self
-            .names
+            .codec
             .page(prefix, after)
             .map(|(first, end)| TxnOp::get(first, Some(GetOptions::new().with_range(end).with_limit(limit))));
         self.look(records, marks).await
@@ -102,7 +102,7 @@ impl Records {
             let txn = txn.clone();
             async move { client.kv_client().max_decoding_message_size(LARGEST_ANSWER).txn(txn).await }
         };
-        let answer = self.link.read(read).await?;
+        let answer = self.connection.read(read).await?;
         let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &answer.op_responses()[..] else {
             return Err(unexpected());
         };
@@ -111,14 +111,14 @@ impl Records {
             .kvs()
             .iter()
             .filter_map(|mark| {
-                let (key, name) = self.names.marked(mark.key())?;
+                let (key, name) = self.codec.marked(mark.key())?;
                 Some((key, (mark.lease(), name)))
             })
             .collect();
         let last_marked = marks.keys().max().copied();
         let mut cells = Vec::new();
         for record in records.kvs() {
-            let Some(key) = self.names.recorded(record.key()) else { continue };
+            let Some(key) = self.codec.recorded(record.key()) else { continue };
             let is_marked = marks.contains_key(key);
             // No bytes would mean a free key. Unreadable ones are an error for this key alone.
             let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
@@ -136,14 +136,14 @@ impl Records {
             let txn = txn.clone();
             async move { client.kv_client().txn(txn).await }
         };
-        self.link.write(write).await
+        self.connection.write(write).await
     }
 
     /// Sends a change that no record can allow, since etcd checks the rights before it compares. Only a reading looks for a
     /// member that answers, and waits for a slow login.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         self.scan("", None, 1).await?;
-        let (record, mark) = (self.names.record("check"), self.names.mark("check", 0));
+        let (record, mark) = (self.codec.record("check"), self.codec.mark("check", 0));
         let never = Compare::mod_revision(record.clone(), CompareOp::Less, 0);
         let changes = [TxnOp::put(record, "", None), TxnOp::put(mark, "", None)];
         self.change(Txn::new().when([never]).and_then(changes)).await.map(drop)

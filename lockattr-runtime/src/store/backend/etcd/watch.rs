@@ -6,26 +6,31 @@ use std::sync::Arc;
 
 use etcd_client::{Error, WatchFilterType, WatchOptions};
 
-use super::codec::Names;
-use super::connection::Link;
+use super::codec::Codec;
+use super::connection::Connection;
 use super::error::text;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// Sends hints until the stream fails, and returns the reason.
-pub(super) async fn listen(link: Arc<Link>, names: Names, hints: Broadcast) -> StoreError {
-    let member = link.current();
-    let ended = receive(&link, member, &names, &hints).await;
-    link.leave(member);
+pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, hints: Broadcast) -> StoreError {
+    let member = connection.current();
+    let ended = receive(&connection, member, &codec, &hints).await;
+    connection.leave(member);
     StoreError::refused(match ended {
         Ok(reason) => reason,
         Err(error) => text(&error),
     })
 }
 
-async fn receive(link: &Link, member: usize, names: &Names, hints: &Broadcast) -> Result<String, Error> {
-    let client = link.client(member).await?;
-    let (first, end) = names.all_marks();
+async fn receive(
+    connection: &Connection,
+    member: usize,
+    codec: &Codec,
+    hints: &Broadcast,
+) -> Result<String, Error> {
+    let client = connection.client(member).await?;
+    let (first, end) = codec.all_marks();
     let options = WatchOptions::new().with_range(end).with_filters([WatchFilterType::NoPut]);
     let mut stream = client.watch_client().watch(first, Some(options)).await?;
     while let Some(message) = stream.message().await? {
@@ -36,7 +41,7 @@ async fn receive(link: &Link, member: usize, names: &Names, hints: &Broadcast) -
         if message.canceled() {
             return Ok(format!("etcd has ended the watch: {}", message.cancel_reason()));
         }
-        let removed = message.events().iter().filter_map(|event| names.marked(event.kv()?.key()));
+        let removed = message.events().iter().filter_map(|event| codec.marked(event.kv()?.key()));
         removed.for_each(|(key, _)| hints.send(&Arc::from(key)));
     }
     Ok("the watch has ended".to_owned())

@@ -9,7 +9,7 @@ use mongodb::options::ClientOptions;
 
 use super::MongoDbStore;
 use super::connection::Connection;
-use super::connection::client::Clients;
+use super::connection::client::ClientCache;
 use super::url::servers;
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, Giver};
@@ -147,7 +147,7 @@ impl MongoDbOptions {
         let database = self.database.or_else(|| settings.default_database.clone());
         let database = database.unwrap_or_else(|| "lockattr".to_owned());
         let giver = self.giver.filter(|_| client.is_none());
-        let clients = Clients::new(settings, giver, client);
+        let clients = ClientCache::new(settings, giver, client);
         let connection = Arc::new(Connection::new(clients, database, self.collection));
         MongoDbStore { connection, listener: self.notify.then(Arc::default) }
     }

@@ -1,6 +1,6 @@
 //! What a SQLite file guarantees, and what puts that at risk.
 
-use super::connection::file::{Connection, File, pragma};
+use super::connection::file::{File, Handle, pragma};
 use super::connection::path::{is_inspectable, is_mounted, network};
 use super::records::{self, Here};
 use crate::error::StoreError;
@@ -8,12 +8,8 @@ use crate::store::contract::{Audit, Finding, Level};
 
 impl File {
     /// Says what the file system, SQLite and the connection's settings guarantee.
-    pub(super) async fn audit(
-        &self,
-        connection: &mut Connection,
-        here: &Here<'_>,
-    ) -> Result<Audit, StoreError> {
-        let sqlite = &mut connection.sqlite;
+    pub(super) async fn audit(&self, handle: &mut Handle, here: &Here<'_>) -> Result<Audit, StoreError> {
+        let sqlite = &mut handle.sqlite;
         let mode: String = sqlx::query_scalar("pragma journal_mode")
             .fetch_one(&mut *sqlite)
             .await

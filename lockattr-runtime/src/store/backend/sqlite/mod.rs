@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use sqlx::sqlite::SqlitePool;
 
-use self::connection::Shared;
+use self::connection::Connection;
 pub use self::options::SqliteOptions;
 pub(crate) use self::url::read as read_url;
 use crate::error::{LockError, StoreError};
@@ -72,7 +72,7 @@ const TURNS: usize = 4;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct SqliteStore(Arc<Shared>);
+pub struct SqliteStore(Arc<Connection>);
 
 impl SqliteStore {
     /// Opens the store in the file at `path`, with the default [`SqliteOptions`]. Creates the file if it is missing.
@@ -98,7 +98,7 @@ impl SqliteStore {
     async fn on_keeper<T, W>(
         &self,
         kind: Kind,
-        work: impl FnOnce(Arc<Shared>) -> W + Send,
+        work: impl FnOnce(Arc<Connection>) -> W + Send,
     ) -> Result<T, StoreError>
     where
         T: Send + 'static,
@@ -122,9 +122,9 @@ impl SqliteStore {
         outlasts: bool,
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.on_keeper(kind, |shared| async move {
-            let _turn = shared.in_time(shared.turns.acquire()).await?.map_err(StoreError::refused)?;
-            shared.step(&keys, outlasts, rule).await
+        self.on_keeper(kind, |connection| async move {
+            let _turn = connection.in_time(connection.turns.acquire()).await?.map_err(StoreError::refused)?;
+            connection.step(&keys, outlasts, rule).await
         })
         .await
     }
@@ -148,12 +148,12 @@ impl Store for SqliteStore {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let (lease, shared) = (lease.clone(), Arc::clone(&self.0));
+        let (lease, connection) = (lease.clone(), Arc::clone(&self.0));
         let outlasts = lease.once_per.is_some();
         self.step(Kind::Other, vec![Arc::clone(&lease.key)], outlasts, move |records, at| {
             let done = step(&mut records[0], Acquire(&lease), at)?;
             if let Acquired::Taken { .. } = done.0 {
-                shared.refused.note(&lease);
+                connection.refused.note(&lease);
             }
             Ok(done)
         })
@@ -162,9 +162,9 @@ impl Store for SqliteStore {
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(Kind::Renewal, |shared| async move {
+        self.on_keeper(Kind::Renewal, |connection| async move {
             let keys = [Arc::clone(&lease.key)];
-            shared.step(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at)).await
+            connection.step(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at)).await
         })
         .await
     }
@@ -181,12 +181,12 @@ impl Store for SqliteStore {
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let (leases, shared) = (leases.to_vec(), Arc::clone(&self.0));
+        let (leases, connection) = (leases.to_vec(), Arc::clone(&self.0));
         let outlasts = leases.iter().any(|lease| lease.once_per.is_some());
         self.step(Kind::Other, keys(&leases), outlasts, move |records, at| {
             let done = ops::acquire_many(records, &leases, at)?;
             if let AcquiredMany::Taken { index, .. } = done.0 {
-                shared.refused.note(&leases[index]);
+                connection.refused.note(&leases[index]);
             }
             Ok(done)
         })
@@ -207,12 +207,12 @@ impl Store for SqliteStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.on_keeper(Kind::Other, |shared| async move {
-            let (mut slot, mut connection) = shared.connection().await?;
-            let row = records::look(&mut connection.sqlite, &key).await?;
-            let entries = row.into_entries(&shared.here())?;
-            shared.put_back(&mut slot, connection)?;
-            let now = shared.clock.read().now;
+        self.on_keeper(Kind::Other, |connection| async move {
+            let (mut slot, mut handle) = connection.handle().await?;
+            let row = records::look(&mut handle.sqlite, &key).await?;
+            let entries = row.into_entries(&connection.here())?;
+            connection.put_back(&mut slot, handle)?;
+            let now = connection.clock.read().now;
             Ok(entries.into_iter().next().map(|(key, entry)| entry.shown(key, now)))
         })
         .await
@@ -220,13 +220,13 @@ impl Store for SqliteStore {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
-        self.on_keeper(Kind::Other, |shared| async move {
-            let (mut slot, mut connection) = shared.connection().await?;
+        self.on_keeper(Kind::Other, |connection| async move {
+            let (mut slot, mut handle) = connection.handle().await?;
             let mut records = Vec::new();
             while records.len() < limit {
                 let wanted = limit - records.len();
-                let rows = records::page(&mut connection.sqlite, &prefix, after.as_deref(), wanted).await?;
-                let here = shared.here();
+                let rows = records::page(&mut handle.sqlite, &prefix, after.as_deref(), wanted).await?;
+                let here = connection.here();
                 let entries = rows.into_entries(&here)?;
                 let was_last = entries.len() < wanted;
                 after = entries.last_key_value().map(|(key, _)| key.to_string());
@@ -240,7 +240,7 @@ impl Store for SqliteStore {
                     break;
                 }
             }
-            shared.put_back(&mut slot, connection)?;
+            connection.put_back(&mut slot, handle)?;
             Ok(records)
         })
         .await
@@ -262,10 +262,10 @@ impl Store for SqliteStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.on_keeper(Kind::Other, |shared| async move {
-            let (mut slot, mut connection) = shared.connection().await?;
-            let removed = records::collect(&mut connection.sqlite, &shared.here(), retention, limit).await?;
-            shared.put_back(&mut slot, connection)?;
+        self.on_keeper(Kind::Other, |connection| async move {
+            let (mut slot, mut handle) = connection.handle().await?;
+            let removed = records::collect(&mut handle.sqlite, &connection.here(), retention, limit).await?;
+            connection.put_back(&mut slot, handle)?;
             Ok(removed)
         })
         .await
@@ -275,15 +275,15 @@ impl Store for SqliteStore {
         if !self.supports(Feature::Watch) || self.0.process.is_forked() {
             return None;
         }
-        let shared = Arc::clone(&self.0);
-        self.0.listener.watch(move |hints| watch::listen(Arc::clone(&shared), hints))
+        let connection = Arc::clone(&self.0);
+        self.0.listener.watch(move |hints| watch::listen(Arc::clone(&connection), hints))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.on_keeper(Kind::Other, |shared| async move {
-            let (mut slot, mut connection) = shared.connection().await?;
-            let audit = shared.file.audit(&mut connection, &shared.here()).await?;
-            shared.put_back(&mut slot, connection)?;
+        self.on_keeper(Kind::Other, |connection| async move {
+            let (mut slot, mut handle) = connection.handle().await?;
+            let audit = connection.file.audit(&mut handle, &connection.here()).await?;
+            connection.put_back(&mut slot, handle)?;
             Ok(audit)
         })
         .await

@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, Semaphore};
 use super::connection::file::{Closed, File};
 use super::connection::path::look_at_mount;
 use super::watch::Refused;
-use super::{Shared, SqliteStore, TURNS};
+use super::{Connection, SqliteStore, TURNS};
 use crate::error::{LockError, Step};
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
@@ -151,18 +151,18 @@ impl SqliteOptions {
         let keeper =
             Keeper::get().map_err(|error| format!("its background thread does not start: {error}"))?;
         let patience = self.busy_timeout;
-        let (file, connection) = keeper
-            .spawn(async move { file.open(patience).await.map(|connection| (file, connection)) })
+        let (file, handle) = keeper
+            .spawn(async move { file.open(patience).await.map(|handle| (file, handle)) })
             .await
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
         look_at_mount(&file.path);
-        Ok(SqliteStore(Arc::new(Shared {
+        Ok(SqliteStore(Arc::new(Connection {
             file,
             clock: self.clock,
             boot,
             patience,
             process: Process::this(),
-            connection: Mutex::new(Some(connection)),
+            handle: Mutex::new(Some(handle)),
             pending: Pending::default(),
             turns: Semaphore::new(TURNS),
             refused: Refused::default(),

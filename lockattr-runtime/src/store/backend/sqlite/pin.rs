@@ -44,15 +44,16 @@ impl Pins for SqliteStore {
     /// On a connection of its own: that of the store may be waiting for the transaction, with a renewal.
     async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let leases = leases.to_vec();
-        self.on_keeper(Kind::Renewal, |shared| async move {
-            let mut sqlite = shared.file.connect(PATIENCE).await.map_err(explained)?;
+        self.on_keeper(Kind::Renewal, |connection| async move {
+            let mut sqlite = connection.file.connect(PATIENCE).await.map_err(explained)?;
             let mut is_kept = match sqlite.execute("begin immediate").await {
                 Ok(_) => false,
                 Err(error) if records::is_busy(&error) => true,
                 Err(error) => return Err(explained(error)),
             };
             for lease in &leases {
-                let entries = records::look(&mut sqlite, &lease.key).await?.into_entries(&shared.here())?;
+                let entries =
+                    records::look(&mut sqlite, &lease.key).await?.into_entries(&connection.here())?;
                 is_kept &= entries.values().any(|entry| entry.owner == Some(lease.owner));
             }
             // This also ends the transaction.

@@ -2,13 +2,13 @@
 
 use zookeeper_client::{Client, Error};
 
-use super::connection::Sessions;
+use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::cluster;
 
-pub(super) async fn audit(sessions: &Sessions) -> Result<Audit, StoreError> {
-    let members = members(sessions).await?;
+pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
+    let members = members(connection).await?;
     let mut findings = Vec::new();
     if members.is_some_and(|members| members < 3) {
         findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
@@ -17,14 +17,14 @@ pub(super) async fn audit(sessions: &Sessions) -> Result<Audit, StoreError> {
 }
 
 /// How many servers vote; `None` if this user may not know it.
-async fn members(sessions: &Sessions) -> Result<Option<usize>, StoreError> {
+async fn members(connection: &Connection) -> Result<Option<usize>, StoreError> {
     let ask = |client: Client| async move {
         match client.get_config().await {
             Err(Error::NoAuth | Error::NoNode) => Ok(None),
             config => config.map(|(text, _)| Some(text)),
         }
     };
-    let config = sessions.read(ask).await?;
+    let config = connection.read(ask).await?;
     let votes = |line: &&str| line.starts_with("server.") && !line.contains(":observer");
     Ok(config.map(|text| String::from_utf8_lossy(&text).lines().filter(votes).count()))
 }

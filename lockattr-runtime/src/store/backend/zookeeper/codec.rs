@@ -10,11 +10,11 @@ use crate::store::support::url::decoded;
 
 /// The node under which all others are, and those directly below it.
 #[derive(Clone, Debug)]
-pub(super) struct Names {
+pub(super) struct Codec {
     root: String,
 }
 
-impl Names {
+impl Codec {
     /// `Err` says what is wrong with the name.
     pub(super) fn new(root: &str) -> Result<Self, &'static str> {
         let root = root.trim_matches('/');
@@ -86,9 +86,9 @@ mod tests {
 
     #[test]
     fn a_key_is_one_part_of_a_path_and_is_read_back() {
-        let names = Names::new("/app/locks/").unwrap();
+        let codec = Codec::new("/app/locks/").unwrap();
         for at in ["a", "a/b", ".", "..", "a..b", "50%", "%2F", "ü 🔒", "/"] {
-            let (record, mark) = (names.record(at), names.mark(at));
+            let (record, mark) = (codec.record(at), codec.mark(at));
             assert!(record.is_ascii() && !record.contains(' '), "{record}");
             assert_eq!((record.split('/').count(), mark.split('/').count()), (6, 5), "{record} {mark}");
             for path in [record, mark] {
@@ -96,15 +96,15 @@ mod tests {
                 assert!(!name.starts_with('.') && key(name).as_deref() == Some(at), "{path}");
             }
         }
-        assert_eq!(names.mark("invoice:7"), "/app/locks/mark/invoice:7");
+        assert_eq!(codec.mark("invoice:7"), "/app/locks/mark/invoice:7");
     }
 
     #[test]
     fn a_root_that_zookeeper_refuses_is_refused() {
         for root in ["", "/", "a//b", "a/../b", ".", "a\n", "🔒", "\u{e000}", "zookeeper", "/zookeeper/locks"]
         {
-            assert!(Names::new(root).is_err(), "{root}");
+            assert!(Codec::new(root).is_err(), "{root}");
         }
-        assert_eq!(Names::new("zookeepers/ü").unwrap().root(), "/zookeepers/ü");
+        assert_eq!(Codec::new("zookeepers/ü").unwrap().root(), "/zookeepers/ü");
     }
 }

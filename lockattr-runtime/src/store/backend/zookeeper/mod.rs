@@ -16,7 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use self::options::ZooKeeperOptions;
-use self::records::{Nodes, Revision, Write, cell};
+use self::records::{Records, Revision, Write, cell};
 use crate::error::{LockError, StoreError};
 use crate::rt::fork::Process;
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
@@ -76,7 +76,7 @@ impl ZooKeeperStore {
 
 /// The bytes of a [`ZooKeeperStore`].
 pub struct ZooKeeper {
-    nodes: Arc<Nodes>,
+    records: Arc<Records>,
     listener: Listener,
     process: Process,
     queues: Queues,
@@ -84,7 +84,7 @@ pub struct ZooKeeper {
 
 impl fmt::Debug for ZooKeeper {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZooKeeper").field("root", &self.nodes.names.root()).finish_non_exhaustive()
+        f.debug_struct("ZooKeeper").field("root", &self.records.codec.root()).finish_non_exhaustive()
     }
 }
 
@@ -96,12 +96,12 @@ impl Cells for ZooKeeper {
     }
 
     fn ttl_range(&self) -> TtlRange {
-        self.nodes.sessions.ttl_range()
+        self.records.connection.ttl_range()
     }
 
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
-        let (nodes, key) = (Arc::clone(&self.nodes), key.to_owned());
-        let read = async move { nodes.read(&key).await.map(|(bytes, revision)| cell(bytes, revision)) };
+        let (records, key) = (Arc::clone(&self.records), key.to_owned());
+        let read = async move { records.read(&key).await.map(|(bytes, revision)| cell(bytes, revision)) };
         self.queues.run(&self.process, read).await
     }
 
@@ -111,9 +111,9 @@ impl Cells for ZooKeeper {
         seen: &Revision,
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
-        let (nodes, key, seen) = (Arc::clone(&self.nodes), key.to_owned(), *seen);
+        let (records, key, seen) = (Arc::clone(&self.records), key.to_owned(), *seen);
         let write = Write { bytes: change.bytes().to_vec(), mark: change.mark(), frees: change.frees() };
-        self.queues.run(&self.process, async move { nodes.replace(&key, seen, &write).await }).await
+        self.queues.run(&self.process, async move { records.replace(&key, seen, &write).await }).await
     }
 
     async fn scan(
@@ -122,9 +122,10 @@ impl Cells for ZooKeeper {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
-        let (nodes, prefix, after) = (Arc::clone(&self.nodes), prefix.to_owned(), after.map(str::to_owned));
+        let (records, prefix, after) =
+            (Arc::clone(&self.records), prefix.to_owned(), after.map(str::to_owned));
         self.queues
-            .run(&self.process, async move { nodes.scan(&prefix, after.as_deref(), limit).await })
+            .run(&self.process, async move { records.scan(&prefix, after.as_deref(), limit).await })
             .await
     }
 
@@ -132,13 +133,13 @@ impl Cells for ZooKeeper {
         if self.process.is_forked() {
             return None;
         }
-        let nodes = Arc::clone(&self.nodes);
-        self.listener.watch(move |hints| watch::listen(Arc::clone(&nodes), hints))
+        let records = Arc::clone(&self.records);
+        self.listener.watch(move |hints| watch::listen(Arc::clone(&records), hints))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        let nodes = Arc::clone(&self.nodes);
-        self.queues.run(&self.process, async move { audit::audit(&nodes.sessions).await }).await
+        let records = Arc::clone(&self.records);
+        self.queues.run(&self.process, async move { audit::audit(&records.connection).await }).await
     }
 }
 
@@ -146,7 +147,7 @@ impl Drop for ZooKeeper {
     fn drop(&mut self) {
         if self.process.is_forked() {
             // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.
-            std::mem::forget(Arc::clone(&self.nodes));
+            std::mem::forget(Arc::clone(&self.records));
         }
     }
 }

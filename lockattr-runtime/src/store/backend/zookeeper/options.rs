@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use zookeeper_client::Connector;
 
-use super::codec::Names;
-use super::connection::Sessions;
-use super::records::Nodes;
+use super::codec::Codec;
+use super::connection::Connection;
+use super::records::Records;
 use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::fork::Process;
@@ -85,12 +85,12 @@ impl ZooKeeperOptions {
     pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let (hosts, root, connector) = self.read(url).map_err(setup)?;
-        let names = Names::new(&root).map_err(|reason| setup(reason.to_owned()))?;
-        let place = format!("{}, {}", hosts.join(","), names.root());
+        let codec = Codec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
+        let place = format!("{}, {}", hosts.join(","), codec.root());
         let process = Process::this();
-        match cluster::run(&process, open(connector, hosts, names)).await {
-            Ok(nodes) => Ok(ZooKeeperStore::new(ZooKeeper {
-                nodes: Arc::new(nodes),
+        match cluster::run(&process, open(connector, hosts, codec)).await {
+            Ok(records) => Ok(ZooKeeperStore::new(ZooKeeper {
+                records: Arc::new(records),
                 listener: Listener::default(),
                 process,
                 queues: Queues::default(),
@@ -100,7 +100,7 @@ impl ZooKeeperOptions {
     }
 }
 
-async fn open(connector: Connector, hosts: Vec<String>, names: Names) -> Result<Nodes, StoreError> {
+async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<Records, StoreError> {
     // What the driver's thread has opened is shared with a fork, which has no such thread.
     static FIRST: OnceLock<Process> = OnceLock::new();
     if FIRST.get_or_init(Process::this).is_forked() {
@@ -109,11 +109,11 @@ async fn open(connector: Connector, hosts: Vec<String>, names: Names) -> Result<
              after the fork, or start the child as a program of its own",
         ));
     }
-    let sessions = match Sessions::new(connector, hosts.join(",")).await {
-        Ok(sessions) => sessions,
+    let connection = match Connection::new(connector, hosts.join(",")).await {
+        Ok(connection) => connection,
         Err(error) => return Err(unreachable(hosts).await.unwrap_or(error)),
     };
-    Nodes::new(sessions, names).await
+    Records::new(connection, codec).await
 }
 
 /// The driver says that it has reached nobody, and not why.

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use zookeeper_client::{AddWatchMode, EventType};
 
 use super::codec;
-use super::records::Nodes;
+use super::records::Records;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// Sends hints until the connection breaks, and returns the reason. The driver does not renew such a watch by itself.
-pub(super) async fn listen(nodes: Arc<Nodes>, hints: Broadcast) -> StoreError {
+pub(super) async fn listen(records: Arc<Records>, hints: Broadcast) -> StoreError {
     // It would keep the marks of a session that it shares.
-    let client = match nodes.sessions.apart().await {
+    let client = match records.connection.apart().await {
         Ok(client) => client,
         Err(error) => return error,
     };
-    let marks = nodes.names.marks();
+    let marks = records.codec.marks();
     let mut watch = match client.watch(&marks, AddWatchMode::PersistentRecursive).await {
         Ok(watch) => watch,
         Err(error) => return StoreError::refused(error),

@@ -22,7 +22,7 @@ const STAYS: Duration = Duration::from_secs(1);
 /// When the application was asked for user and password, and what it answered.
 type Answer = (Moment, Result<Credentials, String>);
 
-pub(crate) struct Clients {
+pub(crate) struct ClientCache {
     settings: ClientOptions,
     giver: Option<Giver>,
     made: Mutex<Option<Arc<Made>>>,
@@ -37,7 +37,7 @@ pub(crate) struct Made {
     at: Moment,
 }
 
-impl Clients {
+impl ClientCache {
     /// Makes none yet, unless the application has given its own.
     pub(crate) fn new(settings: ClientOptions, giver: Option<Giver>, client: Option<Client>) -> Self {
         let made = client.map(|client| Arc::new(Made { client, login: None, at: Moment::now() }));
@@ -156,7 +156,7 @@ mod tests {
                 Err::<Credentials, _>("the vault is sealed")
             }
         });
-        let clients = Clients::new(ClientOptions::default(), Some(giver), None);
+        let clients = ClientCache::new(ClientOptions::default(), Some(giver), None);
         let get = async || clients.get().await.is_err();
         assert_eq!(tokio::join!(get(), get(), get(), get()), (true, true, true, true));
         // The first had asked before the others came.
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_fork_forgets_a_client_that_a_thread_of_its_parent_had_locked() {
-        let mut clients = Clients::new(ClientOptions::default(), None, None);
+        let mut clients = ClientCache::new(ClientOptions::default(), None, None);
         std::mem::forget(clients.made.lock());
         let (done, is_done) = channel();
         std::thread::spawn(move || {

@@ -15,7 +15,7 @@ use mongodb::options::{Acknowledgment, CollectionOptions, ReadPreference, Select
 use mongodb::{Client, Collection};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use self::client::Clients;
+use self::client::ClientCache;
 use super::error;
 use crate::error::StoreError;
 use crate::rt::fork::Process;
@@ -36,7 +36,7 @@ const SHARED: usize = 8;
 const TRIES: u32 = 5;
 
 pub(super) struct Connection {
-    clients: Clients,
+    clients: ClientCache,
     database: String,
     collection: String,
     pending: Pending,
@@ -52,7 +52,7 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Connects nothing yet. A client of the application may be connected already.
-    pub(super) fn new(clients: Clients, database: String, collection: String) -> Self {
+    pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
         Self {
             // Requests that hang on a former primary must leave room for those to the new one, which has its own pool.
             all: Semaphore::new(

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// An open connection, and the file that it opened.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct Handle {
     pub(crate) sqlite: SqliteConnection,
     identity: Identity,
     /// Its log and the log's index, through which processes see each other's writes.
@@ -34,7 +34,7 @@ pub(crate) struct Connection {
     syncs: bool,
 }
 
-impl Connection {
+impl Handle {
     /// What outlives its holder, such as a used window, must outlive a power failure too. That ends all else, so other commits
     /// need not reach the disk.
     pub(crate) async fn set_syncs(&mut self, syncs: bool) -> Result<(), sqlx::Error> {
@@ -130,12 +130,11 @@ impl File {
     }
 
     /// Whether the path still leads to the file of `connection`, and its log is still beside it.
-    pub(crate) fn is_at_its_path(&self, connection: &Connection) -> bool {
+    pub(crate) fn is_at_its_path(&self, handle: &Handle) -> bool {
         let is = |path: &Path, identity| {
             std::fs::metadata(path).is_ok_and(|metadata| Identity::of(&metadata) == identity)
         };
-        is(&self.path, connection.identity)
-            && connection.beside.iter().all(|(path, identity)| is(path, *identity))
+        is(&self.path, handle.identity) && handle.beside.iter().all(|(path, identity)| is(path, *identity))
     }
 
     /// Runs `look` on the path, with its links followed. Fails if the path leads to another file afterwards.
@@ -154,7 +153,7 @@ impl File {
     }
 
     /// Checks the file, creates it if it is missing, and opens it.
-    pub(crate) async fn open(&self, patience: Duration) -> Result<Connection, Closed> {
+    pub(crate) async fn open(&self, patience: Duration) -> Result<Handle, Closed> {
         for _ in 0..TRIES {
             let before = self.look()?;
             match before.as_ref().map(Metadata::len) {
@@ -176,7 +175,7 @@ impl File {
                 && Identity::of(&before) == Identity::of(&after)
                 && let Some(beside) = self.beside()
             {
-                return Ok(Connection { sqlite, identity: Identity::of(&after), beside, syncs: false });
+                return Ok(Handle { sqlite, identity: Identity::of(&after), beside, syncs: false });
             }
         }
         Err(format!("{} is replaced or deleted again and again", self.path.display()).into())

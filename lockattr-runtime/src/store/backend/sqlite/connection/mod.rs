@@ -15,7 +15,7 @@ use std::time::Duration;
 use sqlx::Connection as _;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
-use self::file::{Connection, File};
+use self::file::{File, Handle};
 use super::records::{self, Here};
 use super::watch::{Refused, notifier};
 use crate::error::StoreError;
@@ -32,36 +32,36 @@ use crate::store::support::task::{Pending, unless_cancelled};
 const LEAST_QUEUE: Duration = Duration::from_secs(5);
 
 /// What the clones of a store share.
-pub(super) struct Shared {
+pub(super) struct Connection {
     pub(super) file: File,
     pub(super) clock: Clock,
     pub(super) boot: Box<str>,
     pub(super) patience: Duration,
     pub(super) process: Process,
-    pub(super) connection: Mutex<Option<Connection>>,
+    pub(super) handle: Mutex<Option<Handle>>,
     pub(super) pending: Pending,
     pub(super) turns: Semaphore,
     pub(super) refused: Refused,
     pub(super) listener: Listener,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shared").field("file", &self.file).finish_non_exhaustive()
     }
 }
 
-impl Drop for Shared {
+impl Drop for Connection {
     fn drop(&mut self) {
         if self.process.is_forked() {
             // The connection's thread stayed in the parent process. In this process its queue may be locked
             // for ever.
-            std::mem::forget(self.connection.get_mut().take());
+            std::mem::forget(self.handle.get_mut().take());
         }
     }
 }
 
-impl Shared {
+impl Connection {
     /// Runs `rule` on the records of `keys` in one transaction. `outlasts`: what it writes has to outlast its holder.
     pub(super) async fn step<T, N: IntoIterator<Item = News>>(
         &self,
@@ -69,13 +69,13 @@ impl Shared {
         outlasts: bool,
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
-        let (mut slot, mut connection) = self.connection().await?;
-        connection.set_syncs(outlasts).await.map_err(records::nothing_done)?;
-        let rows = match records::begin(&mut connection.sqlite, keys).await {
+        let (mut slot, mut handle) = self.handle().await?;
+        handle.set_syncs(outlasts).await.map_err(records::nothing_done)?;
+        let rows = match records::begin(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
                 if records::is_busy(&error) {
-                    *slot = Some(connection);
+                    *slot = Some(handle);
                 }
                 return Err(records::nothing_done(error));
             }
@@ -93,14 +93,14 @@ impl Shared {
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
         let changes: Vec<_> = changes.map(|(change, _)| change).collect();
         if done.is_err() || changes.is_empty() {
-            records::rollback(&mut connection.sqlite).await?;
+            records::rollback(&mut handle.sqlite).await?;
         } else {
-            records::save(&mut connection.sqlite, &changes, &here).await?;
+            records::save(&mut handle.sqlite, &changes, &here).await?;
             if let Ok((_, true)) = done {
-                notifier::ring(connection.index());
+                notifier::ring(handle.index());
             }
         }
-        self.put_back(&mut slot, connection)?;
+        self.put_back(&mut slot, handle)?;
         done.map(|(answer, _)| answer)
     }
 
@@ -108,15 +108,15 @@ impl Shared {
     ///
     /// Opens no file: a store that only listens must not create a deleted one again.
     pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
-        let mut slot = self.in_time(self.connection.lock()).await?;
-        let Some(mut connection) = slot.take_if(|connection| self.file.is_at_its_path(connection)) else {
+        let mut slot = self.in_time(self.handle.lock()).await?;
+        let Some(mut handle) = slot.take_if(|handle| self.file.is_at_its_path(handle)) else {
             return Err(StoreError::refused("no connection to the file is open"));
         };
         let mut free = Vec::new();
         for (key, permit) in keys {
-            let mut is_free = records::is_released(&mut connection.sqlite, &key).await?;
+            let mut is_free = records::is_released(&mut handle.sqlite, &key).await?;
             if permit && !is_free {
-                let row = records::look(&mut connection.sqlite, &key).await?;
+                let row = records::look(&mut handle.sqlite, &key).await?;
                 let here = self.here();
                 let entries = row.into_entries(&here)?;
                 is_free = entries.values().any(|entry| group::has_place(entry, here.at.now));
@@ -125,17 +125,15 @@ impl Shared {
                 free.push(key);
             }
         }
-        self.put_back(&mut slot, connection)?;
+        self.put_back(&mut slot, handle)?;
         Ok(free)
     }
 
     /// Takes the connection out of its slot. A caller that does not put it back closes it.
-    pub(super) async fn connection(
-        &self,
-    ) -> Result<(MutexGuard<'_, Option<Connection>>, Connection), StoreError> {
-        let mut slot = self.in_time(self.connection.lock()).await?;
-        let connection = match slot.take() {
-            Some(connection) if self.file.is_at_its_path(&connection) => connection,
+    pub(super) async fn handle(&self) -> Result<(MutexGuard<'_, Option<Handle>>, Handle), StoreError> {
+        let mut slot = self.in_time(self.handle.lock()).await?;
+        let handle = match slot.take() {
+            Some(handle) if self.file.is_at_its_path(&handle) => handle,
             old => {
                 if let Some(old) = old {
                     // Waits for the end: until then SQLite would share what it knows of the old log with a new
@@ -145,7 +143,7 @@ impl Shared {
                 self.file.open(self.patience).await?
             }
         };
-        Ok((slot, connection))
+        Ok((slot, handle))
     }
 
     /// Waits for the earlier requests of this process.
@@ -161,15 +159,11 @@ impl Shared {
 
     /// Puts the connection back. Fails if the file has lost its path, because then nobody sees what was done
     /// on it.
-    pub(super) fn put_back(
-        &self,
-        slot: &mut Option<Connection>,
-        connection: Connection,
-    ) -> Result<(), StoreError> {
-        if !self.file.is_at_its_path(&connection) {
+    pub(super) fn put_back(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
+        if !self.file.is_at_its_path(&handle) {
             return Err(StoreError::unknown("the database file was replaced or deleted in the meantime"));
         }
-        *slot = Some(connection);
+        *slot = Some(handle);
         Ok(())
     }
 
@@ -197,8 +191,8 @@ mod tests {
             if keep.is_some() {
                 store.release(lease, keep).await.expect("it answers");
             }
-            let (_slot, mut connection) = store.0.connection().await.expect("it is open");
-            assert_eq!(pragma(&mut connection.sqlite, "pragma synchronous").await.ok(), Some(expected));
+            let (_slot, mut handle) = store.0.handle().await.expect("it is open");
+            assert_eq!(pragma(&mut handle.sqlite, "pragma synchronous").await.ok(), Some(expected));
         }
         drop(store);
         for end in ["", "-wal", "-shm"] {

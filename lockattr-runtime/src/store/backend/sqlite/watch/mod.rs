@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use self::notifier::Ear;
-use super::Shared;
+use self::notifier::Notifier;
+use super::Connection;
 use crate::error::StoreError;
 use crate::lease::{Lease, Mode};
 use crate::rt::sync::Mutex;
@@ -83,26 +83,26 @@ impl Refused {
 }
 
 /// Sends hints until that fails, and returns the reason.
-pub(super) async fn listen(shared: Arc<Shared>, hints: Broadcast) -> StoreError {
-    let mut ear = loop {
-        match shared.file.index() {
-            Some(index) => break Ear::new(index),
+pub(super) async fn listen(connection: Arc<Connection>, hints: Broadcast) -> StoreError {
+    let mut notifier = loop {
+        match connection.file.index() {
+            Some(index) => break Notifier::new(index),
             None => sleep(LOOK_FOR_FILE).await,
         }
     };
     // Keys may have been released before it listened.
     hints.miss();
     loop {
-        let has_rung = timeout(LOOK, ear.rung()).await.is_ok();
-        if !ear.is_at_its_path() {
+        let has_rung = timeout(LOOK, notifier.rung()).await.is_ok();
+        if !notifier.is_at_its_path() {
             return StoreError::refused("the database file was replaced or deleted");
         }
-        let refused = shared.refused.all();
+        let refused = connection.refused.all();
         if !has_rung || refused.is_empty() {
             continue;
         }
         let began = Instant::now();
-        let free = match shared.free_among(refused).await {
+        let free = match connection.free_among(refused).await {
             Ok(free) => free,
             Err(error) => return error,
         };
@@ -110,7 +110,7 @@ pub(super) async fn listen(shared: Arc<Shared>, hints: Broadcast) -> StoreError 
             sleep(PAUSE.max(began.elapsed() * 4)).await;
         }
         for key in free {
-            shared.refused.forget(&key);
+            connection.refused.forget(&key);
             hints.send(&key);
         }
     }

@@ -29,7 +29,7 @@ pub(crate) fn ring(_: &Path) {}
 
 /// Hears every ring since it was created.
 #[derive(Debug)]
-pub(crate) struct Ear {
+pub(crate) struct Notifier {
     file: PathBuf,
     identity: Identity,
     touched: Option<SystemTime>,
@@ -44,7 +44,7 @@ struct Kernel {
     watch: i32,
 }
 
-impl Ear {
+impl Notifier {
     pub(crate) fn new((file, identity): (PathBuf, Identity)) -> Self {
         Self {
             touched: touched(&file),
@@ -128,27 +128,27 @@ fn watch(inotify: impl std::os::fd::AsFd, file: &Path) -> Option<i32> {
 mod tests {
     use super::*;
 
-    /// Tests both ways: `ear` is told by the kernel, and `other` checks the file's time.
+    /// Tests both ways: `notifier` is told by the kernel, and `other` checks the file's time.
     #[tokio::test]
     async fn a_ring_is_heard_once_and_a_deleted_file_is_noticed() {
         let path = std::env::temp_dir().join(format!("lockattr-bell-{}", std::process::id()));
         std::fs::write(&path, "").unwrap();
         let identity = || Identity::of(&std::fs::metadata(&path).unwrap());
-        let (mut ear, mut other) =
-            (Ear::new((path.clone(), identity())), Ear::new((path.clone(), identity())));
+        let (mut notifier, mut other) =
+            (Notifier::new((path.clone(), identity())), Notifier::new((path.clone(), identity())));
         for _ in 0..3 {
             // A file's time advances in steps of a few milliseconds.
             tokio::time::sleep(LOOK).await;
             ring(&path);
             ring(&path);
-            ear.rung().await;
+            notifier.rung().await;
             other.looked().await;
         }
-        let again = tokio::time::timeout(LOOK * 5, async { tokio::join!(ear.rung(), other.looked()) });
-        assert!(again.await.is_err() && ear.is_at_its_path());
+        let again = tokio::time::timeout(LOOK * 5, async { tokio::join!(notifier.rung(), other.looked()) });
+        assert!(again.await.is_err() && notifier.is_at_its_path());
         std::fs::remove_file(&path).unwrap();
-        ear.rung().await;
+        notifier.rung().await;
         other.looked().await;
-        assert!(!ear.is_at_its_path());
+        assert!(!notifier.is_at_its_path());
     }
 }

@@ -43,7 +43,7 @@ const KNOWN: usize = 64;
 /// all. If that exceeds `jute.maxbuffer`, 1 MB by default, the servers fail and cannot restart (ZOOKEEPER-4306).
 const MAX_PATH_BYTES: usize = 400_000;
 
-pub(super) struct Sessions {
+pub(super) struct Connection {
     connector: Connector,
     hosts: String,
     /// The server's limits.
@@ -113,22 +113,22 @@ async fn prune(open: Weak<Mutex<Open>>, interval: Duration) {
     }
 }
 
-impl Sessions {
+impl Connection {
     /// Asks the server for its limits.
     pub(super) async fn new(connector: Connector, hosts: String) -> Result<Self, StoreError> {
         let open = Arc::default();
-        let mut sessions = Self { connector, hosts, shortest: USUAL, longest: USUAL, open };
-        let first = sessions.connect(USUAL, true).await?;
-        sessions.shortest = first.session_timeout();
-        sessions.know(&first);
-        let first = Monitored::start(first, sessions.longest_pause());
+        let mut connection = Self { connector, hosts, shortest: USUAL, longest: USUAL, open };
+        let first = connection.connect(USUAL, true).await?;
+        connection.shortest = first.session_timeout();
+        connection.know(&first);
+        let first = Monitored::start(first, connection.longest_pause());
         // It is closed at once.
-        sessions.longest = sessions.connect(ENDLESS, false).await?.session_timeout();
+        connection.longest = connection.connect(ENDLESS, false).await?.session_timeout();
         let used = Moment::now();
         let client = Arc::new(OnceCell::new_with(Some(first)));
-        sessions.open().sessions.push(Session { lasts: sessions.shortest, client, used, path_bytes: 0 });
-        tokio::spawn(prune(Arc::downgrade(&sessions.open), sessions.longest_pause()));
-        Ok(sessions)
+        connection.open().sessions.push(Session { lasts: connection.shortest, client, used, path_bytes: 0 });
+        tokio::spawn(prune(Arc::downgrade(&connection.open), connection.longest_pause()));
+        Ok(connection)
     }
 
     /// By how much a session is longer than its leases. The leader hears of a request to another member half a tick later, and

@@ -82,33 +82,33 @@ fn marker(span: Duration) -> Marker {
     Marker { span, path_bytes: 40, session: None }
 }
 
-async fn sessions(member: &Member) -> Sessions {
-    Sessions::new(Client::connector(), member.address.clone()).await.unwrap()
+async fn connection(member: &Member) -> Connection {
+    Connection::new(Client::connector(), member.address.clone()).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_session_in_use_is_known_however_many_begin_after_it() {
     let member = Member::start();
-    let sessions = sessions(&member).await;
-    let session = async || sessions.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
+    let connection = connection(&member).await;
+    let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let used = session().await;
     for _ in 0..KNOWN / 2 {
-        sessions.begin(MINUTE).await.unwrap();
+        connection.begin(MINUTE).await.unwrap();
     }
     assert_eq!(session().await, used);
     for _ in 0..KNOWN / 2 {
-        sessions.begin(MINUTE).await.unwrap();
+        connection.begin(MINUTE).await.unwrap();
     }
-    assert!(sessions.has(used));
+    assert!(connection.has(used));
 }
 
 #[tokio::test]
 async fn a_member_that_allows_only_shorter_sessions_gets_no_marks() {
     let member = Member::start();
-    let sessions = sessions(&member).await;
+    let connection = connection(&member).await;
     member.longest.store(SHORTEST * 2, Ordering::Relaxed);
-    assert!(sessions.client(Some(marker(MINUTE / 2))).await.is_ok());
-    let error = sessions.client(Some(marker(MINUTE * 3))).await.unwrap_err();
+    assert!(connection.client(Some(marker(MINUTE / 2))).await.is_ok());
+    let error = connection.client(Some(marker(MINUTE * 3))).await.unwrap_err();
     let why = error.source().unwrap().to_string();
     assert!(why.contains("`maxSessionTimeout`") && !error.is_unknown(), "{why}");
 }
@@ -116,23 +116,23 @@ async fn a_member_that_allows_only_shorter_sessions_gets_no_marks() {
 #[tokio::test]
 async fn sessions_from_before_a_pause_of_the_process_get_no_more_marks() {
     let member = Member::start();
-    let sessions = sessions(&member).await;
-    let session = async || sessions.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
+    let connection = connection(&member).await;
+    let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let before = session().await;
-    assert!(session().await == before && sessions.has(before));
-    let resumed = Moment::now() + sessions.margin();
-    sessions.open().sessions.retain(|session| !session.is_over(resumed));
+    assert!(session().await == before && connection.has(before));
+    let resumed = Moment::now() + connection.margin();
+    connection.open().sessions.retain(|session| !session.is_over(resumed));
     assert_ne!(session().await, before);
-    assert!(sessions.has(before), "nobody else removes the marks that it has");
+    assert!(connection.has(before), "nobody else removes the marks that it has");
 }
 
 #[tokio::test]
 async fn only_new_markers_fill_a_session() {
     let member = Member::start();
-    let sessions = sessions(&member).await;
+    let connection = connection(&member).await;
     let write = async |session| {
         let marker = Marker { span: MINUTE, path_bytes: MAX_PATH_BYTES / 2, session };
-        sessions.client(Some(marker)).await.unwrap().session_id().0
+        connection.client(Some(marker)).await.unwrap().session_id().0
     };
     let first = write(None).await;
     assert_eq!([write(Some(first)).await, write(Some(first)).await, write(None).await], [first; 3]);
@@ -142,26 +142,26 @@ async fn only_new_markers_fill_a_session() {
 #[tokio::test]
 async fn a_session_that_finds_no_member_again_is_replaced() {
     let member = Member::start();
-    let sessions = sessions(&member).await;
+    let connection = connection(&member).await;
     for span in [None, Some(marker(MINUTE))] {
-        let before = sessions.client(span).await.unwrap();
+        let before = connection.client(span).await.unwrap();
         let mut states = before.state_watcher();
         member.hang_up();
         assert_eq!(states.changed().await, SessionState::Disconnected);
-        assert_ne!(sessions.client(span).await.unwrap().session_id(), before.session_id());
+        assert_ne!(connection.client(span).await.unwrap().session_id(), before.session_id());
     }
 }
 
 #[tokio::test]
 async fn leases_of_all_lengths_share_a_dozen_sessions() {
     let member = Member::start();
-    let sessions = sessions(&member).await;
-    let TtlRange { min, max } = sessions.ttl_range();
+    let connection = connection(&member).await;
+    let TtlRange { min, max } = connection.ttl_range();
     let mut lengths = BTreeSet::new();
     for seconds in min.as_secs()..=max.as_secs() {
         let span = Duration::from_secs(seconds);
-        let lasts = sessions.length(span);
-        assert!(lasts >= span + sessions.margin(), "{span:?}: {lasts:?}");
+        let lasts = connection.length(span);
+        assert!(lasts >= span + connection.margin(), "{span:?}: {lasts:?}");
         lengths.insert(lasts);
     }
     assert!(lengths.len() <= 12, "{lengths:?}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::{Node, Nodes};
+use super::{Node, Records};
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const TRIES: u32 = 120;
 
 #[derive(Default)]
-pub(crate) struct Marks {
+pub(crate) struct Markers {
     ends: Mutex<Ends>,
     sooner: Notify,
 }
@@ -39,14 +39,14 @@ struct End {
     tries: u32,
 }
 
-impl Marks {
+impl Markers {
     fn ends(&self) -> MutexGuard<'_, Ends> {
         // Each use leaves the map consistent, so a panic elsewhere does not damage it.
         self.ends.lock()
     }
 
     /// After a write that gave the key a mark for `span`, or left it without one.
-    pub(crate) fn note(&self, nodes: &Arc<Nodes>, key: &str, written: Node, span: Option<Duration>) {
+    pub(crate) fn note(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
         let mut ends = self.ends();
         // The answers to two writes may be looked at in the wrong order.
         if ends.of.get(key).is_some_and(|end| end.last.made == written.made && end.last.is_after(written)) {
@@ -54,26 +54,26 @@ impl Marks {
         }
         match span {
             Some(span) => {
-                self.set(ends, nodes, key, End { at: Moment::now() + span, last: written, tries: 0 });
+                self.set(ends, records, key, End { at: Moment::now() + span, last: written, tries: 0 });
             }
             None => drop(ends.of.remove(key)),
         }
     }
 
     /// After a write that may have been done.
-    pub(crate) fn doubt(&self, nodes: &Arc<Nodes>, key: &str, written: Node, span: Option<Duration>) {
+    pub(crate) fn doubt(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
         let ends = self.ends();
         let before = ends.of.get(key).map(|end| end.at);
         let Some(at) = span.map(|span| Moment::now() + span).max(before) else { return };
-        self.set(ends, nodes, key, End { at, last: written, tries: 0 });
+        self.set(ends, records, key, End { at, last: written, tries: 0 });
     }
 
-    fn set(&self, mut ends: MutexGuard<'_, Ends>, nodes: &Arc<Nodes>, key: &str, end: End) {
+    fn set(&self, mut ends: MutexGuard<'_, Ends>, records: &Arc<Records>, key: &str, end: End) {
         ends.of.insert(key.to_owned(), end);
         match ends.next {
             None => {
                 ends.next = Some(end.at);
-                tokio::spawn(look_after(Arc::clone(nodes)));
+                tokio::spawn(look_after(Arc::clone(records)));
             }
             Some(next) if end.at < next => {
                 ends.next = Some(end.at);
@@ -95,16 +95,16 @@ impl Marks {
     }
 }
 
-async fn look_after(nodes: Arc<Nodes>) {
-    while let Some(over) = nodes.marks.over(Moment::now()) {
+async fn look_after(records: Arc<Records>) {
+    while let Some(over) = records.markers.over(Moment::now()) {
         match over {
-            Err(wait) => drop(timeout(wait, nodes.marks.sooner.notified()).await),
+            Err(wait) => drop(timeout(wait, records.markers.sooner.notified()).await),
             Ok(over) => {
                 for (key, end) in over {
-                    let is_settled = matches!(nodes.unmark(&key, end.last).await, Ok(true));
+                    let is_settled = matches!(records.unmark(&key, end.last).await, Ok(true));
                     if !is_settled && end.tries < TRIES {
                         let again = End { at: Moment::now() + PAUSE, tries: end.tries + 1, ..end };
-                        nodes.marks.ends().of.entry(key).or_insert(again);
+                        records.markers.ends().of.entry(key).or_insert(again);
                     }
                 }
             }

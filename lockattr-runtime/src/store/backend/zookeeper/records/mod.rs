@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use zookeeper_client::{Acls, Client, CreateMode, Error, MultiWriteResult, MultiWriter, Stat};
 
-use self::markers::Marks;
+use self::markers::Markers;
 use self::scan::Rest;
-use super::codec::Names;
-use super::connection::{Marker, Sessions};
+use super::codec::Codec;
+use super::connection::{Connection, Marker};
 use super::error::{Conflict, conflict, of};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
@@ -65,10 +65,10 @@ pub(super) struct Write {
     pub(super) frees: bool,
 }
 
-pub(super) struct Nodes {
-    pub(super) sessions: Sessions,
-    pub(super) names: Names,
-    pub(super) marks: Marks,
+pub(super) struct Records {
+    pub(super) connection: Connection,
+    pub(super) codec: Codec,
+    pub(super) markers: Markers,
     pub(super) rests: Mutex<Vec<Rest>>,
     /// Whose the nodes are.
     acls: Acls<'static>,
@@ -81,10 +81,10 @@ pub(super) fn cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     if revision.mark == Some(NO_SESSION) { cell } else { cell.marked(revision.mark.is_some()) }
 }
 
-impl Nodes {
+impl Records {
     /// Makes the nodes for records and marks if they are missing, and checks that this user may write below them.
-    pub(super) async fn new(sessions: Sessions, names: Names) -> Result<Self, StoreError> {
-        let marks = names.marks();
+    pub(super) async fn new(connection: Connection, codec: Codec) -> Result<Self, StoreError> {
+        let marks = codec.marks();
         let make = |client: Client| {
             let marks = marks.clone();
             async move {
@@ -96,12 +96,12 @@ impl Nodes {
                 }
             }
         };
-        let acls = sessions.read(make).await?;
-        let nodes = Self { sessions, names, acls, marks: Marks::default(), rests: Mutex::default() };
-        nodes.make(nodes.names.marks()).await?;
-        nodes.make(nodes.names.records()).await?;
+        let acls = connection.read(make).await?;
+        let records = Self { connection, codec, acls, markers: Markers::default(), rests: Mutex::default() };
+        records.make(records.codec.marks()).await?;
+        records.make(records.codec.records()).await?;
         let never = |client: Client| {
-            let paths = [nodes.names.marks(), nodes.names.records()];
+            let paths = [records.codec.marks(), records.codec.records()];
             async move {
                 let mut changes = client.new_multi_writer();
                 for path in &paths {
@@ -120,12 +120,12 @@ impl Nodes {
                 }
             }
         };
-        nodes.sessions.read(never).await?;
-        Ok(nodes)
+        records.connection.read(never).await?;
+        Ok(records)
     }
 
     pub(super) async fn read(&self, key: &str) -> Result<(Vec<u8>, Revision), StoreError> {
-        let paths = [self.names.directory(key), self.names.record(key), self.names.mark(key)];
+        let paths = [self.codec.directory(key), self.codec.record(key), self.codec.mark(key)];
         let ask = |client: Client| {
             let [directory, record, mark] = paths.clone();
             async move {
@@ -140,7 +140,7 @@ impl Nodes {
                 Ok((bytes.unwrap_or_default(), Revision { removals, record, mark }))
             }
         };
-        self.sessions.read(ask).await
+        self.connection.read(ask).await
     }
 
     /// `None` if the key has been written since it was `seen`.
@@ -156,19 +156,19 @@ impl Nodes {
             ));
         }
         // Nobody holds a key for longer than a session can last. This is the end of a minimum hold.
-        let is_long = write.mark.is_some_and(|span| span > self.sessions.ttl_range().max);
+        let is_long = write.mark.is_some_and(|span| span > self.connection.ttl_range().max);
         let span = write.mark.filter(|_| !is_long);
         let marker =
-            span.map(|span| Marker { span, path_bytes: self.names.mark(key).len(), session: seen.mark });
-        let client = self.sessions.client(marker).await?;
+            span.map(|span| Marker { span, path_bytes: self.codec.mark(key).len(), session: seen.mark });
+        let client = self.connection.client(marker).await?;
         let mark = write.mark.map(|_| if is_long { NO_SESSION } else { client.session_id().0 });
         for _ in 0..ROUNDS {
             let mut changes = self.changes(&client, key, &seen, write, mark).map_err(|error| of(&error))?;
-            let answer = match self.sessions.answer(changes.commit()).await {
+            let answer = match self.connection.answer(changes.commit()).await {
                 Ok(Ok(done)) => {
                     let is_removal = write.bytes.is_empty();
                     let record = done.iter().rev().find_map(written).filter(|_| !is_removal);
-                    self.marks.note(self, key, record.unwrap_or_default(), span);
+                    self.markers.note(self, key, record.unwrap_or_default(), span);
                     let removals = seen.removals.wrapping_add(i32::from(is_removal));
                     return Ok(Some(Revision { removals, record, mark }));
                 }
@@ -184,15 +184,15 @@ impl Nodes {
                     seen = now;
                 }
                 Ok(Conflict::Missing) => {
-                    self.make(self.names.directory(key)).await?;
-                    self.make(self.names.marks()).await?;
+                    self.make(self.codec.directory(key)).await?;
+                    self.make(self.codec.marks()).await?;
                     return Ok(None);
                 }
                 Ok(Conflict::Overtaken) => return Ok(None),
                 Err(error) => {
                     if error.is_unknown() {
                         let Node { made, version } = seen.record.unwrap_or_default();
-                        self.marks.doubt(self, key, Node { made, version: version.wrapping_add(1) }, span);
+                        self.markers.doubt(self, key, Node { made, version: version.wrapping_add(1) }, span);
                     }
                     return Err(error);
                 }
@@ -211,7 +211,7 @@ impl Nodes {
         mark: Option<i64>,
     ) -> Result<MultiWriter<'a>, Error> {
         let (directory, record, path) =
-            (self.names.directory(key), self.names.record(key), self.names.mark(key));
+            (self.codec.directory(key), self.codec.record(key), self.codec.mark(key));
         let mut changes = client.new_multi_writer();
         if write.bytes.is_empty() {
             changes.add_set_data(&directory, b"", Some(seen.removals))?;
@@ -253,25 +253,25 @@ impl Nodes {
             let (path, options) = (path.clone(), options.clone());
             async move { client.mkdir(&path, &options).await }
         };
-        self.sessions.read(make).await
+        self.connection.read(make).await
     }
 
     /// Removes the mark of a key if it lives by a session of this store, and the record was not written after `last`.
     /// Returns whether that is settled.
     pub(super) async fn unmark(&self, key: &str, last: Node) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
-        let is_ours = seen.mark.is_some_and(|session| self.sessions.has(session));
+        let is_ours = seen.mark.is_some_and(|session| self.connection.has(session));
         let Some(record) = seen.record.filter(|record| is_ours && !record.is_after(last)) else {
             return Ok(true);
         };
-        let client = self.sessions.client(None).await?;
+        let client = self.connection.client(None).await?;
         let mut changes = client.new_multi_writer();
         changes
-            .add_check_version(&self.names.directory(key), seen.removals)
-            .and_then(|()| changes.add_check_version(&self.names.record(key), record.version))
-            .and_then(|()| changes.add_delete(&self.names.mark(key), None))
+            .add_check_version(&self.codec.directory(key), seen.removals)
+            .and_then(|()| changes.add_check_version(&self.codec.record(key), record.version))
+            .and_then(|()| changes.add_delete(&self.codec.mark(key), None))
             .map_err(|error| of(&error))?;
-        match self.sessions.answer(changes.commit()).await? {
+        match self.connection.answer(changes.commit()).await? {
             Ok(_) => Ok(true),
             Err(error) => Ok(conflict(error)? != Conflict::Directory),
         }

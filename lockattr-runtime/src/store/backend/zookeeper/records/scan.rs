@@ -7,7 +7,7 @@ use std::vec::IntoIter;
 use tokio::time::{Instant, sleep};
 use zookeeper_client::{Client, Error};
 
-use super::{Nodes, Revision, cell, found};
+use super::{Records, Revision, cell, found};
 use crate::error::StoreError;
 use crate::store::adapter::cells::Cell;
 use crate::store::backend::zookeeper::codec;
@@ -27,7 +27,7 @@ pub(crate) struct Rest {
     since: Instant,
 }
 
-impl Nodes {
+impl Records {
     fn rests(&self) -> MutexGuard<'_, Vec<Rest>> {
         // Each use leaves the list consistent, so a panic elsewhere does not damage it.
         self.rests.lock()
@@ -42,11 +42,11 @@ impl Nodes {
     /// Keeps a rest for a while. Nobody may want the next page.
     fn keep(self: &Arc<Self>, rest: Rest) {
         self.rests().push(rest);
-        let nodes = Arc::downgrade(self);
+        let records = Arc::downgrade(self);
         tokio::spawn(async move {
             sleep(FRESH).await;
-            if let Some(nodes) = nodes.upgrade() {
-                nodes.rests().retain(|rest| rest.since.elapsed() < FRESH);
+            if let Some(records) = records.upgrade() {
+                records.rests().retain(|rest| rest.since.elapsed() < FRESH);
             }
         });
     }
@@ -71,10 +71,10 @@ impl Nodes {
         while page.len() < limit && keys.len() > 0 {
             let some: Arc<[_]> = keys.by_ref().take(limit - page.len()).collect();
             let ask = |client: Client| {
-                let (nodes, some) = (Arc::clone(self), Arc::clone(&some));
-                async move { nodes.cells(&client, &some).await }
+                let (records, some) = (Arc::clone(self), Arc::clone(&some));
+                async move { records.cells(&client, &some).await }
             };
-            page.extend(self.sessions.read(ask).await?);
+            page.extend(self.connection.read(ask).await?);
         }
         if let Some((last, _)) = page.last() {
             self.keep(Rest { prefix: prefix.to_owned(), after: last.clone(), keys, since: Instant::now() });
@@ -84,7 +84,7 @@ impl Nodes {
 
     /// The keys that have a record, each with the number of removals from its directory.
     async fn keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
-        let records = self.names.records();
+        let records = self.codec.records();
         let ask = |client: Client| {
             let records = records.clone();
             async move {
@@ -108,7 +108,7 @@ impl Nodes {
                 Ok(keys)
             }
         };
-        self.sessions.read(ask).await
+        self.connection.read(ask).await
     }
 
     async fn cells(
@@ -117,7 +117,7 @@ impl Nodes {
         keys: &[(String, i32)],
     ) -> Result<Vec<(String, Cell<Revision>)>, Error> {
         let asked = keys.iter().map(|(key, _)| {
-            (client.get_data(&self.names.record(key)), client.check_stat(&self.names.mark(key)))
+            (client.get_data(&self.codec.record(key)), client.check_stat(&self.codec.mark(key)))
         });
         let mut cells = Vec::new();
         for ((key, removals), (record, mark)) in keys.iter().zip(asked.collect::<Vec<_>>()) {

@@ -16,7 +16,7 @@ use crate::time::Moment;
 /// after four, and say nothing: the next request would wait in vain for its answer.
 const LONGEST_IDLE: Duration = Duration::from_secs(120);
 
-pub(crate) struct Open<C>(Arc<Mutex<State<C>>>);
+pub(crate) struct IdleList<C>(Arc<Mutex<State<C>>>);
 
 struct State<C> {
     /// Each with the time of its last use, the latest at the end.
@@ -31,7 +31,7 @@ type Waiting<C> = VecDeque<oneshot::Sender<InUse<C>>>;
 
 /// A connection that a request uses. Dropping this closes the connection.
 pub(crate) struct InUse<C> {
-    open: Open<C>,
+    list: IdleList<C>,
     connection: Option<C>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum NotOpen {
     Closed,
 }
 
-impl<C> Open<C> {
+impl<C> IdleList<C> {
     /// An idle connection, if there is one.
     pub(crate) fn idle(&self) -> Option<InUse<C>> {
         let (old, connection) = {
@@ -95,7 +95,7 @@ impl<C> Open<C> {
     }
 
     fn using(&self, connection: C) -> InUse<C> {
-        InUse { open: self.clone(), connection: Some(connection) }
+        InUse { list: self.clone(), connection: Some(connection) }
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
@@ -121,9 +121,9 @@ impl<C> State<C> {
 impl<C> InUse<C> {
     /// Gives the connection to the next request that waits, or leaves it idle.
     pub(crate) fn give_back(mut self) {
-        let open = self.open.clone();
+        let list = self.list.clone();
         loop {
-            let mut state = open.state();
+            let mut state = list.state();
             let Some(next) = state.next() else {
                 state.in_use -= 1;
                 state.idle.extend(self.connection.take().map(|connection| (connection, Moment::now())));
@@ -155,7 +155,7 @@ impl<C> Drop for InUse<C> {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take() else { return };
         drop(connection);
-        let mut state = self.open.state();
+        let mut state = self.list.state();
         state.in_use -= 1;
         // One request can try to connect in its place. If no connection is left in use, nobody can wait for one.
         let most = if state.in_use == 0 { usize::MAX } else { 1 };
@@ -165,13 +165,13 @@ impl<C> Drop for InUse<C> {
     }
 }
 
-impl<C> Clone for Open<C> {
+impl<C> Clone for IdleList<C> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<C> Default for Open<C> {
+impl<C> Default for IdleList<C> {
     fn default() -> Self {
         let (urgent, others) = (VecDeque::new(), VecDeque::new());
         Self(Arc::new(Mutex::new(State { idle: Vec::new(), in_use: 0, urgent, others })))
@@ -194,47 +194,47 @@ mod tests {
 
     #[test]
     fn a_connection_goes_to_the_most_urgent_request_that_still_waits() {
-        let open = Open::default();
-        assert!(open.idle().is_none());
-        let first = open.add(7);
-        let (mut other, mut urgent) = (pin!(open.next(false)), pin!(open.next(true)));
+        let list = IdleList::default();
+        assert!(list.idle().is_none());
+        let first = list.add(7);
+        let (mut other, mut urgent) = (pin!(list.next(false)), pin!(list.next(true)));
         assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
         {
-            let mut gone = Box::pin(open.next(true));
+            let mut gone = Box::pin(list.next(true));
             assert!(poll(gone.as_mut()).is_none());
         }
         first.give_back();
-        assert!(open.idle().is_none() && poll(other.as_mut()).is_none());
+        assert!(list.idle().is_none() && poll(other.as_mut()).is_none());
         let Some(Ok(given)) = poll(urgent.as_mut()) else { panic!("it is its turn") };
         assert_eq!(*given, 7);
         given.give_back();
         let Some(Ok(given)) = poll(other.as_mut()) else { panic!("it is its turn") };
         given.give_back();
-        assert_eq!(open.idle().as_deref(), Some(&7));
+        assert_eq!(list.idle().as_deref(), Some(&7));
     }
 
     #[test]
     fn a_connection_that_was_idle_for_long_is_closed() {
-        let open = Open::default();
-        let (old, new) = (open.add(1), open.add(2));
+        let list = IdleList::default();
+        let (old, new) = (list.add(1), list.add(2));
         old.give_back();
         new.give_back();
         let age = |by: Duration| {
-            let used = &mut open.state().idle[0].1;
+            let used = &mut list.state().idle[0].1;
             *used = *used - by;
         };
         age(LONGEST_IDLE / 2);
-        assert_eq!((open.idle().as_deref(), open.state().idle.len()), (Some(&2), 1));
+        assert_eq!((list.idle().as_deref(), list.state().idle.len()), (Some(&2), 1));
         age(LONGEST_IDLE / 2);
-        assert!(open.idle().is_none() && open.state().idle.is_empty());
+        assert!(list.idle().is_none() && list.state().idle.is_empty());
     }
 
     #[test]
     fn a_request_waits_only_while_a_connection_is_in_use() {
-        let open = Open::default();
-        assert_eq!(poll(pin!(open.next(true))).and_then(Result::err), Some(NotOpen::None));
-        let (one, two) = (open.add(1), open.add(2));
-        let mut waiting = [Box::pin(open.next(true)), Box::pin(open.next(true)), Box::pin(open.next(false))];
+        let list = IdleList::default();
+        assert_eq!(poll(pin!(list.next(true))).and_then(Result::err), Some(NotOpen::None));
+        let (one, two) = (list.add(1), list.add(2));
+        let mut waiting = [Box::pin(list.next(true)), Box::pin(list.next(true)), Box::pin(list.next(false))];
         assert!(waiting.iter_mut().all(|waiting| poll(waiting.as_mut()).is_none()));
         drop(one);
         let told = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
@@ -243,6 +243,6 @@ mod tests {
         for waiting in &mut waiting[1..] {
             assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(NotOpen::Closed));
         }
-        assert_eq!(poll(pin!(open.next(true))).and_then(Result::err), Some(NotOpen::None));
+        assert_eq!(poll(pin!(list.next(true))).and_then(Result::err), Some(NotOpen::None));
     }
 }

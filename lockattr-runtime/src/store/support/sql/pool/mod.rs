@@ -16,7 +16,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Database, Executor};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::idle::{InUse, NotOpen, Open};
+use self::idle::{IdleList, InUse, NotOpen};
 use super::commits::Commits;
 use super::login::{Login, Options};
 use crate::error::StoreError;
@@ -75,7 +75,7 @@ pub(crate) enum Failed {
 
 pub(crate) struct Pool<DB: Server> {
     login: Login<DB>,
-    open: Open<DB::Connection>,
+    idle_list: IdleList<DB::Connection>,
     all: Semaphore,
     shared: Semaphore,
     ending: Semaphore,
@@ -95,7 +95,7 @@ where
     pub(crate) fn new(login: Login<DB>) -> Self {
         Self {
             login,
-            open: Open::default(),
+            idle_list: IdleList::default(),
             all: Semaphore::new(MOST),
             shared: Semaphore::new(SHARED),
             ending: Semaphore::new(SHARED),
@@ -160,7 +160,7 @@ where
         }
         // A request that still waits for a new connection says nothing about those that are open.
         if is_sent.load(Ordering::Relaxed) {
-            self.open.clear();
+            self.idle_list.clear();
         }
         // From here on this request does not hold up others, unless many connections have stopped answering.
         let _permits = match self.silent.try_acquire() {
@@ -204,13 +204,13 @@ where
                 match error.as_database_error() {
                     Some(said) if !DB::ends(said) => connection.give_back(),
                     // Whatever ended this connection has probably ended the others.
-                    _ => self.open.clear(),
+                    _ => self.idle_list.clear(),
                 }
                 Err(Failed::Said(error))
             }
             Err(_) => {
                 self.commits.timed_out();
-                self.open.clear();
+                self.idle_list.clear();
                 Err(Failed::Silent)
             }
         }
@@ -221,16 +221,16 @@ where
     async fn connection(&self, is_urgent: bool) -> Result<InUse<DB::Connection>, String> {
         let end = Instant::now() + ANSWER_TIMEOUT;
         loop {
-            if let Some(idle) = self.open.idle() {
+            if let Some(idle) = self.idle_list.idle() {
                 return Ok(idle);
             }
             let options = self.login.options().await?;
             let error = match timeout(CONNECT_TIMEOUT, Self::connect(&options)).await {
                 Ok(Ok(connection)) if task::is_cancelled() => {
-                    self.open.add(connection).give_back();
+                    self.idle_list.add(connection).give_back();
                     return Err(task::CANCELLED.to_owned());
                 }
-                Ok(Ok(connection)) => return Ok(self.open.add(connection)),
+                Ok(Ok(connection)) => return Ok(self.idle_list.add(connection)),
                 Ok(Err(error)) => error,
                 Err(_) => {
                     return Err(format!(
@@ -247,7 +247,7 @@ where
                 }
                 _ => return Err(why),
             }
-            match timeout_at(end, self.open.next(is_urgent)).await {
+            match timeout_at(end, self.idle_list.next(is_urgent)).await {
                 Ok(Ok(connection)) if task::is_cancelled() => {
                     connection.give_back();
                     return Err(task::CANCELLED.to_owned());
@@ -317,7 +317,7 @@ impl<DB: Server> Drop for Pool<DB> {
     fn drop(&mut self) {
         if self.process.is_forked() {
             // Closing the connections here would end the parent process's sessions.
-            self.open.forget();
+            self.idle_list.forget();
             self.login.forget();
         }
     }
