@@ -21,7 +21,7 @@ use super::rules::clock::Reading;
 use super::rules::entry::Entry;
 use super::rules::group::{aging, text};
 use super::rules::ops::{Acquire, Force, Release, Renew, Reopen, step};
-use super::support::cluster::Address;
+use super::support::url::Address;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
 use crate::time::Moment;
 

@@ -1,8 +1,8 @@
 //! Plumbing that backends share: URLs, credentials, request queues, notifications and the SQL pool.
 
-pub(crate) mod broadcast;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod cluster;
+pub(crate) mod audit;
+pub(crate) mod broadcast;
 #[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) mod credentials;
 #[cfg(any(

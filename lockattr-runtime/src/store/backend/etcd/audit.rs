@@ -7,7 +7,7 @@ use etcd_client::Client;
 use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::cluster;
+use crate::store::support::audit::FEW_MEMBERS;
 
 /// The first releases that do not let a former leader end leases, see etcd's issue 15247.
 const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
@@ -29,7 +29,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
         findings.push(Finding::new(Level::P1, text));
     }
     if members.is_some_and(|members| members < 3) {
-        findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
+        findings.push(Finding::new(Level::P2, FEW_MEMBERS));
     }
     let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
     Ok(Audit::new(level, findings))

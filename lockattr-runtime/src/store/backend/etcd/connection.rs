@@ -16,7 +16,7 @@ use super::error::{Meaning, is_outdated, meaning, of_request, text};
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
-use crate::store::support::cluster::queues::{self, Queues};
+use crate::store::support::task::queues::{self, Queues};
 
 /// How long an answer may take. It is more than the core's own five seconds.
 const ANSWER: Duration = Duration::from_secs(8);

@@ -10,7 +10,7 @@ use etcd_client::Client;
 
 use super::error::{Meaning, meaning, text};
 use super::url::settings;
-use crate::store::support::cluster::Address;
+use crate::store::support::url::Address;
 
 /// Kinds of frames in HTTP/2.
 const HEADERS: u8 = 1;

@@ -5,8 +5,7 @@ use std::time::Duration;
 use etcd_client::ConnectOptions;
 
 use super::options::EtcdOptions;
-use crate::store::support::cluster::Address;
-use crate::store::support::url::unknown;
+use crate::store::support::url::{Address, unknown};
 
 const PORT: &str = "2379";
 const CONNECT: Duration = Duration::from_secs(2);

@@ -5,13 +5,13 @@ use zookeeper_client::{Client, Error};
 use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::cluster;
+use crate::store::support::audit::FEW_MEMBERS;
 
 pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
     let members = members(connection).await?;
     let mut findings = Vec::new();
     if members.is_some_and(|members| members < 3) {
-        findings.push(Finding::new(Level::P2, cluster::FEW_MEMBERS));
+        findings.push(Finding::new(Level::P2, FEW_MEMBERS));
     }
     Ok(Audit::new(Level::P2, findings))
 }

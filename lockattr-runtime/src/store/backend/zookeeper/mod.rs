@@ -21,8 +21,8 @@ use crate::error::{LockError, StoreError};
 use crate::rt::fork::Process;
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
 use crate::store::contract::{Audit, TtlRange, Watch};
-use crate::store::support::cluster::queues::Queues;
 use crate::store::support::listener::Listener;
+use crate::store::support::task::queues::Queues;
 
 /// Keeps leases in ZooKeeper 3.6 or later.
 ///

@@ -3,8 +3,7 @@
 use zookeeper_client::{Client, Connector};
 
 use super::options::ZooKeeperOptions;
-use crate::store::support::cluster::Address;
-use crate::store::support::url::unknown;
+use crate::store::support::url::{Address, unknown};
 
 const PORT: &str = "2181";
 

@@ -7,11 +7,15 @@
 mod clients;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod driver;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+mod hosts;
 
 #[cfg(any(feature = "mongodb", feature = "redis"))]
 pub(crate) use self::clients::leave_out;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) use self::driver::{Driver, Other, host_is_missing, read_by};
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) use self::hosts::Address;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///

@@ -22,7 +22,7 @@ use super::error::{is_unknown, of};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::contract::TtlRange;
-use crate::store::support::cluster::queues;
+use crate::store::support::task::queues;
 use crate::time::Moment;
 
 /// The shortest session of a server with the usual settings: two of its ticks.

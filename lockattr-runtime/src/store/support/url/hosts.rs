@@ -1,19 +1,8 @@
-//! What the stores on clusters share: a URL with several hosts, and requests that the keeper sends.
+//! Parses a multi-host URL for the stores whose drivers take none.
 //!
 //! Invariant: no part of a URL is repeated anywhere, since any may be the password.
 
-pub(crate) mod queues;
-
-use std::future::Future;
-
-use super::url::decoded;
-use crate::error::StoreError;
-use crate::rt::fork::Process;
-use crate::rt::keeper::Keeper;
-
-/// What an audit finds where one server more or less decides.
-pub(crate) const FEW_MEMBERS: &str = "the cluster has fewer than three members: nobody gets a lock while one is down, and the \
-                                      locks are lost with its disk if it is the only one";
+use super::decoded;
 
 /// What the URL of a cluster says, without its `%` codes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -66,29 +55,6 @@ fn with_port(host: &str, port: &str) -> Option<String> {
     let is_name =
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     (port.parse::<u16>().is_ok() && (is_address || is_name)).then(|| format!("{name}:{port}"))
-}
-
-fn check_process(opened_in: &Process) -> Result<(), StoreError> {
-    if opened_in.is_forked() {
-        return Err(StoreError::refused(
-            "this process was forked after the store was opened; open it again in the child",
-        ));
-    }
-    Ok(())
-}
-
-/// Has the keeper do `work`, which goes on to its end even if the caller has stopped waiting.
-pub(crate) async fn run<T: Send + 'static>(
-    opened_in: &Process,
-    work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-) -> Result<T, StoreError> {
-    check_process(opened_in)?;
-    let keeper = Keeper::get().map_err(StoreError::refused)?;
-    keeper.spawn(Box::pin(work)).await.map_err(|_| keeper_ended())?
-}
-
-fn keeper_ended() -> StoreError {
-    StoreError::unknown("the thread that talks to the store has ended")
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl Queues {
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
         // Before the semaphores, whose locks a fork may have left taken.
-        super::check_process(opened_in)?;
+        check_process(opened_in)?;
         let purpose = Purpose::current();
         let queue = match purpose {
             Purpose::Renewal => &self.renewals,
@@ -82,8 +82,32 @@ impl Queues {
         let keeper = Keeper::get().map_err(StoreError::refused)?;
         // Releases are cancelled while queued, too: one may be only the read before a write that will never follow.
         let request = queue.pending.spawn(&keeper, Kind::Other, queued).map_err(StoreError::refused)?;
-        request.await.map_err(|_| super::keeper_ended())?
+        request.await.map_err(|_| keeper_ended())?
     }
+}
+
+fn check_process(opened_in: &Process) -> Result<(), StoreError> {
+    if opened_in.is_forked() {
+        return Err(StoreError::refused(
+            "this process was forked after the store was opened; open it again in the child",
+        ));
+    }
+    Ok(())
+}
+
+/// Has the keeper do `work`, which goes on to its end even if the caller has stopped waiting.
+#[cfg(feature = "zookeeper")]
+pub(crate) async fn run_unqueued<T: Send + 'static>(
+    opened_in: &Process,
+    work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+) -> Result<T, StoreError> {
+    check_process(opened_in)?;
+    let keeper = Keeper::get().map_err(StoreError::refused)?;
+    keeper.spawn(Box::pin(work)).await.map_err(|_| keeper_ended())?
+}
+
+fn keeper_ended() -> StoreError {
+    StoreError::unknown("the thread that talks to the store has ended")
 }
 
 /// Fails if the caller of the current request has gone. Call it before sending, after any wait for a connection.

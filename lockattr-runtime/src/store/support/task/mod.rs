@@ -3,6 +3,9 @@
 //! Invariants: a request leaves the queue when its caller has gone, unless it is a release. A request that has been sent
 //! runs to its end.
 
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod queues;
+
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -84,7 +87,7 @@ pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
 
 /// Runs the rest of the current request even if its caller has gone.
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-pub(crate) fn uncancellable<F: Future>(rest: F) -> impl Future<Output = F::Output> {
+fn uncancellable<F: Future>(rest: F) -> impl Future<Output = F::Output> {
     CALLER.scope(None, rest)
 }
 
