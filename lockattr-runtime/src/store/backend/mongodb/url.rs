@@ -6,7 +6,7 @@ use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::keeper::Keeper;
-use crate::store::support::url::{leave_out, parameters, unknown};
+use crate::store::support::url::{leave_out, parameters, split, unknown};
 
 impl MongoDbOptions {
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
@@ -32,7 +32,7 @@ impl MongoDbOptions {
                 .to_owned());
         }
         let url = leave_out(&url, |name| OF_OTHERS.contains(&name)).into_owned();
-        let names_user = url.split('?').next().is_some_and(|url| url.contains('@'));
+        let names_user = split::at_query(&url).0.contains('@');
         if self.giver.is_none() || names_user {
             return ConnectionString::parse(url).map_err(|_| WRONG.to_owned());
         }

@@ -5,6 +5,7 @@ use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
 use crate::store::support::sql::{Driver, Other, Place, Table, check_places, host_is_missing, read_by};
+use crate::store::support::url::split;
 
 /// The names are those of libpq (PostgreSQL's manual, "Parameter Key Words"), and some of other languages' drivers.
 const DRIVER: Driver = Driver {
@@ -132,7 +133,7 @@ fn unlogged<T>(read: impl FnOnce() -> T) -> T {
 /// Moves user and password to the parameters. The driver accepts none before a host that is missing.
 fn with_user_after_path(before: &str, after: &str) -> String {
     let (scheme, user) = before.trim_end_matches('@').split_once("://").unwrap_or_default();
-    let (path, query) = after.split_once('?').unwrap_or((after, ""));
+    let (path, query) = split::at_query(after);
     // There a `+` would be a blank, and a `&` would end the value.
     let value = |text: &str| text.replace('+', "%2B").replace('&', "%26");
     let user = match user.split_once(':') {

@@ -8,6 +8,7 @@ use super::votes::{Answers, majority};
 use super::{Quorum, options};
 use crate::error::StoreError;
 use crate::lease::{Lease, Released, Renewed};
+use crate::store::support::task::{Inherited, check_fork};
 
 /// How long a node may take to answer a request that concerns no lease.
 const LOOK: Duration = Duration::from_secs(1);
@@ -34,11 +35,7 @@ impl Quorum {
         late: Late<T>,
         request: impl Fn(Node) -> Request<T>,
     ) -> Result<Vec<Result<T, StoreError>>, StoreError> {
-        if self.env.is_forked() {
-            return Err(StoreError::refused(
-                "this process was forked after the quorum was made; make it again in the child",
-            ));
-        }
+        check_fork(self.env.is_forked(), Inherited::Quorum).map_err(StoreError::refused)?;
         let mut round = Round::new(&self.env, late);
         for node in self.nodes.iter() {
             round.add(node, &request);

@@ -34,7 +34,7 @@ use crate::store::contract::{Audit, Feature, Store, Watch};
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{self, Acquire, Force, News, Release, Renew, Reopen, step};
-use crate::store::support::task::Kind;
+use crate::store::support::task::{Inherited, Kind, check_fork};
 
 /// How many acquisitions and releases of a process may wait for its connection at once. A renewal waits behind no more
 /// than these, so many requests do not cost the leases that are held.
@@ -104,11 +104,7 @@ impl SqliteStore {
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        if self.0.process.is_forked() {
-            return Err(StoreError::refused(
-                "this process was forked after the store was opened; open it again in the child",
-            ));
-        }
+        check_fork(self.0.process.is_forked(), Inherited::Store).map_err(StoreError::refused)?;
         let keeper = Keeper::get().map_err(StoreError::refused)?;
         let request = self.0.pending.spawn(&keeper, kind, work(Arc::clone(&self.0)));
         request.map_err(StoreError::refused)?.await.map_err(StoreError::unknown)?

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::SqliteOptions;
-use crate::store::support::url::{decoded, unknown};
+use crate::store::support::url::{decoded, split, unknown};
 
 /// Parameters of drivers and other languages, for databases of applications.
 const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 
 /// The options and the path in what follows the URL's scheme. An error may show the path, and no other part.
 pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
-    let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (path, query) = split::at_query(rest);
     if path.contains('#') {
         return Err("a `#` in the path of a `sqlite:` URL is written `%23`".to_owned());
     }
@@ -33,8 +33,8 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
         );
     }
     let mut options = SqliteOptions::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    for (name, value) in split::parameters(query) {
+        let value = value.unwrap_or_default();
         options = match (name, value, value.parse()) {
             ("allow_network_file_system", "true", _) => options.allow_network_file_system(true),
             ("allow_network_file_system", "false", _) => options.allow_network_file_system(false),

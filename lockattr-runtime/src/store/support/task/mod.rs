@@ -80,6 +80,26 @@ impl Pending {
     }
 }
 
+/// What a forked child has inherited, which selects the wording of the error.
+#[derive(Clone, Copy)]
+pub(crate) enum Inherited {
+    Store,
+    Quorum,
+}
+
+/// Rejects a request in a forked child, which has neither its parent's threads nor its connections.
+///
+/// Call it before taking any mutex or semaphore: the fork may have left them locked.
+pub(crate) fn check_fork(is_forked: bool, inherited: Inherited) -> Result<(), &'static str> {
+    if !is_forked {
+        return Ok(());
+    }
+    Err(match inherited {
+        Inherited::Store => "this process was forked after the store was opened; open it again in the child",
+        Inherited::Quorum => "this process was forked after the quorum was made; make it again in the child",
+    })
+}
+
 /// Awaits a store call whose caller has gone: what is still queued is cancelled, and what was sent reports its outcome.
 pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
     ABANDONED.scope((), call)

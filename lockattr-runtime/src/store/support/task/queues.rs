@@ -12,7 +12,7 @@ use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cells::purpose::Purpose;
-use crate::store::support::task::{self, Kind, Pending};
+use crate::store::support::task::{self, Inherited, Kind, Pending};
 
 /// How many requests of one queue the driver has at a time. It cannot take them back, and renewals wait behind them.
 const MAX_IN_FLIGHT: usize = 64;
@@ -59,7 +59,7 @@ impl Queues {
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
         // Before the semaphores, whose locks a fork may have left taken.
-        check_process(opened_in)?;
+        task::check_fork(opened_in.is_forked(), Inherited::Store).map_err(StoreError::refused)?;
         let purpose = Purpose::current();
         let queue = match purpose {
             Purpose::Renewal => &self.renewals,
@@ -86,22 +86,13 @@ impl Queues {
     }
 }
 
-fn check_process(opened_in: &Process) -> Result<(), StoreError> {
-    if opened_in.is_forked() {
-        return Err(StoreError::refused(
-            "this process was forked after the store was opened; open it again in the child",
-        ));
-    }
-    Ok(())
-}
-
 /// Has the keeper do `work`, which goes on to its end even if the caller has stopped waiting.
 #[cfg(feature = "zookeeper")]
 pub(crate) async fn run_unqueued<T: Send + 'static>(
     opened_in: &Process,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, StoreError> {
-    check_process(opened_in)?;
+    task::check_fork(opened_in.is_forked(), Inherited::Store).map_err(StoreError::refused)?;
     let keeper = Keeper::get().map_err(StoreError::refused)?;
     keeper.spawn(Box::pin(work)).await.map_err(|_| keeper_ended())?
 }

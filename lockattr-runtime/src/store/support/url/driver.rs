@@ -1,6 +1,6 @@
 //! What a driver reads of a URL, and what other programs' parameters mean to it.
 
-use super::{name_of, plain, tell_ignored};
+use super::{name_of, plain, split, tell_ignored};
 
 /// A driver and its parameters.
 pub(crate) struct Driver {
@@ -30,7 +30,7 @@ pub(crate) struct Other {
 pub(crate) fn read_by<'a>(driver: &Driver, url: &'a str) -> Result<(&'a str, Vec<String>), String> {
     let Some((place, rest)) = url.split_once('?') else { return Ok((url, Vec::new())) };
     let query = rest.split('#').next().unwrap_or_default();
-    let pairs = || query.split('&').filter_map(|pair| pair.split_once('='));
+    let pairs = || split::pairs(query);
     let (mode, modes) = driver.mode;
     let asked = pairs().rfind(|(name, _)| plain(name) == plain(mode));
     let asked = asked.map(|(_, mode)| mode.to_ascii_lowercase()).unwrap_or_default();
@@ -75,9 +75,8 @@ pub(crate) fn host_is_missing(url: &str) -> Result<Option<(&str, &str)>, String>
     let Some(begin) = url.find("://").map(|at| at + 3) else { return Ok(None) };
     let end = url[begin..].find(['/', '?', '#']).map_or(url.len(), |at| begin + at);
     let host = url[begin..end].rsplit('@').next().unwrap_or_default();
-    let query = url[end..].split_once('?').map_or("", |(_, query)| query);
-    let mut hosts =
-        query.split('&').filter_map(|pair| pair.split_once('=')).filter(|(name, _)| name.starts_with("host"));
+    let (_, query) = split::at_query(&url[end..]);
+    let mut hosts = split::pairs(query).filter(|(name, _)| name.starts_with("host"));
     if host.contains(',')
         || hosts.any(|(_, host)| host.contains(',') || host.to_ascii_lowercase().contains("%2c"))
     {

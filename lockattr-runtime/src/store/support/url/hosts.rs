@@ -2,7 +2,7 @@
 //!
 //! Invariant: no part of a URL is repeated anywhere, since any may be the password.
 
-use super::decoded;
+use super::{decoded, split};
 
 /// What the URL of a cluster says, without its `%` codes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,23 +20,23 @@ impl Address {
     /// Reads `scheme://user:password@host1:1,host2/directory?name=value`. Hosts without a port get `port`.
     pub(crate) fn read(url: &str, port: &str) -> Option<Self> {
         let (_, rest) = url.split_once("://")?;
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (servers, directory) = place.split_once('/').unwrap_or((place, ""));
+        let (place, query) = split::at_query(rest);
+        let (login, hosts, directory) = split::hosts(place);
         // A `/` in the password may have cut it.
         if directory.contains('@') {
             return None;
         }
-        let (user, hosts) = match servers.rsplit_once('@') {
-            Some((user, hosts)) => (Some(pair(user.split_once(':')?)?), hosts),
-            None => (None, servers),
+        let user = match login.strip_suffix('@') {
+            Some(user) => Some(pair(user.split_once(':')?)?),
+            None => None,
         };
         let has_directory = !directory.trim_matches('/').is_empty();
-        let parameters = query.split('&').filter(|pair| !pair.is_empty());
+        let parameters = split::parameters(query);
         Some(Self {
-            hosts: hosts.split(',').map(|host| with_port(host, port)).collect::<Option<_>>()?,
+            hosts: hosts.map(|host| with_port(host, port)).collect::<Option<_>>()?,
             user,
             directory: if has_directory { Some(decoded(directory)?) } else { None },
-            parameters: parameters.map(|part| pair(part.split_once('=')?)).collect::<Option<_>>()?,
+            parameters: parameters.map(|(name, value)| pair((name, value?))).collect::<Option<_>>()?,
         })
     }
 }

@@ -9,6 +9,7 @@ mod clients;
 mod driver;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod hosts;
+pub(crate) mod split;
 
 #[cfg(any(feature = "mongodb", feature = "redis"))]
 pub(crate) use self::clients::leave_out;
@@ -24,15 +25,14 @@ pub(crate) use self::hosts::Address;
 #[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
 pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
     check_user(url)?;
-    let Some((place, query)) = url.split_once('?') else { return Ok((url.to_owned(), Vec::new())) };
+    let (place, query) = split::at_query(url);
     let (mut ours, mut others) = (Vec::new(), Vec::new());
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=') {
-            Some((name, value)) if name.to_ascii_lowercase().starts_with("lockattr") => {
-                ours.push((name.to_owned(), value.to_owned()));
-            }
-            Some(_) => others.push(pair),
-            None => return Err("each part of the URL after its `?` is a name, `=` and a value".to_owned()),
+    for (name, value) in split::parameters(query) {
+        let value = value.ok_or("each part of the URL after its `?` is a name, `=` and a value")?;
+        if name.to_ascii_lowercase().starts_with("lockattr") {
+            ours.push((name.to_owned(), value.to_owned()));
+        } else {
+            others.push(format!("{name}={value}"));
         }
     }
     let rest = if others.is_empty() { String::new() } else { format!("?{}", others.join("&")) };
@@ -44,7 +44,7 @@ pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), S
 #[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn check_user(url: &str) -> Result<(), String> {
     let (_, place) = url.split_once("://").unwrap_or_default();
-    let place = place.split('?').next().unwrap_or_default();
+    let (place, _) = split::at_query(place);
     let (host, rest) = place.split_at(place.find(['/', '#']).unwrap_or(place.len()));
     let is_cut = match rest.split_once('@') {
         Some((before, after)) => before.contains('#') || after.contains(['/', ':']),
@@ -87,9 +87,9 @@ pub(crate) fn ignored<'a>(
     reads: &'a [&'a str],
     names: &'a [&'a str],
 ) -> impl Iterator<Item = String> + 'a {
-    let query = url.split_once('?').map_or("", |(_, query)| query);
+    let (_, query) = split::at_query(url);
     let query = query.split('#').next().unwrap_or_default();
-    query.split('&').filter_map(|pair| pair.split_once('=')).filter_map(|(name, value)| {
+    split::pairs(query).filter_map(|(name, value)| {
         let plain = plain(name);
         let is_ignored = names.contains(&&*plain) && !reads.contains(&&*name_of(name));
         is_ignored.then(|| decoded(value).unwrap_or_default())

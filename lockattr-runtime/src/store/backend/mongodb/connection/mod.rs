@@ -22,7 +22,7 @@ use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
 use crate::store::support::priority::{Acquisitions, Urgency};
-use crate::store::support::task::{Pending, unless_cancelled};
+use crate::store::support::task::{Inherited, Pending, check_fork, unless_cancelled};
 use crate::time::Moment;
 
 /// How long an answer may take. It is more than the core's own five seconds and more than
@@ -114,11 +114,7 @@ impl Connection {
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        if self.is_forked() {
-            return Err(StoreError::refused(
-                "this process was forked after the store was opened; open it again in the child",
-            ));
-        }
+        check_fork(self.is_forked(), Inherited::Store).map_err(StoreError::refused)?;
         let keeper = Keeper::get().map_err(StoreError::refused)?;
         let this = Arc::clone(self);
         let acquiring = self.acquiring.begin(urgency);

@@ -24,7 +24,7 @@ use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
 use crate::store::support::priority::{Acquisitions, Urgency};
-use crate::store::support::task::{self, Pending, unless_cancelled};
+use crate::store::support::task::{self, Inherited, Pending, check_fork, unless_cancelled};
 
 /// The most connections that a store uses. As many more may exist that have stopped answering.
 const MOST: usize = 4;
@@ -123,11 +123,7 @@ where
         urgency: Urgency,
         text: String,
     ) -> Result<Vec<DB::Row>, Failed> {
-        if self.is_forked() {
-            return Err(Failed::Before(
-                "this process was forked after the store was opened; open it again in the child".to_owned(),
-            ));
-        }
+        check_fork(self.is_forked(), Inherited::Store).map_err(|why| Failed::Before(why.to_owned()))?;
         let keeper = Keeper::get().map_err(|error| Failed::Before(error.to_string()))?;
         let this = Arc::clone(self);
         let acquiring = self.acquiring.begin(urgency);

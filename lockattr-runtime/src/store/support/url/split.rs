@@ -1,0 +1,28 @@
+//! Splits a URL into its parts, without decoding or validating them.
+//!
+//! The caller decides whether `#` starts a fragment: in etcd and ZooKeeper URLs it is an ordinary character.
+
+/// The text before the first `?`, and the text after it.
+pub(crate) fn at_query(url: &str) -> (&str, &str) {
+    url.split_once('?').unwrap_or((url, ""))
+}
+
+/// The name and value of each non-empty parameter. One without `=` has no value.
+pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, Option<&str>)> {
+    let parts = query.split('&').filter(|part| !part.is_empty());
+    parts.map(|part| part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value))))
+}
+
+/// The parameters that have a value.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(super) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+    parameters(query).filter_map(|(name, value)| Some((name, value?)))
+}
+
+/// Splits `user:password@host1,host2/path` into the login with its `@`, at least one host, and the path.
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) fn hosts(location: &str) -> (&str, impl Iterator<Item = &str> + Clone, &str) {
+    let (authority, path) = location.split_once('/').unwrap_or((location, ""));
+    let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    (login, hosts.split(','), path)
+}
