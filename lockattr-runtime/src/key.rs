@@ -1,5 +1,7 @@
 //! Keys: from values to text, and from text to the form that a store keeps.
 //!
+//! The percent-encoding is a stored format, so it is implemented here and cannot change with a dependency.
+//!
 //! Invariant: two different lists of formatted values of one template never give the same key, and two
 //! different keys never share a record.
 

@@ -1,5 +1,7 @@
 //! The paths of records and marks in ZooKeeper.
 //!
+//! The percent-encoding is a stored format, so it is implemented here and cannot change with a dependency.
+//!
 //! Invariant: a key is one part of a path, of characters that ZooKeeper and its shell take, and is read back as it was.
 
 use std::fmt::Write as _;

@@ -1,4 +1,7 @@
-//! The parameters of a URL: lockattr's own, the driver's, and those that the driver ignores.
+//! Store URLs: their hosts, lockattr's parameters, the driver's, and those that the driver ignores.
+//!
+//! The drivers parse most of a URL, but not strictly enough: sqlx-mysql silently drops `tls=true`, and sqlx-postgres logs
+//! the values of unknown parameters. The `percent-encoding` crate is not used because it accepts a malformed `%`.
 //!
 //! Invariant: no URL names a server, a database, a table or a protection that is not used. Errors and the log show names
 //! of parameters, and no values.

@@ -1,5 +1,8 @@
 //! The store's own few connections. Their I/O runs on the keeper.
 //!
+//! `sqlx::Pool` is not used because it cannot prioritize renewals, and pings every connection that is returned. At the
+//! server's `max_connections` it retries the connect (PostgreSQL) or fails (MySQL) instead of reusing a freed connection.
+//!
 //! Invariant: a request that was sent ends even if its caller has gone, and no request waits for ever. One that takes too long
 //! loses its connection.
 
