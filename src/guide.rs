@@ -5,7 +5,7 @@
 // The first definition of a link counts. So these lead to the pages here, and those at the end of each file, which lead to
 // other files, serve readers of the repository.
 macro_rules! pages {
-    ($($name:ident: $file:literal $(needs $feature:literal)? $({ $($inner:tt)* })?)*) => {$(
+    ($($name:ident: $file:literal $([needs $feature:literal])? $({ $($inner:tt)* })?)*) => {$(
         #[doc = include_str!("guide/links.md")]
         #[doc = include_str!(concat!("../", $file))]
         // Examples that name a driver are tested when its feature is enabled.
@@ -16,8 +16,8 @@ macro_rules! pages {
 
 pages! {
     recipes: "docs/recipes.md"
-    stores: "docs/stores.md" needs "redis"
-    fencing: "docs/fencing.md" needs "postgres"
+    stores: "docs/stores.md" [needs "redis"]
+    fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md"
