@@ -100,8 +100,8 @@ pub trait Store: Send + Sync + 'static {
     /// With [`Feature::Queue`], an owner that is answered "taken" gets the last place in the key's queue, or keeps the
     /// place that it has; the answer then says `queued`. The release of the key grants it to the first owner in the
     /// queue in the same step, as if that owner had asked at that moment, and tells the owner's watch with
-    /// [`Wake::Granted`]. The store passes over an owner that can no longer be told, or that has not asked again for as
-    /// long as its place is kept. [`release`](Self::release) gives up a place.
+    /// [`Wake::Granted`](super::Wake::Granted). The store passes over an owner that can no longer be told, or that has not
+    /// asked again for as long as its place is kept. [`release`](Self::release) gives up a place.
     ///
     /// Some waiters cannot have a place, for example those that want several keys at once. They must have a chance too,
     /// so while they wait the key is free between two holders.
@@ -204,8 +204,8 @@ pub trait Store: Send + Sync + 'static {
     /// It is a hint: it may be late, missing or wrong. A store may leave out keys for which this handle has not
     /// answered "taken" to a caller that [waits](Self::join) within the last few seconds.
     ///
-    /// Let the stream go on after a broken connection, and send [`Wake::Missed`] once there is a new one. It is not opened
-    /// again after its end: waiters then ask about once a second.
+    /// Let the stream go on after a broken connection, and send [`Wake::Missed`](super::Wake::Missed) once there is a new one.
+    /// It is not opened again after its end: waiters then ask about once a second.
     fn watch(&self) -> Option<Watch> {
         None
     }
@@ -287,7 +287,7 @@ pub enum Feature {
     /// owner may ask again. For a store without this (a [`Quorum`](crate::store::Quorum)), the core draws a new owner for each
     /// attempt, except after an error that is not [unknown](StoreError::is_unknown).
     OneStep,
-    /// [`Store::join`] keeps a queue. [`Store::watch`] tells of its grants, and sends [`Wake::Wanted`].
+    /// [`Store::join`] keeps a queue. [`Store::watch`] tells of its grants, and sends [`Wake::Wanted`](super::Wake::Wanted).
     Queue,
 }
 

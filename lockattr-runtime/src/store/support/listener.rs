@@ -40,7 +40,7 @@ struct Task {
 impl Listener {
     /// Returns a stream of the hints that `listen` receives; `None` if no task can run in the background.
     ///
-    /// `listen` starts with the first watcher, and again whenever it ends. It reports [missed hints](Hints::miss)
+    /// `listen` starts with the first watcher, and again whenever it ends. It reports [missed hints](Broadcast::miss)
     /// once it is ready to receive, sends what it receives, and returns the reason why it ended.
     pub(crate) fn watch<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Watch>
     where
