@@ -15,7 +15,7 @@ const DELETE: &str =
 /// A script of the store, put together from its parts.
 macro_rules! script {
     ($($part:literal)+) => {
-        concat!($(include_str!(concat!("../../../lockattr-runtime/src/store/backend/redis/lua/", $part, ".lua"))),+)
+        concat!($(include_str!(concat!("../../../lockattr-runtime/src/store/backend/redis/queries/lua/", $part, ".lua"))),+)
     };
 }
 

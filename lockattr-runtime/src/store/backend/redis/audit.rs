@@ -3,193 +3,188 @@
 use std::sync::Arc;
 
 use super::connection::Connection;
-use super::server::Server;
+use super::connection::topology::endpoint::Topology;
+use super::connection::topology::sentinel::Sentinels;
+use super::connection::transport::info::ServerInfo;
+use super::connection::transport::node::Node;
+use super::connection::transport::request;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
 /// What an audit has to know besides.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Setting {
+struct Setting {
     /// The server is one of Amazon `MemoryDB`, whose log no field of `INFO` shows.
-    pub(super) is_memorydb: bool,
+    is_memorydb: bool,
     /// It is one of the nodes that the store uses, so that no key is refused.
-    pub(super) is_node: bool,
+    is_node: bool,
     /// How many replicas its Sentinels know, with those that are out of reach at the moment; or its cluster, without them.
-    pub(super) known: u32,
+    known: u32,
     /// How many replicas must have a grant before it counts.
-    pub(super) demanded: u32,
+    demanded: u32,
 }
 
-impl Connection {
-    /// What the server guarantees, or the weakest of the cluster's nodes.
-    pub(super) async fn audit(self: &Arc<Self>) -> Result<Audit, StoreError> {
-        let mut all = Audit::new(Level::P2, Vec::new());
-        for (node, replicas) in self.primaries().await? {
-            let server = node.server().await?;
-            node.update_policy(&server);
-            let known = if self.place().sentinels().is_some() { self.watched().await? } else { Ok(replicas) };
-            let known = known.unwrap_or_else(|why| {
-                let text = format!(
-                    "`SENTINEL REPLICAS` failed, so it is unknown whether a failover may lose locks: {why}"
-                );
-                all.level = Level::None;
-                all.findings.push(Finding::new(Level::None, text));
-                0
-            });
-            let (is_memorydb, is_node) = (self.place().is_memorydb(), self.nodes.is_some());
-            let audit = server.audit(Setting { is_memorydb, is_node, known, demanded: self.replicas() });
-            all.level = all.level.min(audit.level);
-            for finding in audit.findings {
-                if !all.findings.contains(&finding) {
-                    all.findings.push(finding);
-                }
-            }
-        }
-        Ok(all)
-    }
-
-    /// How many replicas the Sentinels know, or why they do not say.
-    async fn watched(self: &Arc<Self>) -> Result<Result<u32, String>, StoreError> {
-        let connection = Arc::clone(self);
-        // The keeper has timers, which the caller's executor may lack.
-        let known = self.keeper().map_err(StoreError::refused)?.spawn(async move {
-            match connection.place().sentinels() {
-                Some(sentinels) => sentinels.replicas().await,
-                None => Ok(0),
-            }
-        });
-        known.await.map_err(StoreError::refused)
-    }
-}
-
-impl Server {
-    pub(super) fn audit(&self, setting: Setting) -> Audit {
-        let is_memorydb = setting.is_memorydb;
-        let mut findings = Vec::new();
-        let mut note = |level, text: String| findings.push(Finding::new(level, text));
-        if self.is_from_hello() {
-            let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
-                 and grant the user `+info`";
-            return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
-        }
-        for (field, question) in self.unanswered(is_memorydb) {
+/// What the server guarantees, or the weakest of the cluster's nodes.
+pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
+    let mut all = Audit::new(Level::P2, Vec::new());
+    for (node, replicas) in connection.primaries().await? {
+        let server = request::info(&node).await?;
+        node.eviction.update_policy(&server);
+        let known = match connection.endpoint.sentinels() {
+            Some(sentinels) => watched(&node, Arc::clone(sentinels)).await?,
+            None => Ok(replicas),
+        };
+        let known = known.unwrap_or_else(|why| {
             let text = format!(
-                "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
+                "`SENTINEL REPLICAS` failed, so it is unknown whether a failover may lose locks: {why}"
             );
-            note(Level::None, text);
+            all.level = Level::None;
+            all.findings.push(Finding::new(Level::None, text));
+            0
+        });
+        let is_memorydb = connection.endpoint.is_memorydb();
+        let is_node = matches!(connection.endpoint.topology, Topology::Cluster(_));
+        let audit = of_server(&server, Setting { is_memorydb, is_node, known, demanded: node.replicas() });
+        all.level = all.level.min(audit.level);
+        for finding in audit.findings {
+            if !all.findings.contains(&finding) {
+                all.findings.push(finding);
+            }
         }
-        if let Some(why) = self.eviction() {
-            note(Level::None, why);
-        }
-        if is_memorydb {
-            note(
-                Level::P2,
-                "Amazon MemoryDB answers when its log has the step in several zones, so a fail-over loses no lock"
-                    .to_owned(),
-            );
-        } else if self.field("aof_enabled") == "0" {
-            note(
-                Level::None,
-                "the append-only file is off: the server forgets held locks when it restarts, and keeps its \
-                 promises only while it stays up; set `appendonly yes`"
-                    .to_owned(),
-            );
-        } else if self.field("aof_last_write_status") == "err" {
-            note(
-                Level::None,
-                "the server cannot write its append-only file, and forgets held locks when it restarts"
-                    .to_owned(),
-            );
-        } else {
-            note(
-                Level::P2,
-                "with `appendfsync everysec`, the default, a crash of the server or a power failure may undo the \
-                 grants and releases of the last seconds; set `appendfsync always`"
-                    .to_owned(),
-            );
-        }
-        if self.is_cluster() && !setting.is_node {
-            let text = "it is a node of a Redis Cluster, and refuses keys of other nodes: with `redis+cluster:` instead of \
-                 `redis:` the store uses all";
-            note(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
-        } else if !is_memorydb && let Some((level, text)) = self.replication(setting) {
-            note(level, text);
-        }
-        if setting.is_node && setting.demanded > 0 && !is_memorydb {
-            let text = "`replicas` does not cover a failover during resharding: Redis does not replicate a slot's migration \
-                 state, so a promoted replica may grant a key that has moved and is still held; reshard while no locks are \
-                 held, and finish an interrupted resharding with `redis-cli --cluster fix`";
-            note(Level::P2, text.to_owned());
-        }
+    }
+    Ok(all)
+}
+
+/// How many replicas the Sentinels know, or why they do not say.
+async fn watched(node: &Node, sentinels: Arc<Sentinels>) -> Result<Result<u32, String>, StoreError> {
+    // The keeper has timers, which the caller's executor may lack.
+    let known = node.keeper().map_err(StoreError::refused)?.spawn(async move { sentinels.replicas().await });
+    known.await.map_err(StoreError::refused)
+}
+
+fn of_server(server: &ServerInfo, setting: Setting) -> Audit {
+    let is_memorydb = setting.is_memorydb;
+    let mut findings = Vec::new();
+    let mut note = |level, text: String| findings.push(Finding::new(level, text));
+    if server.is_from_hello() {
+        let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
+             and grant the user `+info`";
+        return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
+    }
+    for (field, question) in unanswered(server, is_memorydb) {
+        let text = format!(
+            "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
+        );
+        note(Level::None, text);
+    }
+    if let Some(why) = server.eviction() {
+        note(Level::None, why);
+    }
+    if is_memorydb {
         note(
             Level::P2,
-            "leases end by the server's wall clock: if it is set forward, they end early".to_owned(),
+            "Amazon MemoryDB answers when its log has the step in several zones, so a fail-over loses no lock"
+                .to_owned(),
         );
-        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
-        Audit::new(level, findings)
+    } else if server.field("aof_enabled") == "0" {
+        note(
+            Level::None,
+            "the append-only file is off: the server forgets held locks when it restarts, and keeps its \
+             promises only while it stays up; set `appendonly yes`"
+                .to_owned(),
+        );
+    } else if server.field("aof_last_write_status") == "err" {
+        note(
+            Level::None,
+            "the server cannot write its append-only file, and forgets held locks when it restarts"
+                .to_owned(),
+        );
+    } else {
+        note(
+            Level::P2,
+            "with `appendfsync everysec`, the default, a crash of the server or a power failure may undo the \
+             grants and releases of the last seconds; set `appendfsync always`"
+                .to_owned(),
+        );
     }
+    if server.is_cluster() && !setting.is_node {
+        let text = "it is a node of a Redis Cluster, and refuses keys of other nodes: with `redis+cluster:` instead of \
+             `redis:` the store uses all";
+        note(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
+    } else if !is_memorydb && let Some((level, text)) = replication(server, setting) {
+        note(level, text);
+    }
+    if setting.is_node && setting.demanded > 0 && !is_memorydb {
+        let text = "`replicas` does not cover a failover during resharding: Redis does not replicate a slot's migration \
+             state, so a promoted replica may grant a key that has moved and is still held; reshard while no locks are \
+             held, and finish an interrupted resharding with `redis-cli --cluster fix`";
+        note(Level::P2, text.to_owned());
+    }
+    note(Level::P2, "leases end by the server's wall clock: if it is set forward, they end early".to_owned());
+    let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
+    Audit::new(level, findings)
+}
 
-    /// The fields that are missing or have an unknown value, each with the question that it leaves open.
-    fn unanswered(&self, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
-        const RESTART: &str = "held locks survive a restart";
-        let mut open = Vec::new();
-        let mut check = |field, is_valid: fn(&str) -> bool, question| {
-            if !is_valid(self.field(field)) {
-                open.push((field, question));
-            }
+/// The fields that are missing or have an unknown value, each with the question that it leaves open.
+fn unanswered(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
+    const RESTART: &str = "held locks survive a restart";
+    let mut open = Vec::new();
+    let mut check = |field, is_valid: fn(&str) -> bool, question| {
+        if !is_valid(server.field(field)) {
+            open.push((field, question));
+        }
+    };
+    check("maxmemory_policy", |policy| !policy.is_empty(), "the server evicts held locks");
+    if !is_memorydb {
+        check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART);
+        if server.field("aof_enabled") == "1" {
+            check("aof_last_write_status", |status| matches!(status, "ok" | "err"), RESTART);
+        }
+        check("connected_slaves", |count| count.parse::<u32>().is_ok(), "a failover may lose locks");
+    }
+    open
+}
+
+/// What a fail-over may do; `None` without replicas.
+///
+/// `WAIT` counts replicas and does not name them. So only if all of them have a grant, the one that is promoted has it.
+fn replication(
+    server: &ServerInfo,
+    Setting { known, demanded, is_node, .. }: Setting,
+) -> Option<(Level, String)> {
+    let connected = server.field("connected_slaves").parse().unwrap_or_default();
+    let replicas = known.max(connected);
+    if replicas > demanded {
+        let has = if replicas == 1 { "a replica".to_owned() } else { format!("{replicas} replicas") };
+        let late = if demanded == 0 {
+            let learn = if replicas == 1 { "learns" } else { "learn" };
+            format!("{learn} of a lock only after it was granted")
+        } else {
+            format!("need not have a lock, if {demanded} others have it")
         };
-        check("maxmemory_policy", |policy| !policy.is_empty(), "the server evicts held locks");
-        if !is_memorydb {
-            check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART);
-            if self.field("aof_enabled") == "1" {
-                check("aof_last_write_status", |status| matches!(status, "ok" | "err"), RESTART);
-            }
-            check("connected_slaves", |count| count.parse::<u32>().is_ok(), "a failover may lose locks");
-        }
-        open
+        // Sentinels remember replicas that were taken away, and no grant would ever reach those.
+        let gone =
+            if known > connected { "; `SENTINEL RESET` forgets those that are gone for good" } else { "" };
+        let text = format!(
+            "the server has {has}, which {late}: a fail-over may lose locks that are held; set `replicas={replicas}`, or use a \
+             server without fail-over{gone}"
+        );
+        return Some((Level::None, text));
     }
-
-    /// What a fail-over may do; `None` without replicas.
-    ///
-    /// `WAIT` counts replicas and does not name them. So only if all of them have a grant, the one that is promoted has it.
-    fn replication(&self, Setting { known, demanded, is_node, .. }: Setting) -> Option<(Level, String)> {
-        let connected = self.field("connected_slaves").parse().unwrap_or_default();
-        let replicas = known.max(connected);
-        if replicas > demanded {
-            let has = if replicas == 1 { "a replica".to_owned() } else { format!("{replicas} replicas") };
-            let late = if demanded == 0 {
-                let learn = if replicas == 1 { "learns" } else { "learn" };
-                format!("{learn} of a lock only after it was granted")
-            } else {
-                format!("need not have a lock, if {demanded} others have it")
-            };
-            // Sentinels remember replicas that were taken away, and no grant would ever reach those.
-            let gone = if known > connected {
-                "; `SENTINEL RESET` forgets those that are gone for good"
-            } else {
-                ""
-            };
-            let text = format!(
-                "the server has {has}, which {late}: a fail-over may lose locks that are held; set `replicas={replicas}`, or use a \
-                 server without fail-over{gone}"
-            );
-            return Some((Level::None, text));
-        }
-        (demanded > 0).then(|| {
-            let now = if connected < demanded {
-                format!("; now there are {connected}")
-            } else {
-                String::new()
-            };
-            let except = if is_node { " except during resharding" } else { "" };
-            let text = format!(
-                "a lock counts when {demanded} replicas have it, so a fail-over loses none{except}; while fewer are there, nobody gets \
-                 a lock{now}. The new primary's clock then ends the leases: set `lock_delay` to more than the difference \
-                 between the clocks"
-            );
-            (Level::P2, text)
-        })
-    }
+    (demanded > 0).then(|| {
+        let now = if connected < demanded {
+            format!("; now there are {connected}")
+        } else {
+            String::new()
+        };
+        let except = if is_node { " except during resharding" } else { "" };
+        let text = format!(
+            "a lock counts when {demanded} replicas have it, so a fail-over loses none{except}; while fewer are there, nobody gets \
+             a lock{now}. The new primary's clock then ends the leases: set `lock_delay` to more than the difference \
+             between the clocks"
+        );
+        (Level::P2, text)
+    })
 }
 
 #[cfg(test)]
@@ -198,9 +193,9 @@ mod tests {
 
     #[test]
     fn a_single_durable_server_reaches_all() {
-        let server = Server::durable(&[]);
+        let server = ServerInfo::durable(&[]);
         assert_eq!(server.refusal(), None);
-        assert_eq!(server.audit(Setting::default()).level, Level::P2);
+        assert_eq!(of_server(&server, Setting::default()).level, Level::P2);
     }
 
     #[test]
@@ -217,7 +212,7 @@ mod tests {
             (&[("connected_slaves", "")], "`connected_slaves`"),
             (&[("maxmemory", "1048576"), ("maxmemory_policy", "allkeys-lfu")], "allkeys-lfu"),
         ] {
-            let audit = Server::durable(changes).audit(Setting::default());
+            let audit = of_server(&ServerInfo::durable(changes), Setting::default());
             assert_eq!(audit.level, Level::None, "{word}");
             assert!(
                 audit.findings.iter().any(|f| f.level == Level::None && f.text.contains(word)),
@@ -235,8 +230,8 @@ mod tests {
             ("2", 2, 2, Level::P2, "`lock_delay`"),
             ("0", 0, 1, Level::P2, "nobody gets a lock"),
         ] {
-            let server = Server::durable(&[("connected_slaves", connected)]);
-            let audit = server.audit(Setting { known, demanded, ..Setting::default() });
+            let server = ServerInfo::durable(&[("connected_slaves", connected)]);
+            let audit = of_server(&server, Setting { known, demanded, ..Setting::default() });
             assert_eq!(audit.level, level, "{connected} {known} {demanded}");
             assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{audit:?}");
         }
@@ -244,8 +239,8 @@ mod tests {
 
     #[test]
     fn replicas_are_not_promised_to_cover_resharding() {
-        let server = Server::durable(&[("cluster_enabled", "1"), ("connected_slaves", "1")]);
-        let audit = server.audit(Setting { is_node: true, demanded: 1, ..Setting::default() });
+        let server = ServerInfo::durable(&[("cluster_enabled", "1"), ("connected_slaves", "1")]);
+        let audit = of_server(&server, Setting { is_node: true, demanded: 1, ..Setting::default() });
         assert!(
             audit.findings.iter().any(|finding| finding.text.contains("failover during resharding")),
             "{audit:?}"
@@ -255,15 +250,15 @@ mod tests {
     #[test]
     fn the_log_of_memorydb_counts() {
         let server =
-            Server::durable(&[("aof_enabled", "0"), ("connected_slaves", "1"), ("cluster_enabled", "1")]);
-        assert_eq!(server.audit(Setting::default()).level, Level::None);
-        assert_eq!(server.audit(Setting { is_memorydb: true, ..Setting::default() }).level, Level::P2);
+            ServerInfo::durable(&[("aof_enabled", "0"), ("connected_slaves", "1"), ("cluster_enabled", "1")]);
+        assert_eq!(of_server(&server, Setting::default()).level, Level::None);
+        assert_eq!(of_server(&server, Setting { is_memorydb: true, ..Setting::default() }).level, Level::P2);
     }
 
     #[test]
     fn a_node_of_a_cluster_refuses_keys_unless_all_nodes_are_used() {
-        let server = Server::durable(&[("cluster_enabled", "1")]);
-        let level = |is_node| server.audit(Setting { is_node, ..Setting::default() }).level;
+        let server = ServerInfo::durable(&[("cluster_enabled", "1")]);
+        let level = |is_node| of_server(&server, Setting { is_node, ..Setting::default() }).level;
         assert_eq!((level(false), level(true)), (Level::None, Level::P2));
     }
 }

@@ -14,6 +14,19 @@ use crate::store::contract::Wake;
 use crate::store::rules::group;
 use crate::time::Moment;
 
+pub(super) const DEFAULT_PREFIX: &str = "lockattr:";
+
+pub(super) fn put_keys<'a>(
+    command: &mut Cmd,
+    keys: impl IntoIterator<Item = &'a str, IntoIter: ExactSizeIterator>,
+) {
+    let keys = keys.into_iter();
+    command.arg(keys.len());
+    keys.for_each(|key| {
+        command.arg(key);
+    });
+}
+
 pub(super) fn put_owner(command: &mut Cmd, owner: Owner) {
     let mut text = [0; 32];
     command.arg(&*owner.as_uuid().simple().encode_lower(&mut text));

@@ -13,35 +13,37 @@
 //! held, kept or in an open window: it has no key ttl where that would let the server evict it. Requests go straight into
 //! the queue of a connection, whose task lives on the keeper or on the caller's own runtime, unless there are so many that
 //! `batch.rs` sends them together.
+//!
+//! Dependencies point one way: the lock operations (`records`, `watch`, `audit`) use `connection`, whose `topology` uses
+//! its `transport`. All of them may use `codec`, `error` and `queries`.
 
 mod audit;
-mod batch;
 pub(crate) mod codec;
 mod connection;
-mod copies;
 mod error;
-mod link;
-mod nodes;
 mod options;
-mod place;
 mod queries;
 pub(crate) mod records;
-mod sentinel;
-mod server;
-mod slots;
 mod url;
-mod verbs;
+mod watch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use redis::{Client, Cmd};
+use redis::Client;
 
+use self::codec::DEFAULT_PREFIX;
 use self::connection::Connection;
 pub use self::options::RedisOptions;
+use self::records::{locks, scan};
 pub(crate) use self::url::is_ours;
-use crate::error::LockError;
-
-const DEFAULT_PREFIX: &str = "lockattr:";
+use crate::error::{LockError, StoreError};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
+use crate::store::adapter::cas;
+use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::rules::ops::Reopen;
 
 /// Keeps leases in Redis 6 or later, or Valkey, for all processes that reach the same server.
 ///
@@ -130,10 +132,96 @@ impl RedisStore {
     }
 }
 
-fn put_keys<'a>(command: &mut Cmd, keys: impl IntoIterator<Item = &'a str, IntoIter: ExactSizeIterator>) {
-    let keys = keys.into_iter();
-    command.arg(keys.len());
-    keys.for_each(|key| {
-        command.arg(key);
-    });
+impl Store for RedisStore {
+    fn name(&self) -> &'static str {
+        "redis"
+    }
+
+    fn default_prefix(&self) -> &'static str {
+        DEFAULT_PREFIX
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::AtomicMany => !self.0.node.is_cluster(),
+            Feature::Queue => locks::has_queue(&self.0),
+            Feature::Watch => !self.0.node.is_deaf(),
+            _ => feature.is_of_records(),
+        }
+    }
+
+    fn offsets_windows(&self) -> bool {
+        true
+    }
+
+    fn acquire(&self, lease: &Lease) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
+        locks::acquire(&self.0, lease)
+    }
+
+    fn join(
+        &self,
+        lease: &Lease,
+        waiting: Waiting,
+    ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
+        locks::join(&self.0, lease, waiting)
+    }
+
+    fn renew(&self, lease: &Lease) -> impl Future<Output = Result<Renewed, StoreError>> + Send {
+        locks::renew(&self.0, lease)
+    }
+
+    fn release(
+        &self,
+        lease: &Lease,
+        keep: Option<Duration>,
+    ) -> impl Future<Output = Result<Released, StoreError>> + Send {
+        locks::release(&self.0, lease, keep)
+    }
+
+    fn acquire_many(
+        &self,
+        leases: &[Lease],
+    ) -> impl Future<Output = Result<AcquiredMany, StoreError>> + Send {
+        locks::acquire_many(self, &self.0, leases)
+    }
+
+    fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> impl Future<Output = Result<Vec<Released>, StoreError>> + Send {
+        locks::release_many(self, &self.0, leases, keep)
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        Ok(records::look(&self.0, &[Arc::from(key)]).await?.pop())
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        scan::list(&self.0, prefix, after, limit).await
+    }
+
+    fn force_release(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> impl Future<Output = Result<Forced, StoreError>> + Send {
+        locks::force_release(&self.0, key, token)
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        cas::step(&self.0, key, Reopen(token)).await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        scan::remove_old(&self.0, retention, limit).await
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        watch::watch(&self.0)
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        audit::audit(&self.0).await
+    }
 }

@@ -4,8 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::connection::Connection;
-use super::place::Place;
-use super::sentinel::Sentinels;
+use super::connection::topology::endpoint::Endpoint;
+use super::connection::topology::sentinel::Sentinels;
+use super::connection::transport::config::{Config, HOUR, RETENTION};
 use super::{RedisStore, url};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, Giver};
@@ -23,24 +24,10 @@ use crate::store::support::credentials::{Credentials, Giver};
 /// assert!(error.to_string().contains("refused") && !error.to_string().contains("secret"));
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Default)]
 #[must_use]
 pub struct RedisOptions {
-    pub(super) allow_eviction: bool,
-    pub(super) retention: Duration,
-    pub(super) replicas: u32,
-    pub(super) giver: Option<Giver>,
-}
-
-pub(super) const HOUR: Duration = Duration::from_hours(1);
-/// The longest and the usual time that records stay. Lockers ask for older ones by default, and get none removed: the server
-/// does that, except where it evicts.
-pub(super) const RETENTION: Duration = Duration::from_hours(7 * 24);
-
-impl Default for RedisOptions {
-    fn default() -> Self {
-        Self { allow_eviction: false, retention: RETENTION, replicas: 0, giver: None }
-    }
+    config: Config,
 }
 
 impl RedisOptions {
@@ -55,7 +42,7 @@ impl RedisOptions {
     /// [`Store::audit`](crate::store::Store::audit) reports [`Level::None`](crate::store::Level::None) for
     /// such a server. Every other policy spares held locks.
     pub fn allow_eviction(mut self, allow: bool) -> Self {
-        self.allow_eviction = allow;
+        self.config.allow_eviction = allow;
         self
     }
 
@@ -64,7 +51,7 @@ impl RedisOptions {
     ///
     /// It must be longer than every [`lock_delay`](crate::Locker::lock_delay). All processes should say the same.
     pub fn retention(mut self, retention: Duration) -> Self {
-        self.retention = retention.clamp(HOUR, RETENTION);
+        self.config.retention = retention.clamp(HOUR, RETENTION);
         self
     }
 
@@ -78,7 +65,7 @@ impl RedisOptions {
     /// expire. So with one replica a fail-over is over only when the former primary is back. All processes should say the
     /// same. Waiters of different processes then get a key in no particular order.
     pub fn replicas(mut self, replicas: u32) -> Self {
-        self.replicas = replicas;
+        self.config.replicas = replicas;
         self
     }
 
@@ -107,7 +94,7 @@ impl RedisOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.giver = Some(Giver::new(give));
+        self.config.giver = Some(Giver::new(give));
         self
     }
 
@@ -117,7 +104,7 @@ impl RedisOptions {
     /// `TCP_NODELAY` on and speaks RESP3.
     #[must_use]
     pub fn open(self, client: &redis::Client) -> RedisStore {
-        RedisStore(Connection::new(Place::new(client), self))
+        RedisStore(Connection::new(Endpoint::new(client), self.config))
     }
 
     /// Opens the store on the primary that these Sentinels watch by the name `primary`. It sends nothing yet.
@@ -147,7 +134,7 @@ impl RedisOptions {
         sentinels: impl IntoIterator<Item = redis::Client>,
     ) -> RedisStore {
         let sentinels = Sentinels::new(primary.to_owned(), sentinels.into_iter().collect());
-        RedisStore(Connection::new(Place::watched(client, sentinels), self))
+        RedisStore(Connection::new(Endpoint::watched(client, sentinels), self.config))
     }
 
     /// Opens the store on all nodes of the Redis Cluster that `node` belongs to. It sends nothing yet.
@@ -168,7 +155,7 @@ impl RedisOptions {
     /// ```
     #[must_use]
     pub fn open_cluster(self, node: &redis::Client, others: &[redis::Client]) -> RedisStore {
-        RedisStore(Connection::new(Place::cluster(node, others), self))
+        RedisStore(Connection::new(Endpoint::cluster(node, others), self.config))
     }
 
     /// Connects to the server that `url` names and checks it. [`RedisStore::connect`] lists the forms of the
@@ -181,13 +168,13 @@ impl RedisOptions {
     pub async fn connect(self, url: &str) -> Result<RedisStore, LockError> {
         let store = self.open_named(url)?;
         let opened = async {
-            store.0.link().await?;
+            store.0.node.link().await?;
             store.0.primaries().await
         };
         match opened.await {
             Ok(_) => Ok(store),
             Err(source) => {
-                Err(LockError::of_store(&store.0.place().to_string(), Step::Connect, "redis", source))
+                Err(LockError::of_store(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
             }
         }
     }
@@ -203,7 +190,19 @@ impl RedisOptions {
     }
 
     fn open_named(mut self, url: &str) -> Result<RedisStore, LockError> {
-        let place = url::read(url, &mut self).map_err(|reason| LockError::Setup { reason })?;
-        Ok(RedisStore(Connection::new(place, self)))
+        let endpoint = url::read(url, &mut self.config).map_err(|reason| LockError::Setup { reason })?;
+        Ok(RedisStore(Connection::new(endpoint, self.config)))
+    }
+}
+
+impl fmt::Debug for RedisOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Config { allow_eviction, retention, replicas, giver } = &self.config;
+        f.debug_struct("RedisOptions")
+            .field("allow_eviction", allow_eviction)
+            .field("retention", retention)
+            .field("replicas", replicas)
+            .field("giver", giver)
+            .finish()
     }
 }

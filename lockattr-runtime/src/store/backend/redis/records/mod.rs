@@ -1,6 +1,7 @@
 //! Reads and replaces whole records, for `inspect` and `list` and for the steps of `rules::ops`.
 
-pub(crate) mod scan;
+pub(super) mod locks;
+pub(super) mod scan;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +9,9 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use uuid::Uuid;
 
-use super::codec::{self, array, unexpected};
+use super::codec::{self, array, put_keys, unexpected};
 use super::connection::Connection;
-use super::put_keys;
+use super::connection::transport::node::Node;
 use super::queries::{GRANT, LOOK, REPLACE};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
@@ -26,7 +27,7 @@ use crate::time::Moment;
 pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Result<Vec<Record>, StoreError> {
     let mut records = Vec::new();
     for keys in connection.batches(keys).await? {
-        let fill = |command: &mut Cmd, _: &Connection| put_keys(command, keys.iter().map(|key| &**key));
+        let fill = |command: &mut Cmd, _: &Node| put_keys(command, keys.iter().map(|key| &**key));
         let (entries, at) = looked(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
         let entries = keys.iter().zip(entries);
         records.extend(entries.filter_map(|(key, entry)| Some(entry?.shown(Arc::clone(key), at.now))));
@@ -127,7 +128,7 @@ impl Records for Arc<Connection> {
 
     /// What is repeated was perhaps never copied to the replicas: a grant, or the minimum hold of a member that has left.
     fn must_write(&self, _: &str, seen: &Seen<Self::Version>, relies: Relies) -> bool {
-        self.replicas() > 0
+        self.node.replicas() > 0
             && match relies {
                 Relies::Time => true,
                 Relies::Silence => group::keeps_a_place(&seen.record, seen.at.now),
@@ -153,7 +154,7 @@ impl Records for Arc<Connection> {
         after: &Entry,
         news: Option<&News>,
     ) -> Result<Replaced, StoreError> {
-        let fill = |command: &mut Cmd, node: &Connection| {
+        let fill = |command: &mut Cmd, node: &Node| {
             put_keys(command, [key]);
             node.put_ending(command);
             for field in &seen.version {
@@ -175,7 +176,7 @@ impl Records for Arc<Connection> {
                 after.expires.is_some_and(|end| end <= seen.at.now)
                     || group::frees_a_place(&seen.record.holder, &after.holder)
             };
-            let tells = matches!(news, Some(News::Freed(_))) && (self.is_cluster() || may_be_free());
+            let tells = matches!(news, Some(News::Freed(_))) && (self.node.is_cluster() || may_be_free());
             command.arg(u8::from(tells));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);

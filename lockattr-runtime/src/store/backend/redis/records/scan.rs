@@ -8,118 +8,119 @@ use std::time::Duration;
 
 use redis::Cmd;
 
+use super::look;
 use crate::error::StoreError;
 use crate::lease::{Record, RecordState};
+use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX, put_keys};
 use crate::store::backend::redis::connection::Connection;
-use crate::store::backend::redis::options::RETENTION;
+use crate::store::backend::redis::connection::transport::config::RETENTION;
+use crate::store::backend::redis::connection::transport::node::Node;
+use crate::store::backend::redis::connection::transport::request;
+use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::COLLECT;
-use crate::store::backend::redis::{DEFAULT_PREFIX, RedisStore, codec, error, put_keys, records};
 
 /// How many keys one step looks at.
 const BATCH: usize = 512;
 /// The cursor before the first step, and after the last.
 const START: &[u8] = b"0";
 
-impl RedisStore {
-    /// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
-    pub(crate) async fn records(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<Vec<Record>, StoreError> {
-        let mut keys = BTreeSet::new();
-        for (node, _) in self.0.primaries().await? {
-            let mut cursor = START.to_vec();
-            loop {
-                let (next, found) = scan(&node, &cursor, prefix).await?;
-                let wanted =
-                    |key: &Arc<str>| key.starts_with(prefix) && after.is_none_or(|after| &**key > after);
-                keys.extend(found.into_iter().filter(wanted));
-                if next == START {
-                    break;
-                }
-                cursor = next;
-            }
-        }
-        let (keys, mut records): (Vec<_>, Vec<_>) = (keys.into_iter().collect(), Vec::new());
-        for batch in keys.chunks(BATCH) {
-            if records.len() >= limit {
+/// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
+pub(crate) async fn list(
+    connection: &Arc<Connection>,
+    prefix: &str,
+    after: Option<&str>,
+    limit: usize,
+) -> Result<Vec<Record>, StoreError> {
+    let mut keys = BTreeSet::new();
+    for (node, _) in connection.primaries().await? {
+        let mut cursor = START.to_vec();
+        loop {
+            let (next, found) = scan(&node, &cursor, prefix).await?;
+            let wanted = |key: &Arc<str>| key.starts_with(prefix) && after.is_none_or(|after| &**key > after);
+            keys.extend(found.into_iter().filter(wanted));
+            if next == START {
                 break;
             }
-            let looked = records::look(&self.0, batch).await?;
-            records.extend(looked.into_iter().filter(|record| record.state != RecordState::Free));
+            cursor = next;
         }
-        records.truncate(limit);
-        Ok(records)
     }
-
-    /// Removes up to `limit` records that nobody has used for `retention`, and returns how many.
-    pub(crate) async fn remove_old(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        // The server itself has removed these, except where it evicts. Lockers ask for no others, and must not read through all
-        // keys of a database that other programs use too.
-        if retention >= RETENTION {
-            return Ok(0);
+    let (keys, mut records): (Vec<_>, Vec<_>) = (keys.into_iter().collect(), Vec::new());
+    for batch in keys.chunks(BATCH) {
+        if records.len() >= limit {
+            break;
         }
-        let mut removed = 0;
-        for (node, _) in self.0.primaries().await? {
-            let mut cursor = START.to_vec();
-            loop {
-                let (next, keys) = scan(&node, &cursor, "").await?;
-                for keys in self.0.batches(&keys).await? {
-                    removed += self.remove(keys, retention, limit - removed).await?;
-                }
-                if removed >= limit {
-                    return Ok(removed);
-                }
-                if next == START {
-                    break;
-                }
-                cursor = next;
+        let looked = look(connection, batch).await?;
+        records.extend(looked.into_iter().filter(|record| record.state != RecordState::Free));
+    }
+    records.truncate(limit);
+    Ok(records)
+}
+
+/// Removes up to `limit` records that nobody has used for `retention`, and returns how many.
+pub(crate) async fn remove_old(
+    connection: &Arc<Connection>,
+    retention: Duration,
+    limit: usize,
+) -> Result<usize, StoreError> {
+    // The server itself has removed these, except where it evicts. Lockers ask for no others, and must not read through all
+    // keys of a database that other programs use too.
+    if retention >= RETENTION {
+        return Ok(0);
+    }
+    let mut removed = 0;
+    for (node, _) in connection.primaries().await? {
+        let mut cursor = START.to_vec();
+        loop {
+            let (next, keys) = scan(&node, &cursor, "").await?;
+            for keys in connection.batches(&keys).await? {
+                removed += remove(connection, keys, retention, limit - removed).await?;
             }
+            if removed >= limit {
+                return Ok(removed);
+            }
+            if next == START {
+                break;
+            }
+            cursor = next;
         }
-        Ok(removed)
     }
+    Ok(removed)
+}
 
-    /// Removes the old records among `keys`.
-    async fn remove(
-        &self,
-        keys: &[Arc<str>],
-        retention: Duration,
-        limit: usize,
-    ) -> Result<usize, StoreError> {
-        let Some(first) = keys.first() else { return Ok(0) };
-        let run = async |keys: &[Arc<str>]| {
-            let fill = |command: &mut Cmd, _: &Connection| {
-                put_keys(command, keys.iter().map(|key| &**key));
-                command.arg(codec::micros_up(retention)).arg(limit);
-            };
-            self.0.try_run(first, &COLLECT, fill).await
+/// Removes the old records among `keys`.
+async fn remove(
+    connection: &Arc<Connection>,
+    keys: &[Arc<str>],
+    retention: Duration,
+    limit: usize,
+) -> Result<usize, StoreError> {
+    let Some(first) = keys.first() else { return Ok(0) };
+    let run = async |keys: &[Arc<str>]| {
+        let fill = |command: &mut Cmd, _: &Node| {
+            put_keys(command, keys.iter().map(|key| &**key));
+            command.arg(codec::micros_up(retention)).arg(limit);
         };
-        let mut answer = run(keys).await?;
-        if answer.as_ref().is_err_and(error::is_no_key_of_ours) {
-            let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(DEFAULT_PREFIX)).cloned().collect();
-            answer = run(&ours).await?;
-        }
-        match answer {
-            Ok(answer) => codec::count(&answer.value),
-            Err(error) => Err(error::of_request(&error, Some(&COLLECT))),
-        }
+        connection.try_run(first, &COLLECT, fill).await
+    };
+    let mut answer = run(keys).await?;
+    if answer.as_ref().is_err_and(error::is_no_key_of_ours) {
+        let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(DEFAULT_PREFIX)).cloned().collect();
+        answer = run(&ours).await?;
+    }
+    match answer {
+        Ok(answer) => codec::count(&answer.value),
+        Err(error) => Err(error::of_request(&error, Some(&COLLECT))),
     }
 }
 
 /// One step through the names of all hashes of a server.
-async fn scan(
-    node: &Arc<Connection>,
-    cursor: &[u8],
-    prefix: &str,
-) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
+async fn scan(node: &Arc<Node>, cursor: &[u8], prefix: &str) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
     let mut command = redis::cmd("SCAN");
     command.arg(cursor).arg("COUNT").arg(BATCH).arg("TYPE").arg("hash");
     if !prefix.is_empty() {
         command.arg("MATCH").arg(pattern(prefix));
     }
-    codec::scanned(&node.ask(&command).await?)
+    codec::scanned(&request::ask(node, &command).await?)
 }
 
 /// The glob that matches all keys that begin with `prefix`.

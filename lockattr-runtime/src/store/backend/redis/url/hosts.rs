@@ -2,9 +2,9 @@
 
 use redis::Client;
 
-use super::{CLUSTER, Contention, SENTINEL, open};
-use crate::store::backend::redis::place::Place;
-use crate::store::backend::redis::sentinel::Sentinels;
+use super::{CLUSTER, Others, SENTINEL, open};
+use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
+use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
 
 /// The login with its `@`, the hosts, and the path of what follows the scheme.
 fn read_place(place: &str) -> Option<(&str, &str, &str)> {
@@ -20,8 +20,8 @@ pub(super) fn watched(
     place: &str,
     fragment: &str,
     query: &str,
-    others: &Contention<'_>,
-) -> Result<Place, String> {
+    others: &Others<'_>,
+) -> Result<Endpoint, String> {
     let form = || format!("a URL with Sentinels is written as in {SENTINEL}");
     let (login, hosts, path) = read_place(place).filter(|_| !others.has_user).ok_or_else(form)?;
     let given = others.primary.or(Some(fragment).filter(|name| !name.is_empty()));
@@ -63,7 +63,7 @@ pub(super) fn watched(
         clients.push(Client::open(info.set_redis_settings(settings)).map_err(|_| form())?);
     }
     let client = of(login, hosts.split(',').next().unwrap_or_default(), database)?;
-    Ok(Place::watched(&client, Sentinels::new(name.to_owned(), clients)))
+    Ok(Endpoint::watched(&client, Sentinels::new(name.to_owned(), clients)))
 }
 
 /// Reads the URL of a cluster: some of its nodes, from which the store learns of the others.
@@ -71,8 +71,8 @@ pub(super) fn cluster(
     server: &str,
     place: &str,
     fragment: &str,
-    others: &Contention<'_>,
-) -> Result<Place, String> {
+    others: &Others<'_>,
+) -> Result<Endpoint, String> {
     let form = || format!("a URL of a Redis Cluster is written as in {CLUSTER}; it has one database, 0");
     let (login, hosts, path) = read_place(place).filter(|_| !others.has_user).ok_or_else(form)?;
     if !matches!(path, "" | "0") {
@@ -83,5 +83,5 @@ pub(super) fn cluster(
     let nodes = hosts.split(',').map(|host| open(&format!("{server}://{login}{host}/{fragment}"), CLUSTER));
     let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
     let (node, others) = nodes.split_first().ok_or_else(form)?;
-    Ok(Place::cluster(node, others))
+    Ok(Endpoint::cluster(node, others))
 }

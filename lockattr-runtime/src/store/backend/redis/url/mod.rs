@@ -6,8 +6,8 @@ mod hosts;
 
 use redis::Client;
 
-use super::options::{HOUR, RedisOptions};
-use super::place::Place;
+use super::connection::topology::endpoint::Endpoint;
+use super::connection::transport::config::{Config, HOUR};
 use crate::store::support::url::{check_user, leave_out, unknown};
 
 /// The parameters that a URL may have after its `?`. The driver reads the last three, and only for a socket.
@@ -39,7 +39,7 @@ const OF_TLS: [(&str, &[&str]); 9] = [
 
 /// The parameters that are not options of the store.
 #[derive(Default)]
-struct Contention<'a> {
+struct Others<'a> {
     database: Option<&'a str>,
     /// `user=` or `pass=`.
     has_user: bool,
@@ -52,7 +52,7 @@ pub(crate) fn is_ours(scheme: &str) -> bool {
     matches!(server, "redis" | "rediss" | "valkey" | "valkeys" | "unix")
 }
 
-pub(super) fn read(url: &str, options: &mut RedisOptions) -> Result<Place, String> {
+pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> {
     check_user(url)?;
     let url = &*leave_out(url, |name| OF_CLIENTS.iter().any(|word| name.contains(word)));
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
@@ -66,7 +66,7 @@ pub(super) fn read(url: &str, options: &mut RedisOptions) -> Result<Place, Strin
     }
     let (place, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (place, query) = place.split_once('?').unwrap_or((place, ""));
-    let others = options.take(query, matches!(server, "rediss" | "valkeys"))?;
+    let others = take(options, query, matches!(server, "rediss" | "valkeys"))?;
     match kind {
         "sentinel" => return hosts::watched(server, place, fragment, query, &others),
         "cluster" => return hosts::cluster(server, place, fragment, &others),
@@ -83,7 +83,7 @@ pub(super) fn read(url: &str, options: &mut RedisOptions) -> Result<Place, Strin
         }
         check_database(others.database, settings.redis_settings().db())?;
     }
-    Ok(Place::new(&client))
+    Ok(Endpoint::new(&client))
 }
 
 fn open(url: &str, form: &str) -> Result<Client, String> {
@@ -98,48 +98,46 @@ fn open(url: &str, form: &str) -> Result<Client, String> {
     })
 }
 
-impl RedisOptions {
-    fn take<'a>(&mut self, query: &'a str, is_secure: bool) -> Result<Contention<'a>, String> {
-        let mut others = Contention::default();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=').unwrap_or((pair, "")) {
-                ("allow_eviction", "true") => self.allow_eviction = true,
-                ("allow_eviction", "false") => self.allow_eviction = false,
-                ("retention", hours) => {
-                    let hours = hours.parse::<u32>().ok().filter(|hours| (1..=7 * 24).contains(hours));
-                    let hours = hours.ok_or("`retention=` takes a number of hours, from 1 to 168")?;
-                    self.retention = HOUR * hours;
-                }
-                ("replicas", number) => {
-                    self.replicas =
-                        number.parse().map_err(|_| "`replicas=` takes a number, as in `replicas=1`")?;
-                }
-                ("db", number) => others.database = Some(number),
-                ("user" | "pass", _) => others.has_user = true,
-                ("sentinelMasterId", name) => others.primary = Some(name),
-                ("sentinel_username" | "sentinel_password" | "protocol", _) => {}
-                ("master_name", _) => {
-                    return Err(format!("a URL with Sentinels is written as in {SENTINEL}"));
-                }
-                ("addr" | "node", _) => {
+fn take<'a>(options: &mut Config, query: &'a str, is_secure: bool) -> Result<Others<'a>, String> {
+    let mut others = Others::default();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        match pair.split_once('=').unwrap_or((pair, "")) {
+            ("allow_eviction", "true") => options.allow_eviction = true,
+            ("allow_eviction", "false") => options.allow_eviction = false,
+            ("retention", hours) => {
+                let hours = hours.parse::<u32>().ok().filter(|hours| (1..=7 * 24).contains(hours));
+                let hours = hours.ok_or("`retention=` takes a number of hours, from 1 to 168")?;
+                options.retention = HOUR * hours;
+            }
+            ("replicas", number) => {
+                options.replicas =
+                    number.parse().map_err(|_| "`replicas=` takes a number, as in `replicas=1`")?;
+            }
+            ("db", number) => others.database = Some(number),
+            ("user" | "pass", _) => others.has_user = true,
+            ("sentinelMasterId", name) => others.primary = Some(name),
+            ("sentinel_username" | "sentinel_password" | "protocol", _) => {}
+            ("master_name", _) => {
+                return Err(format!("a URL with Sentinels is written as in {SENTINEL}"));
+            }
+            ("addr" | "node", _) => {
+                return Err(format!(
+                    "all hosts stand in front, as in {CLUSTER}, or with Sentinels {SENTINEL}"
+                ));
+            }
+            (name, value) => match OF_TLS.iter().find(|(known, _)| *known == name) {
+                Some((_, same)) if is_secure && same.contains(&&*value.to_ascii_lowercase()) => {}
+                Some((name, _)) => {
                     return Err(format!(
-                        "all hosts stand in front, as in {CLUSTER}, or with Sentinels {SENTINEL}"
+                        "the URL's `{name}=` is not how a connection is protected here: `rediss:` encrypts it and \
+                         checks the server's certificate, and `RedisStore::new` takes a client with other settings"
                     ));
                 }
-                (name, value) => match OF_TLS.iter().find(|(known, _)| *known == name) {
-                    Some((_, same)) if is_secure && same.contains(&&*value.to_ascii_lowercase()) => {}
-                    Some((name, _)) => {
-                        return Err(format!(
-                            "the URL's `{name}=` is not how a connection is protected here: `rediss:` encrypts it and \
-                             checks the server's certificate, and `RedisStore::new` takes a client with other settings"
-                        ));
-                    }
-                    None => return Err(unknown(PARAMETERS)),
-                },
-            }
+                None => return Err(unknown(PARAMETERS)),
+            },
         }
-        Ok(others)
     }
+    Ok(others)
 }
 
 /// Refuses a `db=` that names another database than the one that is `used`. For a host the driver ignores it, and a
@@ -164,13 +162,13 @@ fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn named(url: &str) -> Result<Place, String> {
-        read(url, &mut RedisOptions::new())
+    fn named(url: &str) -> Result<Endpoint, String> {
+        read(url, &mut Config::default())
     }
 
     #[test]
     fn urls_are_read() {
-        let mut options = RedisOptions::new();
+        let mut options = Config::default();
         let url = "redis://ann:p%40ss@host:7000/3?allow_eviction=true&retention=36&replicas=2";
         let place = read(url, &mut options).unwrap();
         assert_eq!((options.retention, options.replicas), (HOUR * 36, 2));

@@ -10,7 +10,7 @@ use redis::Script as Text;
 
 /// A script, and the hash by which the server knows it.
 #[derive(Debug)]
-pub(super) struct Script {
+pub(crate) struct Script {
     pub(super) text: Cow<'static, str>,
     pub(super) hash: String,
     /// Its name in `batch.lua`, which can do it together with others.

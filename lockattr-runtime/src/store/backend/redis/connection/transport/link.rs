@@ -8,39 +8,35 @@ use std::future::{Future as _, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, MutexGuard};
 use std::task::Poll;
-use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, Value};
+use tokio::runtime::Id;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
-use super::batch::Batches;
-use super::connection::{Connection, Near, Waiters};
-use super::copies::Copies;
-use super::error;
-use super::queries::Script;
+use super::batch_queue::Batches;
+use super::replicas::ReplicaAcks;
+use super::waiters::Waiters;
+use crate::lease::Owner;
+use crate::rt::sync::Mutex;
+use crate::store::backend::redis::error;
+use crate::store::backend::redis::queries::Script;
+use crate::time::Moment;
 
-/// How often the store checks that requests are answered.
-const LOOK: Duration = Duration::from_secs(1);
-/// A server that needs more of these looks than this for an answer has lost the connection. It is longer than every
-/// time-out of the core.
-const LOOKS: usize = 10;
-
-pub(super) struct Link {
+pub(crate) struct Link {
     connection: MultiplexedConnection,
     /// Counts the connections of a store.
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// Host and port of the server.
     pub(super) address: String,
     /// The server's name for itself since its start.
     pub(super) run: String,
-    pub(super) near: Near,
+    pub(super) per_runtime: PerRuntime,
     /// The waiters that hear of their turns here, if it is the connection of their runtime.
-    pub(super) waiters: Option<Arc<Waiters>>,
-    pub(super) copies: Copies,
+    pub(crate) waiters: Option<Arc<Waiters>>,
+    pub(super) acks: ReplicaAcks,
     pub(super) batches: Batches,
     pub(super) subscribed: AtomicBool,
     /// The server has confirmed the subscription.
@@ -49,9 +45,36 @@ pub(super) struct Link {
     ended: Notify,
     unanswered: AtomicUsize,
     /// A caller stopped waiting before its answer came.
-    abandoned: AtomicBool,
+    pub(super) abandoned: AtomicBool,
     /// Perhaps another server is the primary now.
-    doubted: AtomicBool,
+    pub(super) doubted: AtomicBool,
+}
+
+/// The connections beside that of the keeper.
+#[derive(Default)]
+pub(super) struct PerRuntime(Mutex<Vec<Place>>);
+
+/// The place for the connection of one runtime.
+pub(super) struct Place {
+    pub(super) runtime: Id,
+    /// Tells the connection from those that had the place before.
+    pub(super) number: u64,
+    pub(super) link: Option<Arc<Link>>,
+    /// From when on to connect: not while that may be under way.
+    pub(super) from: Moment,
+}
+
+impl PerRuntime {
+    pub(super) fn places(&self) -> MutexGuard<'_, Vec<Place>> {
+        self.0.lock()
+    }
+
+    /// `owner` waits no longer.
+    pub(super) fn forget(&self, owner: Owner) {
+        for waiters in self.places().iter().filter_map(|place| place.link.as_ref()?.waiters.as_ref()) {
+            waiters.remove(owner);
+        }
+    }
 }
 
 /// Counts as an unanswered request until it is dropped.
@@ -83,9 +106,9 @@ impl Link {
             number,
             address: String::new(),
             run: String::new(),
-            near: Near::default(),
+            per_runtime: PerRuntime::default(),
             waiters: None,
-            copies: Copies::default(),
+            acks: ReplicaAcks::default(),
             batches: Batches::default(),
             subscribed: AtomicBool::new(false),
             listening: AtomicBool::new(false),
@@ -98,7 +121,7 @@ impl Link {
     }
 
     /// Sends a command and waits for its answer. Only the end of the connection limits how long that takes.
-    pub(super) async fn ask(&self, command: &Cmd) -> Result<Value, RedisError> {
+    pub(crate) async fn ask(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
         let request = pin!(connection.send_packed_command(command));
         self.wait_for(request).await.and_then(Value::extract_error)
@@ -158,7 +181,17 @@ impl Link {
         Ok(())
     }
 
-    fn end(&self) {
+    /// Sends a `PING` that does not count as an unanswered request.
+    pub(super) async fn ping(&self) -> Result<Value, RedisError> {
+        self.connection.clone().send_packed_command(&redis::cmd("PING")).await
+    }
+
+    /// In a forked child, keeps the parent's connection from being closed.
+    pub(super) fn forget(link: Arc<Self>) {
+        std::mem::forget(link);
+    }
+
+    pub(super) fn end(&self) {
         self.over.store(true, Ordering::Release);
         self.ended.notify_waiters();
     }
@@ -178,62 +211,6 @@ impl Link {
     pub(super) fn doubt(&self) {
         self.doubted.store(true, Ordering::Relaxed);
     }
-
-    /// Whether the Sentinels, if there are any, agree on another primary.
-    async fn is_replaced(&self, of: &Weak<Connection>) -> bool {
-        let Some(connection) = of.upgrade() else { return true };
-        match connection.place().sentinels() {
-            Some(sentinels) => sentinels.agree_on_another(&self.address).await,
-            None => false,
-        }
-    }
-
-    async fn has_moved(&self, of: &Weak<Connection>) -> bool {
-        match of.upgrade() {
-            Some(connection) => connection.place().has_moved(&self.address).await,
-            None => true,
-        }
-    }
-
-    /// Whether the server answers before it has taken too long, or another one has its place.
-    async fn answers(&self, of: &Weak<Connection>) -> bool {
-        let ping = redis::cmd("PING");
-        let mut connection = self.connection.clone();
-        let mut answer = pin!(connection.send_packed_command(&ping));
-        for _ in 0..LOOKS {
-            match timeout(LOOK, &mut answer).await {
-                Ok(Ok(_)) => return true,
-                Ok(Err(error)) => return !error.is_io_error(),
-                Err(_) => {}
-            }
-            if self.has_moved(of).await {
-                return false;
-            }
-        }
-        false
-    }
-}
-
-/// Ends the connection when it no longer answers or another server has its place, and then calls `lost`. Runs on the keeper.
-///
-/// A request cannot do this itself, because its caller may have stopped waiting long before.
-pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Connection>, lost: impl Fn(&Link)) {
-    for look in 1_usize.. {
-        tokio::time::sleep(LOOK).await;
-        let Some(link) = link.upgrade() else { return };
-        // A primary that was cut off from the others may go on answering.
-        let has_moved = link.doubted.swap(false, Ordering::Relaxed) && link.has_moved(&of).await
-            || look.is_multiple_of(LOOKS) && link.is_replaced(&of).await;
-        if !has_moved && link.is_idle() {
-            continue;
-        }
-        if has_moved || !link.answers(&of).await {
-            lost(&link);
-            link.end();
-            return;
-        }
-        link.abandoned.store(false, Ordering::Relaxed);
-    }
 }
 
 pub(super) fn no_answer() -> RedisError {
@@ -243,12 +220,5 @@ pub(super) fn no_answer() -> RedisError {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Link").field("number", &self.number).finish_non_exhaustive()
-    }
-}
-
-impl Link {
-    /// In a forked child, keeps the parent's connection from being closed.
-    pub(super) fn forget(link: Arc<Self>) {
-        std::mem::forget(link);
     }
 }

@@ -1,4 +1,6 @@
 //! Which node of a cluster has a key: each key lies in one of 16384 slots, and each slot on one primary.
+//!
+//! The driver's `Slot::for_key` is not used: it needs the whole `cluster` feature, for a checksum of a few lines.
 
 use std::sync::Arc;
 

@@ -11,15 +11,15 @@ const FROM_HELLO: &str = ":hello";
 
 /// The fields of `INFO`.
 #[derive(Debug)]
-pub(super) struct Server(HashMap<String, String>);
+pub(crate) struct ServerInfo(HashMap<String, String>);
 
 fn is_forbidden(error: &RedisError) -> bool {
     error.code() == Some("NOPERM") || error.detail().is_some_and(|text| text.starts_with("unknown command"))
 }
 
-impl Server {
+impl ServerInfo {
     /// Asks the server. If `INFO` is forbidden or disabled, `HELLO` tells less.
-    pub(super) async fn of(link: &Link) -> Result<Self, RedisError> {
+    pub(crate) async fn of(link: &Link) -> Result<Self, RedisError> {
         match link.ask(&redis::cmd("INFO")).await {
             Err(error) if is_forbidden(&error) => Ok(Self::greeted(link.ask(&redis::cmd("HELLO")).await?)),
             info => Ok(Self::read(&redis::from_redis_value::<String>(info?)?)),
@@ -44,33 +44,33 @@ impl Server {
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
 
-    pub(super) fn field(&self, name: &str) -> &str {
+    pub(crate) fn field(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    pub(super) fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         !matches!(self.field(name), "" | "0")
     }
 
-    pub(super) fn is_from_hello(&self) -> bool {
+    pub(crate) fn is_from_hello(&self) -> bool {
         self.is_on(FROM_HELLO)
     }
 
-    pub(super) fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         self.is_on("cluster_enabled")
     }
 
-    pub(super) fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.field("role") == "slave"
     }
 
     /// A number that the server draws when it starts.
-    pub(super) fn run(&self) -> &str {
+    pub(crate) fn run(&self) -> &str {
         self.field("run_id")
     }
 
     /// Why the reported policy may evict held locks. `None` if it cannot, or if the server reports no policy.
-    pub(super) fn eviction(&self) -> Option<String> {
+    pub(crate) fn eviction(&self) -> Option<String> {
         let policy = self.field("maxmemory_policy");
         let why = match (policy, self.field("maxmemory")) {
             ("" | "noeviction", _) => return None,
@@ -85,13 +85,13 @@ impl Server {
     }
 
     /// Whether a key TTL may expose a record to eviction.
-    pub(super) fn evicts_volatile(&self) -> bool {
+    pub(crate) fn evicts_volatile(&self) -> bool {
         let policy = self.field("maxmemory_policy");
         policy != "noeviction" && !policy.starts_with("allkeys-")
     }
 
     /// Why the store must not use the server; `None` if it may.
-    pub(super) fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         // Valkey has its own name for the field.
         if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
             return Some(
@@ -122,7 +122,7 @@ mod tests {
          maxmemory_policy:noeviction\r\naof_enabled:1\r\naof_last_write_status:ok\r\nconnected_slaves:0\r\n\
          cluster_enabled:0\r\n";
 
-    impl Server {
+    impl ServerInfo {
         /// A single server that keeps its data, with these fields changed.
         pub(crate) fn durable(changes: &[(&str, &str)]) -> Self {
             let mut server = Self::read(DURABLE);
@@ -135,7 +135,7 @@ mod tests {
     fn what_a_greeting_does_not_say_is_not_promised() {
         let text = |text: &str| Value::SimpleString(text.to_owned());
         let greeted = |mode, role| {
-            Server::greeted(Value::Map(vec![
+            ServerInfo::greeted(Value::Map(vec![
                 (text("mode"), text(mode)),
                 (text("role"), text(role)),
                 (text("modules"), Value::Array(Vec::new())),
@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn only_eviction_of_what_is_held_is_refused() {
-        let policy = |policy, limit| Server::durable(&[("maxmemory", limit), ("maxmemory_policy", policy)]);
+        let policy =
+            |policy, limit| ServerInfo::durable(&[("maxmemory", limit), ("maxmemory_policy", policy)]);
         for (name, limit) in
             [("allkeys-lru", "1"), ("allkeys-lru", ""), ("optimistic-volatile", "1"), ("eviction", "0")]
         {
@@ -162,8 +163,8 @@ mod tests {
         }
         assert!(policy("optimistic-volatile", "1").evicts_volatile());
         for mode in ["redis_mode", "server_mode"] {
-            assert!(Server::durable(&[(mode, "sentinel")]).refusal().is_some());
+            assert!(ServerInfo::durable(&[(mode, "sentinel")]).refusal().is_some());
         }
-        assert!(Server::durable(&[("role", "slave")]).refusal().is_some());
+        assert!(ServerInfo::durable(&[("role", "slave")]).refusal().is_some());
     }
 }

@@ -5,16 +5,17 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::Connection;
+use super::info::ServerInfo;
 use crate::error::{Duty, StoreError};
 use crate::store::backend::redis::queries::Script;
-use crate::store::backend::redis::server::Server;
 
 const REMEDY: &str = "turn eviction off (`noeviction`), set the policy to `volatile-lru`, use another server, or set \
                       `allow_eviction`";
 
 #[derive(Debug, Default)]
-pub(super) struct Eviction {
+pub(crate) struct Eviction {
+    /// The option `allow_eviction`.
+    is_allowed: bool,
     /// A key TTL may expose a record to eviction.
     pub(super) is_volatile: AtomicBool,
     /// The policy was acceptable once, so this process may hold locks on the server.
@@ -22,27 +23,31 @@ pub(super) struct Eviction {
     refuses_grants: AtomicBool,
 }
 
-impl Connection {
-    fn objection(&self, server: &Server) -> Option<String> {
-        server.eviction().filter(|_| !self.options.allow_eviction).map(|why| format!("{why}; {REMEDY}"))
+impl Eviction {
+    pub(super) fn new(is_allowed: bool) -> Self {
+        Self { is_allowed, ..Self::default() }
+    }
+
+    fn objection(&self, server: &ServerInfo) -> Option<String> {
+        server.eviction().filter(|_| !self.is_allowed).map(|why| format!("{why}; {REMEDY}"))
     }
 
     /// Checks the policy for a new connection. Fails if it has never been acceptable.
-    pub(super) fn accept_policy(&self, server: &Server) -> Result<(), String> {
+    pub(super) fn accept_policy(&self, server: &ServerInfo) -> Result<(), String> {
         if let Some(why) = self.objection(server)
-            && !self.eviction.was_accepted.load(Ordering::Relaxed)
+            && !self.was_accepted.load(Ordering::Relaxed)
         {
             return Err(why);
         }
-        self.eviction.was_accepted.store(true, Ordering::Relaxed);
+        self.was_accepted.store(true, Ordering::Relaxed);
         self.update_policy(server);
         Ok(())
     }
 
-    pub(crate) fn update_policy(&self, server: &Server) {
-        self.eviction.is_volatile.store(server.evicts_volatile(), Ordering::Relaxed);
+    pub(crate) fn update_policy(&self, server: &ServerInfo) {
+        self.is_volatile.store(server.evicts_volatile(), Ordering::Relaxed);
         let objection = self.objection(server);
-        let was_known = self.eviction.refuses_grants.swap(objection.is_some(), Ordering::Relaxed);
+        let was_known = self.refuses_grants.swap(objection.is_some(), Ordering::Relaxed);
         if let Some(why) = objection.filter(|_| !was_known) {
             tracing::warn!(store = "redis", "new locks are refused: {why}");
         }
@@ -50,7 +55,7 @@ impl Connection {
 
     /// Refuses a script that would grant a lock which the server may evict.
     pub(super) fn check_policy(&self, script: &Script) -> Result<(), StoreError> {
-        if self.eviction.refuses_grants.load(Ordering::Relaxed) && script.grants() {
+        if self.refuses_grants.load(Ordering::Relaxed) && script.grants() {
             let why = format!("the server's `maxmemory-policy` now allows it to evict held locks; {REMEDY}");
             return Err(StoreError::refused(why).lasting().failing_at(Duty::Grant));
         }

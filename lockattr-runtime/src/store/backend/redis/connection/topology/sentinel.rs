@@ -1,39 +1,45 @@
 //! Asks Sentinels which server is the primary.
 //!
 //! Invariant: a Sentinel that has missed a fail-over is outvoted by the others, if most of them answer.
+//!
+//! The driver's `sentinel` module is not used: it accepts the first candidate that claims to be the primary, as a stale
+//! primary does, and it needs one more ACL permission, for `SENTINEL MASTERS`.
 
 use std::fmt;
+use std::future::ready;
 use std::time::Duration;
 
-use redis::{AsyncConnectionConfig, Client, ErrorKind, RedisError, Value};
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError, Value};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::error;
-use super::place::listed;
+use super::address::{listed, moved};
+use crate::rt::future::Boxed;
+use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
+use crate::store::backend::redis::error;
 
 /// How long a Sentinel may take to connect and answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The Sentinels that watch a primary.
-pub(super) struct Sentinels {
+pub(crate) struct Sentinels {
     /// The primary's name among them.
     name: String,
     clients: Vec<Client>,
 }
 
 impl Sentinels {
-    pub(super) fn new(name: String, clients: Vec<Client>) -> Self {
+    pub(crate) fn new(name: String, clients: Vec<Client>) -> Self {
         Self { name, clients }
     }
 
     /// Host and port of the primary.
-    pub(super) async fn primary(&self) -> Result<(String, u16), String> {
+    async fn primary(&self) -> Result<(String, u16), String> {
         self.named().await.map(|(primary, _)| primary)
     }
 
     /// Whether more than half of all Sentinels name another primary than that at `address`.
-    pub(super) async fn agree_on_another(&self, address: &str) -> bool {
+    async fn agree_on_another(&self, address: &str) -> bool {
         let named = self.named().await;
         named.is_ok_and(|((host, port), count)| {
             count * 2 > self.clients.len() && format!("{host}:{port}") != address
@@ -45,7 +51,7 @@ impl Sentinels {
     }
 
     /// How many replicas there are, with those that are out of reach at the moment.
-    pub(super) async fn replicas(&self) -> Result<u32, String> {
+    pub(crate) async fn replicas(&self) -> Result<u32, String> {
         self.most("REPLICAS", |answer| match answer {
             Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
             _ => None,
@@ -95,6 +101,36 @@ impl Sentinels {
         }
         let most = answers.into_iter().max_by_key(|(_, count)| *count);
         most.ok_or_else(|| failure.unwrap_or_else(|| "no Sentinel is named".to_owned()))
+    }
+}
+
+impl Discovery for Sentinels {
+    fn addresses<'a>(
+        &'a self,
+        configured: &'a ConnectionAddr,
+    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, String>> {
+        Box::pin(async move {
+            let (host, port) = self.primary().await?;
+            Ok(vec![moved(configured, host, port)])
+        })
+    }
+
+    fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
+        // During a fail-over the Sentinels may still name the former primary.
+        let opened = opened.and_then(|(link, server)| {
+            if server.is_replica() { Err("it is a replica now".to_owned()) } else { Ok((link, server)) }
+        });
+        Box::pin(ready(opened.map_err(|why| format!("they name {address}: {why}"))))
+    }
+
+    fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
+        Box::pin(
+            async move { self.primary().await.is_ok_and(|(host, port)| format!("{host}:{port}") != address) },
+        )
+    }
+
+    fn is_replaced<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
+        Box::pin(self.agree_on_another(address))
     }
 }
 

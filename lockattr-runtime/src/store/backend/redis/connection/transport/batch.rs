@@ -4,88 +4,25 @@
 //! Invariant: a request that the server refuses in a batch is sent again alone, which is safe since each names its owner. One
 //! without an answer is not.
 
-use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use redis::{Arg, Cmd, RedisError, Value};
 use tokio::sync::oneshot;
 
+use super::batch_queue::{MOST, Request};
 use super::link::{Link, no_answer};
-use super::queries::BATCH;
 use crate::error::StoreError;
 use crate::rt::keeper::Keeper;
-use crate::rt::sync::Mutex;
-use crate::store::support::task;
+use crate::store::backend::redis::queries::BATCH;
 
 /// How many requests may be unanswered before further ones are sent together. So many are under way at once only if the
 /// server is busy or far: at a distance of a millisecond it takes 32,000 requests a second.
 const FEW: usize = 32;
-/// The most requests in a message. The server does nothing else meanwhile.
-const MOST: usize = 32;
 /// How many messages may be under way while there are too few requests to fill the next one.
 const MESSAGES: usize = 2;
 /// The most messages in flight. Further requests stay in the queue, where they can still be cancelled.
 const MAX_MESSAGES: usize = 256;
-/// The most requests in the queue. Renewals are never batched, so this rejects none.
-const MAX_WAITING: usize = 262_144;
-/// A longer queue also drops the releases whose callers have gone. The locker retries them.
-const MAX_ABANDONED: usize = 16_384;
-
-/// The requests that wait to be sent over one connection.
-#[derive(Default)]
-pub(super) struct Batches(Mutex<Queue>);
-
-#[derive(Default)]
-struct Queue {
-    waiting: VecDeque<Request>,
-    /// Tasks that send what waits, a message at a time.
-    senders: usize,
-}
-
-struct Request {
-    /// The name of its script in `batch.lua`.
-    part: &'static str,
-    command: Cmd,
-    /// Gets nothing if the request has to be sent alone.
-    answer: oneshot::Sender<Result<Option<Value>, RedisError>>,
-}
-
-impl Request {
-    fn is_wanted(&self) -> bool {
-        self.part == "release" || !self.answer.is_closed()
-    }
-}
-
-impl Queue {
-    /// Removes cancelled requests before it grows, so that retries do not pile up while the server stalls.
-    fn push(&mut self, request: Request) -> Result<(), StoreError> {
-        if self.waiting.len() == self.waiting.capacity() {
-            self.waiting.retain(Request::is_wanted);
-            if self.waiting.len() >= MAX_ABANDONED {
-                self.waiting.retain(|request| !request.answer.is_closed());
-            }
-            self.waiting.reserve(self.waiting.len());
-        }
-        if self.waiting.len() >= MAX_WAITING {
-            return Err(StoreError::refused(task::FULL));
-        }
-        self.waiting.push_back(request);
-        Ok(())
-    }
-
-    fn next_batch(&mut self) -> Vec<Request> {
-        let mut batch = Vec::with_capacity(self.waiting.len().min(MOST));
-        batch.extend(std::iter::from_fn(|| self.waiting.pop_front()).filter(Request::is_wanted).take(MOST));
-        batch
-    }
-}
-
-impl Batches {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock()
-    }
-}
 
 /// Whether so many requests are unanswered that the next one is to be sent together with others. While some wait it does not
 /// overtake them, since it may be the release for one of them.
@@ -173,30 +110,4 @@ fn together(verb: &str, script: &str, requests: &[Request]) -> Cmd {
 fn behind(command: &Cmd, count: usize) -> impl Iterator<Item = &[u8]> {
     let all = command.args_iter().skip(count);
     all.filter_map(|argument| if let Arg::Simple(bytes) = argument { Some(bytes) } else { None })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the caller's end of the request, if it was accepted.
-    fn push(queue: &mut Queue, part: &'static str) -> Option<impl Sized + use<>> {
-        let (answer, caller) = oneshot::channel();
-        queue.push(Request { part, command: Cmd::new(), answer }).ok().map(|()| caller)
-    }
-
-    #[test]
-    fn abandoned_releases_do_not_pile_up() {
-        let mut queue = Queue::default();
-        assert!((0..4 * MAX_ABANDONED).all(|_| push(&mut queue, "release").is_some()));
-        assert!(queue.waiting.len() <= 2 * MAX_ABANDONED);
-    }
-
-    #[test]
-    fn a_full_queue_rejects_the_excess() {
-        let mut queue = Queue::default();
-        let callers: Vec<_> = (0..=MAX_WAITING).filter_map(|_| push(&mut queue, "acquire")).collect();
-        assert_eq!(callers.len(), MAX_WAITING);
-        assert!(push(&mut queue, "release").is_none());
-    }
 }

@@ -1,0 +1,18 @@
+//! Builds and formats server addresses.
+
+use redis::ConnectionAddr;
+
+/// The same kind of address with another host and port.
+pub(super) fn moved(address: &ConnectionAddr, host: String, port: u16) -> ConnectionAddr {
+    match address {
+        ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
+            ConnectionAddr::TcpTls { host, port, insecure: *insecure, tls_params: tls_params.clone() }
+        }
+        _ => ConnectionAddr::Tcp(host, port),
+    }
+}
+
+/// Several addresses in one text.
+pub(super) fn listed<T: ToString>(addresses: impl IntoIterator<Item = T>) -> String {
+    addresses.into_iter().map(|address| address.to_string()).collect::<Vec<_>>().join(" and ")
+}

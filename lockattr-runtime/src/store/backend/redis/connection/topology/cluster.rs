@@ -1,0 +1,280 @@
+//! The nodes of a Redis Cluster: finds the one that has a key, and follows keys that move.
+//!
+//! Invariant: a script goes to another node only if the one before has certainly done nothing.
+//!
+//! The driver's `cluster-async` is not used: it resends after a broken connection and returns only the last result, which
+//! hides that a request may have been applied. Its `retries(0)` also disables `MOVED` and `ASK`, and `WAIT` must use the
+//! connection that wrote.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::future::ready;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use redis::{Cmd, ConnectionAddr, ErrorKind, RedisError, ServerErrorKind};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::address::moved;
+use super::endpoint::Endpoint;
+use super::slots::{self, Address, Primary, Slots, slot};
+use crate::error::StoreError;
+use crate::rt::future::Boxed;
+use crate::rt::sync::Mutex;
+use crate::store::backend::redis::connection::transport::config::Config;
+use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
+use crate::store::backend::redis::connection::transport::node::Node;
+use crate::store::backend::redis::connection::transport::request::{self, Answer};
+use crate::store::backend::redis::queries::Script;
+
+/// How many nodes a script may be sent to. Usually the second has the key.
+const HOPS: usize = 8;
+/// How long a node may take to say where the slots are, before another one is asked.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// A slot, and the node that has just failed to serve it.
+type Failed = (u16, String);
+
+pub(crate) struct Cluster {
+    /// The connection to any node, which only reads the slot map and receives notifications.
+    pub(crate) seed: Arc<Node>,
+    endpoint: Endpoint,
+    config: Config,
+    known: Mutex<Known>,
+    /// For whoever reads the slots. The others wait for what it finds.
+    reading: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Known {
+    slots: Slots,
+    /// How often the slots were read.
+    readings: u64,
+    connections: HashMap<Address, Arc<Node>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(endpoint: &Endpoint, seeds: &[ConnectionAddr], config: Config) -> Arc<Self> {
+        Arc::new_cyclic(|cluster| Self {
+            seed: endpoint
+                .node(Arc::new(Seeds { addresses: seeds.to_vec(), cluster: cluster.clone() }), &config),
+            endpoint: endpoint.clone(),
+            config,
+            known: Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The addresses of all primaries, for a new connection to any of them.
+    fn addresses(&self) -> Vec<Address> {
+        self.known.lock().slots.primaries.iter().map(|primary| primary.address.clone()).collect()
+    }
+
+    fn learned(&self, slots: Slots) {
+        let mut known = self.known.lock();
+        known.connections.retain(|address, _| slots.primaries.iter().any(|one| one.address == *address));
+        known.slots = slots;
+        known.readings += 1;
+    }
+
+    /// Runs a script on the node that has `key`. The inner error is the server's own.
+    pub(crate) async fn try_run(
+        self: &Arc<Self>,
+        key: &str,
+        script: &Script,
+        fill: &(impl Fn(&mut Cmd, &Node) + Sync),
+    ) -> Result<Result<Answer, RedisError>, StoreError> {
+        let slot = slot(key);
+        let (mut node, mut is_asking) = (self.owner(slot).await?, false);
+        for _ in 0..HOPS {
+            let error = match request::send(&node, script, is_asking, fill).await {
+                Ok(Err(error)) if error.kind() != ErrorKind::Server(ServerErrorKind::ClusterDown) => error,
+                Ok(Ok(answer)) => return Ok(Ok(answer)),
+                failed => {
+                    // It is out of reach or was removed from the cluster, and another one may have its place by now.
+                    self.learn(Some((slot, node.dialer.settings.addr().to_string()))).await?;
+                    let next = self.owner(slot).await?;
+                    if Arc::ptr_eq(&next, &node) {
+                        return failed;
+                    }
+                    (node, is_asking) = (next, false);
+                    continue;
+                }
+            };
+            let Some(next) = error.redirect_node().and_then(|(to, _)| slots::address(to, &node.host()))
+            else {
+                return Ok(Err(error));
+            };
+            // The key is about to move there.
+            is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
+            if !is_asking {
+                self.known.lock().slots.moved(slot, next.clone());
+            }
+            node = self.node(next);
+        }
+        Err(StoreError::refused("the nodes of the Redis Cluster do not agree on who has the key"))
+    }
+
+    /// The connections to all primaries, each with its number of replicas.
+    pub(crate) async fn primaries(self: &Arc<Self>) -> Result<Vec<(Arc<Node>, u32)>, StoreError> {
+        self.learn(None).await?;
+        let primaries = self.known.lock().slots.primaries.clone();
+        let open = |Primary { address, replicas }| (self.node(address), replicas);
+        Ok(primaries.into_iter().map(open).collect())
+    }
+
+    async fn owner(self: &Arc<Self>, slot: u16) -> Result<Arc<Node>, StoreError> {
+        self.seed.refuse_forks()?;
+        for is_last in [false, true] {
+            let owner = self.known.lock().slots.owner(slot).cloned();
+            match owner {
+                Some(owner) => return Ok(self.node(owner)),
+                None if is_last => break,
+                None => self.learn(None).await?,
+            }
+        }
+        Err(StoreError::refused("no node of the Redis Cluster has the key at the moment"))
+    }
+
+    fn node(self: &Arc<Self>, address: Address) -> Arc<Node> {
+        match self.known.lock().connections.entry(address) {
+            Entry::Occupied(known) => Arc::clone(known.get()),
+            Entry::Vacant(new) => {
+                let member = Arc::new(Member(Arc::downgrade(self)));
+                let node = self.endpoint.at(new.key()).node(member, &self.config);
+                Arc::clone(new.insert(node))
+            }
+        }
+    }
+
+    /// Whether the cluster has no primary with this address any more.
+    async fn has_left(self: &Arc<Self>, address: &str) -> bool {
+        self.learn(None).await.is_ok() && !self.addresses().iter().any(|primary| text(primary) == address)
+    }
+
+    /// Asks where the slots are. Requests that want to know it at the same time share the answer.
+    async fn learn(self: &Arc<Self>, failed: Option<Failed>) -> Result<(), StoreError> {
+        self.seed.refuse_forks()?;
+        let before = self.known.lock().readings;
+        let (caller, answer) = oneshot::channel();
+        // On the keeper: the others wait for this reading, and a caller that is not polled would block them.
+        let keeper = self.seed.keeper().map_err(StoreError::refused)?;
+        keeper.spawn(Arc::clone(self).read_slots(before, failed, caller));
+        answer.await.unwrap_or_else(|error| Err(StoreError::refused(error)))
+    }
+
+    /// Where the slots are, as this node says; `None` if it was removed from the cluster. The connection that only asks then
+    /// turns to another node.
+    async fn slots(&self, node: &Arc<Node>) -> Result<Option<Slots>, StoreError> {
+        let mut answer = request::ask(node, &slots::question()).await?;
+        if Arc::ptr_eq(node, &self.seed) && Slots::read(&answer, "").is_none() {
+            self.seed.lose_and_listen_again(self.seed.link().await?.number);
+            answer = request::ask(node, &slots::question()).await?;
+        }
+        Ok(Slots::read(&answer, &node.host()))
+    }
+
+    /// Reads the slots for a caller that has seen the reading number `before`, unless there was another one since.
+    async fn read_slots(
+        self: Arc<Self>,
+        before: u64,
+        failed: Option<Failed>,
+        caller: oneshot::Sender<Result<(), StoreError>>,
+    ) {
+        let _reading = self.reading.lock().await;
+        if caller.is_closed() {
+            return;
+        }
+        let is_known = self.known.lock().readings > before;
+        let answer = if is_known { Ok(()) } else { self.ask_for_slots(failed).await };
+        let _ = caller.send(answer);
+    }
+
+    /// Asks one node after the other. After a failure, only an answer that names another owner of the slot is news: a node
+    /// that was cut off from its cluster still says what was true before. Without such an answer, the first one counts.
+    async fn ask_for_slots(self: &Arc<Self>, failed: Option<Failed>) -> Result<(), StoreError> {
+        let has_failed = |address: &Address| failed.as_ref().is_some_and(|(_, node)| text(address) == *node);
+        let is_news = |slots: &Slots| match &failed {
+            Some((slot, _)) => slots.owner(*slot).is_some_and(|owner| !has_failed(owner)),
+            None => true,
+        };
+        let others = self.addresses().into_iter().filter(|address| !has_failed(address));
+        let others = others.map(|address| self.node(address));
+        let (mut first, mut failure) = (None, None);
+        for node in [Arc::clone(&self.seed)].into_iter().chain(others) {
+            match timeout(PATIENCE, self.slots(&node)).await {
+                Ok(Ok(Some(slots))) if is_news(&slots) => {
+                    if first.is_some()
+                        && let Ok(Some(link)) = self.seed.found()
+                    {
+                        // It may lead to a node that was cut off. The next connection usually leads to another one.
+                        self.seed.lose_and_listen_again(link.number);
+                    }
+                    self.learned(slots);
+                    return Ok(());
+                }
+                Ok(Ok(Some(slots))) => first = first.or(Some(slots)),
+                Ok(Err(error)) => failure = failure.or(Some(error)),
+                _ => {}
+            }
+        }
+        let nobody = || StoreError::refused("no node of the Redis Cluster answers");
+        self.learned(first.ok_or_else(|| failure.unwrap_or_else(nobody))?);
+        Ok(())
+    }
+}
+
+/// Finds any node of the cluster, among the configured ones and the known primaries.
+struct Seeds {
+    addresses: Vec<ConnectionAddr>,
+    cluster: Weak<Cluster>,
+}
+
+impl Discovery for Seeds {
+    fn addresses<'a>(
+        &'a self,
+        configured: &'a ConnectionAddr,
+    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, String>> {
+        let mut addresses = self.addresses.clone();
+        for (host, port) in self.cluster.upgrade().map(|cluster| cluster.addresses()).unwrap_or_default() {
+            let node = moved(configured, host.to_string(), port);
+            if !addresses.contains(&node) {
+                addresses.push(node);
+            }
+        }
+        Box::pin(ready(Ok(addresses)))
+    }
+
+    fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
+        Box::pin(async move {
+            let (link, server) = opened?;
+            if link.ask(&slots::question()).await.is_ok_and(|answer| Slots::read(&answer, "").is_none()) {
+                let why = "it belongs to no Redis Cluster at the moment; give the addresses of nodes that do";
+                return Err(why.to_owned());
+            }
+            Ok((link, server))
+        })
+    }
+
+    fn is_seed(&self) -> bool {
+        true
+    }
+}
+
+/// Keeps to one address for as long as the cluster has a primary there.
+struct Member(Weak<Cluster>);
+
+impl Discovery for Member {
+    fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
+        Box::pin(async move {
+            let Some(cluster) = self.0.upgrade() else { return false };
+            cluster.has_left(address).await
+        })
+    }
+}
+
+/// Host and port, as connections name them.
+fn text((host, port): &Address) -> String {
+    format!("{host}:{port}")
+}

@@ -1,0 +1,142 @@
+//! The configured addresses and topology of a store.
+//!
+//! Invariant: an endpoint holds no connection, so a forked process may drop it.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
+use redis::{Client, ConnectionAddr, ConnectionInfo, ProtocolVersion};
+
+use super::address::{listed, moved};
+use super::sentinel::Sentinels;
+use super::slots::Address;
+use crate::store::backend::redis::connection::transport::config::Config;
+use crate::store::backend::redis::connection::transport::dial::Dialer;
+use crate::store::backend::redis::connection::transport::discovery::Discovery;
+use crate::store::backend::redis::connection::transport::node::Node;
+
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    /// The settings of each connection. Their address may be that of another server.
+    settings: ConnectionInfo,
+    pub(crate) topology: Topology,
+}
+
+#[derive(Clone)]
+pub(crate) enum Topology {
+    /// The server of the settings.
+    Single,
+    /// The Sentinels name the primary.
+    Sentinel(Arc<Sentinels>),
+    /// The cluster that these seed nodes belong to.
+    Cluster(Vec<ConnectionAddr>),
+}
+
+/// Finds a single server, which has no failover.
+pub(crate) struct Fixed;
+
+impl Discovery for Fixed {}
+
+impl Endpoint {
+    /// The server of `client`.
+    pub(crate) fn new(client: &Client) -> Self {
+        let info = client.get_connection_info().clone();
+        let settings =
+            info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
+        let tcp = tcp_settings(info.tcp_settings().clone());
+        Self { settings: info.set_redis_settings(settings).set_tcp_settings(tcp), topology: Topology::Single }
+    }
+
+    /// The primary that the Sentinels name. Everything but its address is as in `client`.
+    pub(crate) fn watched(client: &Client, sentinels: Sentinels) -> Self {
+        Self { topology: Topology::Sentinel(Arc::new(sentinels)), ..Self::new(client) }
+    }
+
+    /// The cluster that these nodes belong to. Everything but the addresses is as in the first.
+    pub(crate) fn cluster(client: &Client, others: &[Client]) -> Self {
+        let nodes = [client].into_iter().chain(others).map(|node| node.get_connection_info().addr().clone());
+        Self { topology: Topology::Cluster(nodes.collect()), ..Self::new(client) }
+    }
+
+    /// The server at this address, with the same settings.
+    pub(super) fn at(&self, (host, port): &Address) -> Self {
+        let address = moved(self.settings.addr(), host.to_string(), *port);
+        Self { settings: self.settings.clone().set_addr(address), topology: Topology::Single }
+    }
+
+    /// A node with these settings, whose server `discovery` finds. It does not connect yet.
+    pub(crate) fn node(&self, discovery: Arc<dyn Discovery>, config: &Config) -> Arc<Node> {
+        let (name, settings) = (self.to_string(), self.settings().clone());
+        Node::new(Dialer { name, settings, discovery, giver: config.giver.clone() }, config)
+    }
+
+    pub(crate) fn settings(&self) -> &ConnectionInfo {
+        &self.settings
+    }
+
+    pub(crate) fn sentinels(&self) -> Option<&Arc<Sentinels>> {
+        match &self.topology {
+            Topology::Sentinel(sentinels) => Some(sentinels),
+            _ => None,
+        }
+    }
+
+    /// Whether the server is one of Amazon `MemoryDB`, whose log no field of `INFO` shows.
+    pub(crate) fn is_memorydb(&self) -> bool {
+        match self.settings.addr() {
+            ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => {
+                host.contains(".memorydb.") && host.contains(".amazonaws.com")
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Switches off the delay of small packets. Probes and a time-out for unconfirmed data notice a peer that is
+/// gone.
+fn tcp_settings(settings: TcpSettings) -> TcpSettings {
+    let settings = settings.set_nodelay(true);
+    let settings = match settings.keepalive() {
+        Some(_) => settings,
+        None => settings.set_keepalive(
+            TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)),
+        ),
+    };
+    #[cfg(any(target_os = "android", target_os = "fuchsia", target_os = "linux"))]
+    if settings.user_timeout().is_none() {
+        return settings.set_user_timeout(Duration::from_secs(15));
+    }
+    settings
+}
+
+/// Address and database, for error messages.
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.topology {
+            Topology::Single => write!(f, "{}", self.settings.addr())?,
+            Topology::Sentinel(sentinels) => write!(f, "{sentinels}")?,
+            Topology::Cluster(nodes) => return write!(f, "{}", listed(nodes)),
+        }
+        write!(f, ", database {}", self.settings.redis_settings().db())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memorydb_is_known_by_the_name_of_its_endpoint() {
+        for (host, is) in [
+            ("clustercfg.locks.ab12cd.memorydb.eu-central-1.amazonaws.com", true),
+            ("clustercfg.locks.ab12cd.euc1.cache.amazonaws.com", false),
+            ("memorydb.example.org", false),
+        ] {
+            let client = Client::open(format!("redis://{host}:6379")).unwrap();
+            assert_eq!(Endpoint::new(&client).is_memorydb(), is, "{host}");
+            assert_eq!(Endpoint::cluster(&client, &[]).is_memorydb(), is, "{host}");
+        }
+    }
+}

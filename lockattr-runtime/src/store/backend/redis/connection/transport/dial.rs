@@ -1,0 +1,120 @@
+//! Opens connections, and asks the server what it is.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, PushInfo, RedisError};
+use tokio::time::timeout;
+
+use super::discovery::{Discovery, Opened};
+use super::info::ServerInfo;
+use super::link::Link;
+use crate::store::backend::redis::error;
+use crate::store::support::credentials::{Credentials, Giver};
+
+/// How many requests fit into the queue of a connection. Further senders wait.
+const QUEUE: usize = 1024;
+/// How long connecting may take, including the handshake.
+const CONNECT: Duration = Duration::from_secs(4);
+/// How long one node of a cluster may take for that.
+const ONE_OF_MANY: Duration = Duration::from_secs(1);
+
+/// Opens the links of one node.
+pub(crate) struct Dialer {
+    /// Address and database, for error messages.
+    pub(crate) name: String,
+    /// The settings of each link. `discovery` may replace their address.
+    pub(crate) settings: ConnectionInfo,
+    pub(crate) discovery: Arc<dyn Discovery>,
+    pub(crate) giver: Option<Giver>,
+}
+
+impl Dialer {
+    /// Opens a connection that the current runtime serves, and that gives `received` what the server sends by itself.
+    pub(super) async fn open(
+        &self,
+        number: u64,
+        received: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
+    ) -> Opened {
+        let config = AsyncConnectionConfig::new()
+            .set_response_timeout(None)
+            .set_connection_timeout(None)
+            .set_pipeline_buffer_size(QUEUE)
+            .set_push_sender(received);
+        let login = match &self.giver {
+            Some(giver) => Some(giver.ask().await?),
+            None => None,
+        };
+        let reached = async {
+            let mut failure = None;
+            let mut clients = self.clients(login).await?;
+            // Each attempt has time for a few silent nodes, so the next one begins behind the first of them.
+            let first = usize::try_from(number).unwrap_or_default() % clients.len().max(1);
+            clients.rotate_left(first);
+            for client in &clients {
+                let one = self.reach(client, &config, number);
+                // Another node may answer sooner.
+                let one = if clients.len() == 1 { one.await } else { self.in_time(ONE_OF_MANY, one).await };
+                match one {
+                    Ok(found) => return Ok(found),
+                    Err(why) => failure = failure.or(Some(why)),
+                }
+            }
+            Err(failure.unwrap_or_else(|| "no server is named".to_owned()))
+        };
+        self.in_time(CONNECT, reached).await
+    }
+
+    async fn in_time<T>(
+        &self,
+        limit: Duration,
+        opening: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, String> {
+        let tls = match self.settings.addr() {
+            ConnectionAddr::TcpTls { .. } => "; if it does not speak TLS, use `redis:`",
+            _ => "",
+        };
+        let opened = timeout(limit, opening).await;
+        opened.unwrap_or_else(|_| Err(format!("it does not answer within {limit:?}{tls}")))
+    }
+
+    async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, number: u64) -> Opened {
+        let address = client.get_connection_info().addr();
+        let opened = async {
+            let connection = client.get_multiplexed_async_connection_with_config(config).await?;
+            let mut link = Link::new(connection, number);
+            let server = ServerInfo::of(&link).await?;
+            server.run().clone_into(&mut link.run);
+            link.address = address.to_string();
+            Ok::<_, RedisError>((link, server))
+        };
+        let opened = opened.await.map_err(|error| error::of_connecting(&error));
+        self.discovery.verify(address, opened).await
+    }
+
+    /// The clients to try for a new link. `login` replaces the user and the password.
+    async fn clients(&self, login: Option<Credentials>) -> Result<Vec<Client>, String> {
+        let addresses = self.discovery.addresses(self.settings.addr()).await?;
+        let mut settings = self.settings.redis_settings().clone();
+        if let Some((user, password)) = login.as_ref().map(Credentials::parts) {
+            settings = settings.set_password(password);
+            if let Some(user) = user {
+                settings = settings.set_username(user);
+            }
+        }
+        let info = self.settings.clone().set_redis_settings(settings);
+        let clients = addresses.into_iter().map(|address| Client::open(info.clone().set_addr(address)));
+        clients.collect::<Result<_, _>>().map_err(|error| error::of_connecting(&error))
+    }
+}
+
+/// rustls panics if more than one provider is built in and the process has chosen none. The application's own
+/// choice stays.
+#[cfg(feature = "redis-tls")]
+#[allow(deprecated, reason = "newer versions of rustls prefer a provider that needs more tools to build")]
+pub(super) fn provide_cryptography() {
+    if rustls::crypto::CryptoProvider::get_default().is_none() {
+        // This fails if another thread was faster, which is fine.
+        rustls::crypto::ring::default_provider().install_default().ok();
+    }
+}
