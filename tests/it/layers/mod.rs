@@ -33,7 +33,13 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Besides those of each layer, the children of these modules must not form a cycle.
-const ACYCLIC: &[&str] = &[];
+const ACYCLIC: &[&str] = &[
+    "store::backend::redis",
+    "store::backend::redis::connection",
+    "store::backend::redis::connection::topology",
+    "store::backend::redis::connection::transport",
+    "store::backend::redis::records",
+];
 
 /// The modules that a backend with a driver may have.
 const SKELETON: &[&str] = &[
@@ -102,13 +108,33 @@ fn the_modules_of_a_layer_form_no_cycle() {
     assert!(found.is_empty(), "{found:?}");
 }
 
+/// An import of the parent's own items is no edge between its children, so it could hide a cycle.
+#[test]
+fn no_cycle_passes_through_a_parent() {
+    let imports = of_runtime();
+    let mut upward = Vec::new();
+    for parent in ACYCLIC {
+        let directory = repository().join("lockattr-runtime/src").join(parent.replace("::", "/"));
+        let is_module =
+            |name: &str| directory.join(name).is_dir() || directory.join(format!("{name}.rs")).is_file();
+        let uses_children =
+            imports.iter().any(|import| import.from == *parent && child(parent, &import.to).is_some());
+        let of_children =
+            imports.iter().filter(|import| uses_children && child(parent, &import.from).is_some());
+        let of_parent =
+            of_children.filter(|import| child(parent, &import.to).is_some_and(|name| !is_module(name)));
+        upward.extend(of_parent.map(|import| (&*import.from, &*import.to)));
+    }
+    // The public API requires this one: the options open the store, and the store's constructors use the options.
+    assert_eq!(upward, [("store::backend::redis::options", "store::backend::redis::RedisStore")]);
+}
+
 #[test]
 fn backends_share_one_skeleton() {
     let entries = |path: &Path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     let backends = entries(&repository().join("lockattr-runtime/src/store/backend"));
-    let modules = backends
-        .filter(|path| path.is_dir() && !path.ends_with("quorum") && !path.ends_with("redis"))
-        .flat_map(|path| entries(&path));
+    let modules =
+        backends.filter(|path| path.is_dir() && !path.ends_with("quorum")).flat_map(|path| entries(&path));
     let (known, stray): (Vec<_>, Vec<_>) =
         modules.partition(|path| SKELETON.contains(&path.file_stem().unwrap().to_str().unwrap()));
     assert!(!known.is_empty() && stray.is_empty(), "{stray:?}");
