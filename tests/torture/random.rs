@@ -1,5 +1,8 @@
-//! Random numbers from a seed (splitmix64; S. Vigna, <https://prng.di.unimi.it/splitmix64.c>), so that the choices of
+//! Random numbers from a seed, so that the choices of
 //! a run can be repeated. The seed does not decide how the machine carries them out.
+
+#[path = "../../lockattr-runtime/src/rt/random.rs"]
+mod splitmix;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,11 +16,7 @@ impl Random {
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        splitmix::next(&mut self.0)
     }
 
     pub(crate) fn below(&mut self, end: usize) -> usize {

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use super::fork::Process;
 use super::future::Boxed;
 use super::keeper::{self, Keeper};
+use super::random;
 use crate::lease::Owner;
 use crate::time::Moment;
 
@@ -83,12 +84,7 @@ impl Environment for Machine {
     /// These numbers only spread pauses. It does no harm if they are guessed, so they are not worth a system
     /// call each time.
     fn random(&self) -> u64 {
-        // SplitMix64 (G. Steele, D. Lea, C. Flood, "Fast splittable pseudorandom number generators", 2014).
-        const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
-        let mut mixed = self.chance.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        random::next(&mut self.chance.fetch_add(random::INCREMENT, Ordering::Relaxed))
     }
 
     fn owner(&self) -> Owner {

@@ -4,4 +4,5 @@ pub(crate) mod env;
 pub(crate) mod fork;
 pub(crate) mod future;
 pub(crate) mod keeper;
+pub(crate) mod random;
 pub(crate) mod sync;

@@ -19,6 +19,7 @@ use crate::lease::Owner;
 use crate::lock::Locker;
 use crate::rt::env::Environment;
 use crate::rt::future::Boxed;
+use crate::rt::random;
 use crate::rt::sync::Mutex;
 use crate::store::backend::quorum::Quorum;
 use crate::store::contract::Store;
@@ -74,7 +75,7 @@ impl SimMachine {
                 drift: 0,
                 paused: false,
                 stopped: Vec::new(),
-                chance: seed ^ 0x9E37_79B9_7F4A_7C15,
+                chance: seed ^ random::INCREMENT,
             }),
             jumped: Notify::new(),
         }))
@@ -126,12 +127,7 @@ impl SimMachine {
     /// The machine's next random number (splitmix64).
     #[must_use]
     pub fn chance(&self) -> u64 {
-        let mut state = self.state();
-        state.chance = state.chance.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = state.chance;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        random::next(&mut self.state().chance)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -1,5 +1,8 @@
 //! All random numbers of a run come from one seed. Each part has its own sequence, so that no part changes another's.
 
+#[path = "../../../lockattr-runtime/src/rt/random.rs"]
+mod splitmix;
+
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -16,11 +19,7 @@ impl Chance {
     }
 
     pub(super) fn number(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        splitmix::next(&mut self.0)
     }
 
     /// A number below `end`.
