@@ -16,6 +16,7 @@ pub(crate) mod mongodb;
 mod nobody;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+pub(crate) mod proxy;
 mod running;
 
 #[cfg(feature = "redis")]

@@ -3,16 +3,17 @@
 //! Invariant: the proxy never changes the bytes that it lets pass. If it drops a byte, it drops the rest of the
 //! connection too, as TCP would.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::Failure;
+use crate::servers::proxy;
 
 /// The state of the network, which decides what happens to connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,20 +45,9 @@ impl Proxy {
     /// Starts a proxy before the server at `upstream`.
     pub(crate) fn start(upstream: SocketAddr) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
-        let address = listener.local_addr()?;
         let (weather, seen) = watch::channel(Weather::Fine);
-        runtime.spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let seen = seen.clone();
-                tokio::spawn(async move {
-                    // If there is no server, the client's connection ends too.
-                    if let Ok(server) = TcpStream::connect(upstream).await {
-                        carry(client, server, seen).await;
-                    }
-                });
-            }
-        });
+        let address =
+            runtime.block_on(proxy::start(upstream, |client, server| carry(client, server, seen)))?;
         Ok(Self { runtime: Some(runtime), weather, address })
     }
 
@@ -82,8 +72,6 @@ enum End {
 }
 
 async fn carry(client: TcpStream, server: TcpStream, weather: watch::Receiver<Weather>) {
-    // The sockets must not gather bytes, because that would add delays.
-    let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, to_server) = server.into_split();
     let mut answered = weather.clone();

@@ -1,15 +1,15 @@
 //! Real servers behind a slow link, and requests that are cancelled while a server stalls.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::task::{Context, Waker};
-use std::thread;
 use std::time::Duration;
 
 use lockattr::lease::RecordState;
 use lockattr::store::{QuorumOptions, SqliteOptions, Store};
 use lockattr::{LockError, Locker};
 use sqlx::{Connection as _, Executor as _};
+use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -18,28 +18,20 @@ use super::common::{TTL, eventually, lease, take};
 const EXPIRES: Duration = Duration::from_secs(8);
 
 /// Returns `url` through a proxy that forwards at most `chunk` bytes of requests per connection every 50 ms.
-fn slowed(url: &str, server: SocketAddr, chunk: usize) -> String {
-    let forward = move |mut client: TcpStream| -> io::Result<()> {
-        let mut server = TcpStream::connect(server)?;
-        let (mut responses, mut back) = (server.try_clone()?, client.try_clone()?);
-        server.set_nodelay(true)?;
-        back.set_nodelay(true)?;
-        thread::spawn(move || io::copy(&mut responses, &mut back));
+async fn slowed(url: &str, server: SocketAddr, chunk: usize) -> String {
+    let forward = move |client: TcpStream, server: TcpStream| async move {
+        let ((mut requests, mut client), (mut responses, mut server)) =
+            (client.into_split(), server.into_split());
+        tokio::spawn(async move { io::copy(&mut responses, &mut client).await });
         let mut buffer = vec![0; chunk];
-        while let Ok(length @ 1..) = client.read(&mut buffer) {
-            thread::sleep(Duration::from_millis(50));
-            server.write_all(&buffer[..length])?;
+        while let Ok(length @ 1..) = requests.read(&mut buffer).await {
+            sleep(Duration::from_millis(50)).await;
+            server.write_all(&buffer[..length]).await?;
         }
-        server.shutdown(Shutdown::Both)
+        io::Result::Ok(())
     };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = url.replace(&server.to_string(), &listener.local_addr().unwrap().to_string());
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            thread::spawn(move || forward(client));
-        }
-    });
-    url
+    let proxy = crate::servers::proxy::start(server, forward).await.unwrap();
+    url.replace(&server.to_string(), &proxy.to_string())
 }
 
 async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
@@ -72,14 +64,16 @@ async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
 async fn postgres_rejects_the_excess() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     server.store().await;
-    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16), EXPIRES).await;
+    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16).await, EXPIRES)
+        .await;
 }
 
 #[tokio::test]
 async fn mysql_rejects_the_excess() {
     let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
-    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16), EXPIRES).await;
+    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16).await, EXPIRES)
+        .await;
 }
 
 #[tokio::test]
@@ -89,7 +83,7 @@ async fn mongodb_rejects_the_excess() {
     take(&server.store().await, &lease("first")).await;
     let url = format!("{}&maxPoolSize=4", server.url());
     // On a busy machine this server completes only a few requests per second.
-    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16), 2 * EXPIRES).await;
+    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16).await, 2 * EXPIRES).await;
 }
 
 #[tokio::test]
@@ -107,7 +101,8 @@ async fn redis_rejects_the_excess() {
     warm_up.collect::<JoinSet<_>>().join_all().await;
     store.renew(&lease("alone")).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
-    overload_costs_no_held_lock(&slowed(&format!("redis://{address}"), address, 1 << 10), EXPIRES).await;
+    overload_costs_no_held_lock(&slowed(&format!("redis://{address}"), address, 1 << 10).await, EXPIRES)
+        .await;
 }
 
 /// Starts `count` acquisitions and a release while the server stalls, and cancels them all.

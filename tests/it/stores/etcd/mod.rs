@@ -14,7 +14,7 @@ use lockattr::etcd_client::{
 use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
 use lockattr::store::{EtcdOptions, EtcdStore, Level, Store};
 use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
 use super::clusters;
@@ -202,17 +202,11 @@ async fn users_need_their_password_and_the_right_to_the_directory() {
 
 /// Forwards connections to `server`, and lets each wait for so long first.
 async fn delayed(server: SocketAddr, by: Duration) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                tokio::time::sleep(by).await;
-                copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
-            });
-        }
-    });
-    address
+    let forward = move |mut client: TcpStream, mut server: TcpStream| async move {
+        tokio::time::sleep(by).await;
+        copy_bidirectional(&mut client, &mut server).await
+    };
+    crate::servers::proxy::start(server, forward).await.unwrap()
 }
 
 #[tokio::test]

@@ -11,10 +11,11 @@ use lockattr::store::{MongoDbStore, Store, StoreError, Wake};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 
 use super::server::Server;
+use crate::servers::proxy;
 use crate::servers::{self, clock::Clocked, mongodb::MongoDb};
 use crate::stores::common::{self, TTL, lease};
 
@@ -47,15 +48,7 @@ async fn a_call_without_a_wait_outlasts_an_election() {
 /// Forwards connections to `server`. While `loses`, changes arrive there and their answers are dropped. When that ends,
 /// so do the connections of those.
 async fn that_loses_answers(server: SocketAddr, loses: watch::Receiver<bool>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let server = TcpStream::connect(server).await.unwrap();
-            tokio::spawn(forward(client, server, loses.clone()));
-        }
-    });
-    address
+    proxy::start(server, |client, server| forward(client, server, loses)).await.unwrap()
 }
 
 async fn forward(client: TcpStream, server: TcpStream, mut loses: watch::Receiver<bool>) {
@@ -130,20 +123,13 @@ async fn an_end_that_an_election_leaves_unanswered_is_not_taken_for_that_of_othe
 
 /// Forwards connections to `server`. When `most` are open it ends each further one at once, as MongoDB does.
 async fn with_few_connections(server: SocketAddr, most: usize) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        let room = Arc::new(Semaphore::new(most));
-        while let Ok((mut client, _)) = listener.accept().await {
-            let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
-            let mut server = TcpStream::connect(server).await.unwrap();
-            tokio::spawn(async move {
-                let _ = copy_bidirectional(&mut client, &mut server).await;
-                drop(place);
-            });
+    let places = Arc::new(Semaphore::new(most));
+    let forward = |mut client: TcpStream, mut server: TcpStream| async move {
+        if let Ok(_place) = places.try_acquire() {
+            let _ = copy_bidirectional(&mut client, &mut server).await;
         }
-    });
-    address
+    };
+    proxy::start(server, forward).await.unwrap()
 }
 
 #[tokio::test]
