@@ -115,7 +115,7 @@ fn milliseconds(seconds: &str) -> Option<String> {
     (0.001..1e6).contains(&seconds).then_some(text)
 }
 
-/// Adds up a text such as `1h 30m`, which the command `lockattr` takes too.
+/// Adds up a text such as `1h 30m`, which the command `lockattr` takes too. `humantime` would read `5M` as months.
 fn with_units(name: &str, text: &str) -> Result<Duration, String> {
     let (mut sum, mut rest) = (Some(0_u64), text.trim_start());
     loop {
