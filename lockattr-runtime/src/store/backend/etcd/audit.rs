@@ -5,6 +5,7 @@ use std::sync::Arc;
 use etcd_client::Client;
 
 use super::connection::Connection;
+use super::error::is_denied;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS;
@@ -14,14 +15,24 @@ const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let asked = |client: Arc<Client>| async move {
-        let status = client.maintenance_client().status().await?;
+        let version = match client.maintenance_client().status().await {
+            Err(error) if is_denied(&error) => None,
+            status => Some(status?.version().to_owned()),
+        };
         // A user without the right to see the members still learns the rest.
         let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
-        Ok((status.version().to_owned(), members))
+        Ok((version, members))
     };
     let (version, members) = connection.read(asked).await?;
     let mut findings = Vec::new();
-    if !is_safe(&version) {
+    if version.is_none() {
+        // Every release that restricts `Status` is newer than `SAFE_LEADERS`.
+        findings.push(Finding::new(
+            Level::P2,
+            "the version was not checked: this etcd reports it only to the root role",
+        ));
+    }
+    if let Some(version) = version.filter(|version| !is_safe(version)) {
         let text = format!(
             "etcd {version} may let a former leader that was stopped end leases early, and then two may hold a lock; use \
              3.4.31, 3.5.13 or later"

@@ -84,7 +84,7 @@ pub(super) fn text(error: &Error) -> String {
 }
 
 /// Whether the user has no right to it. Logins that have run out have other codes.
-fn is_denied(error: &Error) -> bool {
+pub(super) fn is_denied(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == DENIED)
 }
 
