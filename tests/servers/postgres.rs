@@ -87,7 +87,7 @@ pub(crate) fn execute(url: &str, statements: &str) -> Result<(), Failure> {
 
 /// One of PostgreSQL's programs: from the directory `LOCKATTR_TEST_POSTGRES`, or else from the newest version that
 /// Debian has installed, or from the path.
-fn program(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn program(name: &str) -> Result<PathBuf, Failure> {
     if let Some(directory) = std::env::var_os("LOCKATTR_TEST_POSTGRES") {
         return Ok(PathBuf::from(directory).join(name));
     }
