@@ -84,6 +84,8 @@ impl Pending {
 #[derive(Clone, Copy)]
 pub(crate) enum Inherited {
     Store,
+    #[cfg(feature = "redis")]
+    RedisStore,
     Quorum,
 }
 
@@ -96,6 +98,10 @@ pub(crate) fn check_fork(is_forked: bool, inherited: Inherited) -> Result<(), &'
     }
     Err(match inherited {
         Inherited::Store => "this process was forked after the store was opened; open it again in the child",
+        #[cfg(feature = "redis")]
+        Inherited::RedisStore => {
+            "this process was forked after the store was made; make it again in the child"
+        }
         Inherited::Quorum => "this process was forked after the quorum was made; make it again in the child",
     })
 }

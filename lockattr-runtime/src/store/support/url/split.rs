@@ -20,7 +20,7 @@ pub(super) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)
 }
 
 /// Splits `user:password@host1,host2/path` into the login with its `@`, at least one host, and the path.
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "redis", feature = "zookeeper"))]
 pub(crate) fn hosts(location: &str) -> (&str, impl Iterator<Item = &str> + Clone, &str) {
     let (authority, path) = location.split_once('/').unwrap_or((location, ""));
     let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));

@@ -5,14 +5,7 @@ use redis::Client;
 use super::{CLUSTER, Others, SENTINEL, open};
 use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
-
-/// The login with its `@`, the hosts, and the path of what follows the scheme.
-fn read_place(place: &str) -> Option<(&str, &str, &str)> {
-    let place = place.strip_prefix("//")?;
-    let (servers, path) = place.split_once('/').unwrap_or((place, ""));
-    let (login, hosts) = servers.split_at(servers.rfind('@').map_or(0, |at| at + 1));
-    Some((login, hosts, path))
-}
+use crate::store::support::url::split;
 
 /// Reads the URL of a primary that Sentinels watch. Its name follows the hosts, or comes at the end, as others write it.
 pub(super) fn watched(
@@ -23,7 +16,8 @@ pub(super) fn watched(
     others: &Others<'_>,
 ) -> Result<Endpoint, String> {
     let form = || format!("a URL with Sentinels is written as in {SENTINEL}");
-    let (login, hosts, path) = read_place(place).filter(|_| !others.has_user).ok_or_else(form)?;
+    let place = place.strip_prefix("//").filter(|_| !others.has_user).ok_or_else(form)?;
+    let (login, mut hosts, path) = split::hosts(place);
     let given = others.primary.or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
     let (name, database) = match parts[..] {
@@ -51,7 +45,7 @@ pub(super) fn watched(
     };
     let (user, password) = (own("sentinel_username"), own("sentinel_password"));
     let mut clients = Vec::new();
-    for host in hosts.split(',') {
+    for host in hosts.clone() {
         let info = of("", host, "0")?.get_connection_info().clone();
         let mut settings = info.redis_settings().clone().set_skip_set_lib_name();
         if let Some(user) = &user {
@@ -62,7 +56,7 @@ pub(super) fn watched(
         }
         clients.push(Client::open(info.set_redis_settings(settings)).map_err(|_| form())?);
     }
-    let client = of(login, hosts.split(',').next().unwrap_or_default(), database)?;
+    let client = of(login, hosts.next().unwrap_or_default(), database)?;
     Ok(Endpoint::watched(&client, Sentinels::new(name.to_owned(), clients)))
 }
 
@@ -74,13 +68,14 @@ pub(super) fn cluster(
     others: &Others<'_>,
 ) -> Result<Endpoint, String> {
     let form = || format!("a URL of a Redis Cluster is written as in {CLUSTER}; it has one database, 0");
-    let (login, hosts, path) = read_place(place).filter(|_| !others.has_user).ok_or_else(form)?;
+    let place = place.strip_prefix("//").filter(|_| !others.has_user).ok_or_else(form)?;
+    let (login, hosts, path) = split::hosts(place);
     if !matches!(path, "" | "0") {
         return Err(form());
     }
     // The driver refuses an empty one.
     let fragment = if fragment.is_empty() { String::new() } else { format!("#{fragment}") };
-    let nodes = hosts.split(',').map(|host| open(&format!("{server}://{login}{host}/{fragment}"), CLUSTER));
+    let nodes = hosts.map(|host| open(&format!("{server}://{login}{host}/{fragment}"), CLUSTER));
     let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
     let (node, others) = nodes.split_first().ok_or_else(form)?;
     Ok(Endpoint::cluster(node, others))

@@ -8,7 +8,7 @@ use redis::Client;
 
 use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::{Config, HOUR};
-use crate::store::support::url::{check_user, leave_out, unknown};
+use crate::store::support::url::{check_user, leave_out, split, unknown};
 
 /// The parameters that a URL may have after its `?`. The driver reads the last three, and only for a socket.
 const PARAMETERS: &str = "`allow_eviction=true` or `=false`, `retention=` in hours, `replicas=` and their number, and for a \
@@ -65,7 +65,7 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
         ));
     }
     let (place, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (place, query) = place.split_once('?').unwrap_or((place, ""));
+    let (place, query) = split::at_query(place);
     let others = take(options, query, matches!(server, "rediss" | "valkeys"))?;
     match kind {
         "sentinel" => return hosts::watched(server, place, fragment, query, &others),
@@ -100,8 +100,8 @@ fn open(url: &str, form: &str) -> Result<Client, String> {
 
 fn take<'a>(options: &mut Config, query: &'a str, is_secure: bool) -> Result<Others<'a>, String> {
     let mut others = Others::default();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "")) {
+    for (name, value) in split::parameters(query) {
+        match (name, value.unwrap_or_default()) {
             ("allow_eviction", "true") => options.allow_eviction = true,
             ("allow_eviction", "false") => options.allow_eviction = false,
             ("retention", hours) => {

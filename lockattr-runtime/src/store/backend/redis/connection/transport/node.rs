@@ -32,6 +32,7 @@ use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX};
 use crate::store::backend::redis::error;
 use crate::store::contract::Wake;
 use crate::store::support::broadcast::Broadcast;
+use crate::store::support::task::{Inherited, check_fork};
 use crate::time::Moment;
 
 /// The pause after a failed attempt. It doubles with each further failure.
@@ -124,12 +125,7 @@ impl Node {
 
     /// A forked child has neither the threads nor the connections.
     pub(crate) fn refuse_forks(&self) -> Result<(), StoreError> {
-        if self.is_forked() {
-            return Err(StoreError::refused(
-                "this process was forked after the store was made; make it again in the child",
-            ));
-        }
-        Ok(())
+        check_fork(self.is_forked(), Inherited::RedisStore).map_err(StoreError::refused)
     }
 
     /// The open connection, or a new one.
