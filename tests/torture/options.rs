@@ -62,7 +62,7 @@ impl Options {
             }
         }
         if options.jobs == 0 {
-            options.jobs = if options.seconds.is_some() { 1 } else { 4 };
+            options.jobs = if options.seconds.is_some() { 1 } else { 3 };
         }
         Ok(options)
     }

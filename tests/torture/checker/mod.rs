@@ -18,6 +18,8 @@ use grants::Story;
 
 /// How many findings of one rule are shown at most.
 const SHOWN: usize = 5;
+/// Fewer grants than this prove nothing.
+const MIN_GRANTS: usize = 20;
 
 /// The results of a run.
 #[derive(Debug)]
@@ -91,13 +93,17 @@ impl Report {
         }
     }
 
-    /// What the run had to show, but did not: rules that must break, and a takeover after a kill.
+    /// What the run had to show, but did not: rules that must break, a takeover after a kill, and enough grants, for which
+    /// a store that is unreachable most of the time needs longer.
     pub(crate) fn missing(&self) -> Vec<String> {
         let rules =
             self.row.must().iter().filter(|rule| self.count(**rule) == 0).map(|rule| format!("{rule:?}"));
         let lacks_takeover =
             self.row.nemesis == Nemesis::Kill && !self.row.is_broken() && self.takeovers.is_empty();
-        rules.chain(lacks_takeover.then(|| "a takeover".to_owned())).collect()
+        rules
+            .chain(lacks_takeover.then(|| "a takeover".to_owned()))
+            .chain((self.grants < MIN_GRANTS).then(|| format!("{MIN_GRANTS} grants")))
+            .collect()
     }
 
     /// Whether all faults of the run can also appear when the whole machine stands still for a moment.
@@ -113,9 +119,7 @@ impl Report {
         for (rule, (count, shown)) in self.broken.iter().filter(|(rule, _)| !allowed(rule)) {
             failed.push(format!("{rule:?}, {count} times:\n    {}", shown.join("\n    ")));
         }
-        // In a short run, a store that is out of reach most of the time grants little.
-        let least = if self.row.may().contains(&Rule::Failure) { 5 } else { 20 };
-        if self.grants < least {
+        if self.grants < MIN_GRANTS && !self.row.may().contains(&Rule::Failure) {
             failed.push(format!("only {} grants", self.grants));
         }
         if self.row.shares && self.together == 0 {
