@@ -40,8 +40,10 @@ pub(crate) async fn connect(url: &str, is_plain: bool) -> Redis {
         let release = load(&mut connection, DELETE).await;
         return Redis { connection, acquire: None, release };
     }
-    let acquire = Some(load(&mut connection, script!("now" "free" "acquire")).await);
-    let release = load(&mut connection, script!("now" "free" "cut" "hand" "release")).await;
+    let acquire = Some(load(&mut connection, script!("now" "quick_acquire" "keep" "free" "acquire")).await);
+    let release =
+        load(&mut connection, script!("quick_release" "now" "put" "keep" "free" "cut" "hand" "release"))
+            .await;
     Redis { connection, acquire, release }
 }
 
