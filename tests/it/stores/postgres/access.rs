@@ -336,7 +336,7 @@ async fn a_backup_and_a_change_capture_are_no_replicas() {
         ("pg_receivewal", "replica", "--directory=.", Level::None),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let mut reader = Command::new(crate::servers::postgres::program(program).unwrap());
+        let mut reader = Command::new(servers::postgres::program(program).unwrap());
         reader.args(["--host=127.0.0.1", "--username=postgres", "--no-loop"]).args(options.split(' '));
         reader.arg(format!("--port={}", place.port)).env("PGAPPNAME", name).current_dir(directory.path());
         // Each of them ends with the server.
