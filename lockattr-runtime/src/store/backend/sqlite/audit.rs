@@ -2,6 +2,7 @@
 
 use super::connection::file::{File, Handle, pragma};
 use super::connection::path::{is_inspectable, is_mounted, network};
+use super::error;
 use super::records::{self, Here};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
@@ -13,8 +14,8 @@ impl File {
         let mode: String = sqlx::query_scalar("pragma journal_mode")
             .fetch_one(&mut *sqlite)
             .await
-            .map_err(records::nothing_done)?;
-        let synchronous = pragma(sqlite, "pragma synchronous").await.map_err(records::nothing_done)?;
+            .map_err(error::nothing_done)?;
+        let synchronous = pragma(sqlite, "pragma synchronous").await.map_err(error::nothing_done)?;
         let mut findings = vec![Finding::new(
             Level::P2,
             format!(
@@ -44,7 +45,7 @@ impl File {
         let version: String = sqlx::query_scalar("select sqlite_version()")
             .fetch_one(&mut *sqlite)
             .await
-            .map_err(records::nothing_done)?;
+            .map_err(error::nothing_done)?;
         if !is_sound(&version) {
             findings.push(Finding::new(
                 Level::None,

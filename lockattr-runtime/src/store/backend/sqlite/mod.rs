@@ -9,6 +9,7 @@
 
 mod audit;
 mod connection;
+mod error;
 mod options;
 mod pin;
 mod records;

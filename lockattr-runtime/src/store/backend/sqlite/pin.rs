@@ -11,7 +11,7 @@ use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
 use super::connection::file::Identity;
-use super::{SqliteStore, records};
+use super::{SqliteStore, error, records};
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::contract::pin::Pins;
@@ -48,7 +48,7 @@ impl Pins for SqliteStore {
             let mut sqlite = connection.file.connect(PATIENCE).await.map_err(explained)?;
             let mut is_kept = match sqlite.execute("begin immediate").await {
                 Ok(_) => false,
-                Err(error) if records::is_busy(&error) => true,
+                Err(error) if error::is_busy(&error) => true,
                 Err(error) => return Err(explained(error)),
             };
             for lease in &leases {
@@ -65,18 +65,18 @@ impl Pins for SqliteStore {
 }
 
 fn explained(error: sqlx::Error) -> StoreError {
-    if records::is_busy(&error) {
+    if error::is_busy(&error) {
         return StoreError::refused(
             "another transaction kept the lock file locked for longer than the `busy_timeout` of this transaction's \
              connection",
         );
     }
-    match records::code(&error) {
+    match error::code(&error) {
         // SQLite's answer if a read-only connection is to attach a file for writing.
-        Some(records::ERROR) if error.to_string().contains("access mode") => StoreError::refused(
+        Some(error::ERROR) if error.to_string().contains("access mode") => StoreError::refused(
             "the transaction's connection may only read, but it needs the lock file's write lock",
         ),
-        _ => records::nothing_done(error),
+        _ => error::nothing_done(error),
     }
 }
 

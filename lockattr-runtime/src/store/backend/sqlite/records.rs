@@ -10,6 +10,7 @@ use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use uuid::Uuid;
 
+use super::error::{nothing_done, perhaps_done};
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
 use crate::store::rules::clock::Reading;
@@ -42,15 +43,6 @@ const OTHER_BOOTS: &str = "select 1 from lockattr_lock where boot <> ? and writt
 const COLLECT: &str = "\
 delete from lockattr_lock where lock_key in (select lock_key from lockattr_lock
 where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit ?)";
-
-pub(super) const ERROR: i64 = 1;
-const BUSY: i64 = 5;
-const LOCKED: i64 = 6;
-pub(super) const READONLY: i64 = 8;
-const FULL: i64 = 13;
-pub(super) const CANTOPEN: i64 = 14;
-const CONSTRAINT: i64 = 19;
-pub(super) const NOTADB: i64 = 26;
 
 /// The time and the boot in which a row is read or written.
 pub(super) struct Here<'a> {
@@ -281,35 +273,4 @@ fn integer(number: u64) -> i64 {
 
 fn nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
-}
-
-// The driver's errors repeat their causes, so only their text is passed on.
-
-/// For an error before anything can be committed: closing the connection rolls back.
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn nothing_done(error: sqlx::Error) -> StoreError {
-    let refused = StoreError::refused(error.to_string());
-    // The table is not there, or has another shape.
-    if code(&error) == Some(ERROR) { refused.lasting() } else { refused }
-}
-
-/// Whether another connection had the database locked for too long.
-pub(super) fn is_busy(error: &sqlx::Error) -> bool {
-    code(error) == Some(BUSY)
-}
-
-/// For an error during or after a commit.
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn perhaps_done(error: sqlx::Error) -> StoreError {
-    match code(&error) {
-        Some(BUSY | LOCKED | READONLY | FULL | CONSTRAINT) => StoreError::refused(error.to_string()),
-        _ => StoreError::unknown(error.to_string()),
-    }
-}
-
-/// SQLite's primary result code (sqlite.org, "Result and Error Codes").
-pub(super) fn code(error: &sqlx::Error) -> Option<i64> {
-    let code = error.as_database_error()?.code()?.parse::<i64>().ok()?;
-    // The low byte of an extended code.
-    Some(code & 0xFF)
 }

@@ -13,7 +13,8 @@ use sqlx::{ConnectOptions as _, Connection as _, Executor as _};
 
 use super::path::{is_writable, network};
 use crate::error::StoreError;
-use crate::store::backend::sqlite::records::{self, CANTOPEN, ERROR, NOTADB, READONLY, TABLE};
+use crate::store::backend::sqlite::error::{self, CANTOPEN, ERROR, NOTADB, READONLY};
+use crate::store::backend::sqlite::records::TABLE;
 
 /// "lkat", in the file's header.
 const APPLICATION: i64 = 0x6C6B_6174;
@@ -286,12 +287,12 @@ impl File {
 
     fn explain(&self, doing: &str, error: &sqlx::Error) -> Closed {
         let path = self.path.display();
-        if records::is_busy(error) {
+        if error::is_busy(error) {
             return Closed::Locked(format!(
                 "another process keeps {path} locked for longer than the `busy_timeout`"
             ));
         }
-        Closed::Unfit(match records::code(error) {
+        Closed::Unfit(match error::code(error) {
             Some(READONLY) => {
                 format!(
                     "{path} cannot be written: it, its `-wal` or `-shm`, its directory or its file system is \

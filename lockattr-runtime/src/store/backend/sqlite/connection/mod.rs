@@ -16,6 +16,7 @@ use sqlx::Connection as _;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
 use self::file::{File, Handle};
+use super::error;
 use super::records::{self, Here};
 use super::watch::{Refused, notifier};
 use crate::error::StoreError;
@@ -70,14 +71,14 @@ impl Connection {
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
         let (mut slot, mut handle) = self.handle().await?;
-        handle.set_syncs(outlasts).await.map_err(records::nothing_done)?;
+        handle.set_syncs(outlasts).await.map_err(error::nothing_done)?;
         let rows = match records::begin(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
-                if records::is_busy(&error) {
+                if error::is_busy(&error) {
                     *slot = Some(handle);
                 }
-                return Err(records::nothing_done(error));
+                return Err(error::nothing_done(error));
             }
         };
         let here = self.here();

@@ -1,0 +1,43 @@
+//! Classifies the driver's errors.
+
+use crate::error::StoreError;
+
+pub(super) const ERROR: i64 = 1;
+const BUSY: i64 = 5;
+const LOCKED: i64 = 6;
+pub(super) const READONLY: i64 = 8;
+const FULL: i64 = 13;
+pub(super) const CANTOPEN: i64 = 14;
+const CONSTRAINT: i64 = 19;
+pub(super) const NOTADB: i64 = 26;
+
+// The driver's errors repeat their causes, so only their text is passed on.
+
+/// For an error before anything can be committed: closing the connection rolls back.
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+pub(super) fn nothing_done(error: sqlx::Error) -> StoreError {
+    let refused = StoreError::refused(error.to_string());
+    // The table is not there, or has another shape.
+    if code(&error) == Some(ERROR) { refused.lasting() } else { refused }
+}
+
+/// Whether another connection had the database locked for too long.
+pub(super) fn is_busy(error: &sqlx::Error) -> bool {
+    code(error) == Some(BUSY)
+}
+
+/// For an error during or after a commit.
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+pub(super) fn perhaps_done(error: sqlx::Error) -> StoreError {
+    match code(&error) {
+        Some(BUSY | LOCKED | READONLY | FULL | CONSTRAINT) => StoreError::refused(error.to_string()),
+        _ => StoreError::unknown(error.to_string()),
+    }
+}
+
+/// SQLite's primary result code (sqlite.org, "Result and Error Codes").
+pub(super) fn code(error: &sqlx::Error) -> Option<i64> {
+    let code = error.as_database_error()?.code()?.parse::<i64>().ok()?;
+    // The low byte of an extended code.
+    Some(code & 0xFF)
+}
