@@ -55,7 +55,7 @@ fn found(document: &Document) -> Option<Found> {
     let now = match document.get("now") {
         Some(now) => {
             let now = time(now)??;
-            // As in `pipelines::step`: a change further ahead was written before the clock went back.
+            // As in `queries::step`: a change further ahead was written before the clock went back.
             if changed <= now + Duration::from_millis(LATE.unsigned_abs()) { now.max(changed) } else { now }
         }
         None => changed,

@@ -11,7 +11,7 @@ use super::{done, unexpected, unreadable};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
-/// The response to `statements::AUDIT`.
+/// The response to `queries::AUDIT`.
 pub(super) struct Server<'a> {
     settings: HashMap<&'a str, &'a str>,
     /// `None` if the user cannot see other users' connections.

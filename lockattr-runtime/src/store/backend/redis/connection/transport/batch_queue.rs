@@ -19,7 +19,7 @@ const MAX_ABANDONED: usize = 16_384;
 
 /// The requests that wait to be sent over one connection.
 #[derive(Default)]
-pub(super) struct Batches(Mutex<Queue>);
+pub(super) struct BatchQueue(Mutex<Queue>);
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -66,7 +66,7 @@ impl Queue {
     }
 }
 
-impl Batches {
+impl BatchQueue {
     pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
         self.0.lock()
     }

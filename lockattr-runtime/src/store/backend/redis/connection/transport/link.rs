@@ -16,7 +16,7 @@ use redis::{Cmd, RedisError, Value};
 use tokio::runtime::Id;
 use tokio::sync::Notify;
 
-use super::batch_queue::Batches;
+use super::batch_queue::BatchQueue;
 use super::replicas::ReplicaAcks;
 use super::waiters::Waiters;
 use crate::lease::Owner;
@@ -37,7 +37,7 @@ pub(crate) struct Link {
     /// The waiters that hear of their turns here, if it is the connection of their runtime.
     pub(crate) waiters: Option<Arc<Waiters>>,
     pub(super) acks: ReplicaAcks,
-    pub(super) batches: Batches,
+    pub(super) batches: BatchQueue,
     pub(super) subscribed: AtomicBool,
     /// The server has confirmed the subscription.
     pub(super) listening: AtomicBool,
@@ -109,7 +109,7 @@ impl Link {
             per_runtime: PerRuntime::default(),
             waiters: None,
             acks: ReplicaAcks::default(),
-            batches: Batches::default(),
+            batches: BatchQueue::default(),
             subscribed: AtomicBool::new(false),
             listening: AtomicBool::new(false),
             over: AtomicBool::new(false),

@@ -1,5 +1,5 @@
 //! The connection to one server. The first request opens it, on the keeper, and so does the first request after
-//! it broke.
+//! it broke. It also keeps the subscriptions, which a new connection has to repeat.
 //!
 //! Invariant: a request whose answer was lost is not sent again on the same connection. If there is no connection, a
 //! request starts an attempt to connect or joins the one under way; shortly after a failed attempt it is refused at once.
