@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then checks everything: about 15 minutes on two cores, and a part of that where it has run before."
+echo "Then checks everything: about 18 minutes on two cores, and a part of that where it has run before."
 
 # What makes the next build quick makes the first one slow.
 if [ ! -d "$target/debug/incremental" ]; then export CARGO_INCREMENTAL=0; fi
