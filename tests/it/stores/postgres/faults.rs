@@ -286,3 +286,19 @@ async fn the_table_is_the_same_by_every_name_and_others_are_not() {
     }
     assert_eq!(watch.next().await, Some(Wake::Freed("job".into())));
 }
+
+/// The loser's snapshot has no row for the key, although its insert conflicts with one.
+#[tokio::test]
+async fn the_loser_of_a_race_for_a_new_key_finds_it_held() {
+    let server = Server::start(&["fsync=off"]);
+    let (first, second) = (server.store().await, server.store().await);
+    let slow = "create function slow() returns trigger language plpgsql as \
+                $$ begin perform pg_sleep(0.2); return new; end $$; \
+                create trigger slow before insert on lockattr_lock for each row execute function slow()";
+    server.tell(slow).await;
+    let (one, other) = (lease("new"), lease("new"));
+    let responses = tokio::join!(first.acquire(&one), second.acquire(&other));
+    let responses = [responses.0.unwrap(), responses.1.unwrap()];
+    assert!(responses.iter().any(|response| matches!(response, Acquired::Granted { .. })), "{responses:?}");
+    assert!(responses.iter().any(|response| matches!(response, Acquired::Taken { .. })), "{responses:?}");
+}

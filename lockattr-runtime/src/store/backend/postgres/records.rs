@@ -173,8 +173,9 @@ impl Records for (&PostgresStore, Urgency) {
             let token = FencingToken::new(u64::try_from(first).unwrap_or_default());
             return Ok(Ok(Acquired::Granted { token, remaining: lease.ttl }));
         }
-        // If the record was free, another caller was faster, and it is another one by now.
-        Ok(Err(Some(seen(row)?).filter(|seen| seen.record.expires.is_some())))
+        // If the record was free or missing, another caller was faster, and it has to be read again.
+        let expires: Option<i64> = row.try_get("expires_us").map_err(unreadable)?;
+        Ok(Err(expires.map(|_| seen(row)).transpose()?))
     }
 
     async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
