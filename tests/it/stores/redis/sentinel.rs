@@ -99,7 +99,9 @@ async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
         let error = store.acquire(&lease("job")).await.unwrap_err();
         assert!(!error.is_unknown() && why(&error).contains("`min-replicas-to-write`"), "{error:?}");
         let clients: String = former.ask(&["CLIENT", "LIST"]);
-        let ours = clients.lines().find(|client| client.contains("cmd=eval"));
+        // `cmd` is the last command, which may be a health check by now.
+        let others = ["name=sentinel", "cmd=client", "cmd=config"];
+        let ours = clients.lines().find(|client| !others.iter().any(|other| client.contains(other)));
         ours.and_then(|client| client.split(' ').next())
             .map(ToOwned::to_owned)
             .expect("the store is connected")
