@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 all_stores="sqlite redis postgres mysql mongodb etcd zookeeper"
-# The commit of each release, and its stores.
+# The commit of each release (0.1.0, 0.1.1), and its stores.
 releases=("d75f702 sqlite redis postgres mysql mongodb" "c73f257 $all_stores")
 
 for commit in "${releases[@]%% *}"; do
@@ -48,6 +48,7 @@ build() {
     mkdir -p "$old/worker/src"
     git archive "$commit" | tar -x -C "$old"
     # All releases share one target directory, where Cargo tells packages apart by name and version.
+    # The manifests of both releases say 0.1.0.
     git show "$commit:Cargo.toml" | sed "s/\"\(=\{0,1\}\)0\.1\.0\"/\"\10.0.1-$commit\"/" >"$old/Cargo.toml"
     cp -p tests/versions/worker.rs "$old/worker/src/main.rs"
     cp Cargo.lock "$old/worker"
