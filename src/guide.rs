@@ -21,7 +21,7 @@ pages! {
     guarantees: "docs/guarantees.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md"
-    command: "docs/command.md"
+    command: "docs/cli.md"
     measurements: "docs/measurements.md" {
         torture: "docs/measurements/torture.md"
         peers: "docs/measurements/peers/README.md"
