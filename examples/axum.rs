@@ -1,5 +1,5 @@
-//! A web service under locks, with an error type of its own: 409 while another request has the account, 500 if the lock was
-//! lost, 503 while the service is shutting down.
+//! An axum service with a custom error type: 409 while the account is locked, 500 if the lock was lost, and 503
+//! during shutdown.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::error::Error;
@@ -14,7 +14,7 @@ use lockattr::{LockError, Locker, distributed_lock, store::MemoryStore};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Why a request failed. Other kinds of failure are other variants.
+/// The service's error type.
 enum Failure {
     Lock(LockError),
 }
@@ -28,7 +28,7 @@ impl From<LockError> for Failure {
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let Self::Lock(error) = self;
-        // The error names the host and the process that hold the lock. That is for the log, not for the client.
+        // The message names the holder's host and process, so keep it from the client.
         eprintln!("{error}");
         let status = StatusCode::from_u16(error.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let text = match status {
@@ -47,7 +47,7 @@ async fn withdraw(Path(id): Path<u32>) -> Result<String, Failure> {
     Ok(format!("withdrawn from {id}"))
 }
 
-/// Sends one request, and returns the first line of the answer and its text.
+/// Sends a request, and returns the status line and body of the response.
 async fn post(address: SocketAddr, path: &str) -> Result<String, Box<dyn Error>> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -58,7 +58,7 @@ async fn post(address: SocketAddr, path: &str) -> Result<String, Box<dyn Error>>
     Ok(format!("{}: {text}", head.lines().next().unwrap_or_default()))
 }
 
-/// Takes the lock of an account away from the request that holds it, as an operator may.
+/// Force-releases an account's lock, as an operator might.
 async fn take_away(locker: &Locker, key: &str) -> Result<(), LockError> {
     loop {
         if let Some(record) = locker.inspect(key).await? {

@@ -1,7 +1,7 @@
-//! A scheduled job on several hosts, run once a tick: `on_busy = skip` and `min_hold`.
+//! Runs a scheduled job on one of several hosts, with `on_busy = skip` and `min_hold`.
 //!
-//! Two processes stand for two hosts with one schedule, and the clock of the second is late. `skip` alone
-//! would let it run a short job again; `min_hold` keeps the key taken for longer than clocks differ.
+//! Two processes simulate two hosts, one with a late clock. With `skip` alone, that host would repeat a short job.
+//! `min_hold` keeps the key locked for longer than the clock skew.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::error::Error;
@@ -17,7 +17,7 @@ const HOSTS: [(&str, Duration); 2] = [("first", Duration::ZERO), ("second", Dura
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// `None` when another host has this tick. A store that fails is an error, never a skip.
+/// Returns `None` if another host ran this tick. A store failure is an error, never a skip.
 #[distributed_lock(key = "report", expires = 10, on_busy = skip, min_hold = 2)]
 async fn report() -> Outcome<Option<()>> {
     tokio::time::sleep(Duration::from_millis(20)).await;

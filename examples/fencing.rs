@@ -1,7 +1,7 @@
-//! A register that refuses stale writes: the one protection that survives a paused process.
+//! Uses fencing tokens to reject a stale write from a paused process.
 //!
-//! A holder that was paused (a stopped process, a suspended machine) cannot know that others ran meanwhile.
-//! The resource can: it refuses a fencing token smaller than the largest it has seen.
+//! A paused holder cannot know that another has run in the meantime. The resource can: it rejects any token
+//! smaller than the largest it has seen.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use lockattr::lease::FencingToken;
 use lockattr::{Held, LockError, Locker, distributed_lock, store::MemoryStore};
 
-/// What is protected. In SQL: `update … set value = $1, fence = $2 where id = $3 and fence <= $2`.
+/// The protected resource. In SQL: `update … set value = $1, fence = $2 where id = $3 and fence <= $2`.
 #[derive(Default)]
 struct Register(Mutex<(u64, &'static str)>);
 
@@ -26,12 +26,12 @@ impl Register {
     }
 }
 
-/// Pauses between its check and its write, as any process may. Without renewal and with `continue` this
-/// body runs on after its lock is lost, like one that was stopped there.
+/// Simulates a pause between the check and the write: without renewal and with `on_lost = continue`, the body
+/// keeps running after its lock is lost.
 #[distributed_lock(key = "register", expires = "300ms", renew = false, on_lost = continue, held = held)]
 async fn paused_writer(register: Arc<Register>) -> Result<(Held, bool), LockError> {
     held.check()?;
-    // The pause: meanwhile the lease runs out, and another writer comes and goes.
+    // During the pause, the lease expires and another holder writes.
     tokio::spawn(next_writer(Arc::clone(&register))).await.expect("it does not panic")?;
     let written = register.write("the paused writer", held.token());
     Ok((held.clone(), written))

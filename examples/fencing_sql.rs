@@ -1,7 +1,7 @@
-//! The fencing token in SQL: a row that refuses a stale writer, whatever became of its lock.
+//! Uses a fencing token in SQL to reject a stale write.
 //!
-//! The table needs one more column for the largest token that has written the row, and each update one more
-//! condition. Then it does not matter whether the writer was paused, or its statement was late.
+//! A column stores the largest token that has written the row, and each update checks it. This covers both a
+//! paused writer and a delayed statement.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use lockattr::lease::FencingToken;
@@ -22,7 +22,7 @@ async fn add(pool: &SqlitePool, id: i64, cents: i64, token: FencingToken) -> Res
     Ok(written.rows_affected() == 1)
 }
 
-/// Gives back its token, as a writer that was paused would still have it.
+/// Returns its token, so that the caller can act as a stale writer.
 #[distributed_lock(key = "account:{id}", wait = 5)]
 async fn deposit(pool: &SqlitePool, id: i64, cents: i64) -> Result<FencingToken, Error> {
     let token = current().expect("this is a locked body").token();
@@ -33,7 +33,7 @@ async fn deposit(pool: &SqlitePool, id: i64, cents: i64) -> Result<FencingToken,
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     lockattr::install(Locker::new(MemoryStore::new()));
-    // One connection, since each in-memory database has its own.
+    // Each connection would get a separate in-memory database.
     let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await?;
     sqlx::query(
         "create table account (id integer primary key, cents integer not null, fence integer not null)",

@@ -1,4 +1,4 @@
-//! Locks without the attribute: requests, guards, tokens, several keys at once.
+//! Locking without the attribute: guards, fencing tokens and multiple keys.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::time::Duration;
@@ -18,15 +18,15 @@ async fn main() -> Result<(), LockError> {
         .await?;
     println!("held: {}", guard.key());
 
-    // One attempt. `None` means that somebody has it, and a failing store is an error.
+    // Try once. `None` means that the lock is busy; a store failure is an error.
     let second = locker.lock("invoice:7").try_acquire().await?;
     println!("free for others: {}", second.is_some());
 
-    // Before a step that must not be done twice, and for a resource that checks tokens.
+    // Check the lock before an important step, and pass its token to the resource.
     guard.check()?;
     let first_token = guard.token();
 
-    // Dropping a guard gives the lock back as well, in the background.
+    // Dropping a guard also releases the lock, in the background.
     guard.release().await?;
     let again = locker.lock("invoice:7").acquire().await?;
     println!("the token grew: {}", again.token() > first_token);
@@ -37,7 +37,7 @@ async fn main() -> Result<(), LockError> {
     println!("held: {}", transfer.held().keys().collect::<Vec<_>>().join(" and "));
     transfer.release().await?;
 
-    // The body is stopped if the lock is lost, as under the attribute.
+    // Like the attribute, `run` cancels the body if the lock is lost.
     let sum = locker.lock("sum").run(async |held| held.check().map(|()| 40 + 2)).await??;
     println!("the body gave {sum}");
 

@@ -1,4 +1,4 @@
-//! A bank transfer: one database transaction, under one lock on both accounts, which it cannot be committed without.
+//! A bank transfer that locks both accounts and pins the lock to its transaction.
 //!
 //! `cargo run --features postgres --example transfer` keeps the accounts in a SQLite file, and the locks in another beside it.
 //! `cargo run --features postgres --example transfer -- postgres://user:password@host/database` keeps both in that database.
@@ -20,8 +20,8 @@ enum Outcome {
     SameAccount,
 }
 
-/// Waits for both accounts, and gives them back when the transaction is over. A process that was paused and has lost the
-/// lock meanwhile is stopped by the pin.
+/// Holds both accounts until the transaction ends. If the process pauses and loses the lock, the pin fails and
+/// nothing is committed.
 #[distributed_lock(keys = ["account:{from}", "account:{to}"], wait = 60, held = held, locker = bank.locker)]
 async fn transfer(bank: &Bank, from: i64, to: i64, cents: i64) -> Result<Outcome, Error> {
     if from == to {
@@ -44,7 +44,7 @@ async fn main() -> Result<(), Error> {
     let directory = std::env::temp_dir().join(format!("lockattr-transfer-{}", std::process::id()));
     fs::create_dir_all(&directory)?;
     let url = std::env::args().nth(1);
-    // Two, each with a locker of its own, as two processes have.
+    // Separate lockers simulate two processes.
     let mut banks = Vec::new();
     for _ in 0..2 {
         banks.push(Arc::new(Bank::open(url.as_deref(), &directory).await?));
@@ -113,13 +113,13 @@ impl Bank {
 
     async fn begin(&self) -> Result<Transaction, Error> {
         Ok(match &self.database {
-            // Otherwise SQLite takes its write lock at the first write, when what was read may be old.
+            // Otherwise SQLite locks only at the first write, when earlier reads may be stale.
             Database::Sqlite(pool) => Transaction::Sqlite(pool.begin_with("begin immediate").await?),
             Database::Postgres(pool) => Transaction::Postgres(pool.begin().await?),
         })
     }
 
-    /// Makes the table, with these balances.
+    /// Creates the table with these balances.
     async fn found(&self, balances: &[i64]) -> Result<(), Error> {
         let mut transaction = self.begin().await?;
         transaction.run("drop table if exists transfer_account", &[]).await?;

@@ -22,7 +22,7 @@ pub use lockattr_runtime::PinTransaction;
 #[cfg(feature = "testing")]
 pub use lockattr_runtime::{SimMachine, conformance, testing};
 
-// The drivers whose types stand in the API, in the version that fits.
+// Drivers whose types appear in the public API.
 #[cfg(feature = "etcd")]
 pub use lockattr_runtime::etcd_client;
 #[cfg(feature = "mongodb")]
@@ -35,10 +35,10 @@ pub use lockattr_runtime::uuid;
 #[cfg(feature = "zookeeper")]
 pub use lockattr_runtime::zookeeper_client;
 
-/// Gives the text that [`distributed_lock`](macro@distributed_lock) makes of the same template, for code that
-/// shares its keys: an admin tool, or a call of the API.
+/// Builds the same key as [`distributed_lock`](macro@distributed_lock) does from a template.
 ///
-/// Names are whatever is in scope. Values are encoded as in the attribute, so a key is the same text in both.
+/// Use it to share a lock between the attribute and a [`Guard`], a test or an admin tool. Placeholders refer to
+/// variables in scope, and their values are percent-encoded as in the attribute.
 ///
 /// ```
 /// let id = 7;
@@ -54,12 +54,10 @@ macro_rules! key {
     };
 }
 
-/// Panics unless the body that is running, or one around it, holds the lock on this key: for code that must
-/// only be called under it.
+/// Asserts that an enclosing locked function holds a key.
 ///
-/// It takes one template, and makes of it the key that [`distributed_lock`](macro@distributed_lock) makes of the
-/// same template; names are whatever is in scope. Like `assert!` it is checked in release builds too. Which code
-/// is the body, [`current`] says; [`holds`] asks without a panic.
+/// Takes a template, like [`key!`]. The check also runs in release builds. It follows calls and awaits, but not
+/// spawned tasks; see [`current`]. To check without panicking, use [`holds`].
 ///
 /// ```
 /// use lockattr::{LockError, Locker, assert_locked, distributed_lock, store::MemoryStore};
@@ -84,7 +82,7 @@ macro_rules! key {
 ///
 /// # Panics
 ///
-/// When the key is not held, or was and is lost. The text says by their templates what is held.
+/// Panics if the key is not held or its lock was lost. The message lists the templates of the held locks.
 #[macro_export]
 macro_rules! assert_locked {
     ($($template:tt)*) => {

@@ -1,6 +1,6 @@
 //! Several processes withdraw from one account file: with the lock no withdrawal is lost, without it many are.
 //!
-//! `kill -9` one of the processes it names: the others go on within two seconds, and nothing is lost.
+//! Try `kill -9` on one of the listed processes: the others continue within two seconds, and nothing is lost.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::error::Error;
@@ -16,7 +16,7 @@ const WITHDRAWALS: usize = 100;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// The lines that matter: one withdrawal at a time, whichever process asks. Returns how long it waited.
+/// Allows one withdrawal at a time across all processes. Returns how long it waited.
 #[distributed_lock(key = "account:{id}", expires = 2, wait = "forever")]
 async fn withdraw(id: u32, directory: &Path, receipt: &str, asked: Instant) -> Outcome<Duration> {
     let waited = asked.elapsed();
@@ -24,7 +24,7 @@ async fn withdraw(id: u32, directory: &Path, receipt: &str, asked: Instant) -> O
     Ok(waited)
 }
 
-/// Reads the account, thinks, and writes it back with one receipt more.
+/// Reads the account, pauses, and writes it back with a new receipt.
 async fn withdraw_unlocked(directory: &Path, receipt: &str) -> Outcome<()> {
     let account = fs::read_to_string(directory.join("account"))?;
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -34,7 +34,7 @@ async fn withdraw_unlocked(directory: &Path, receipt: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// One of the processes: withdraws, and prints a line for every withdrawal that is done.
+/// A worker process, which prints a line for each completed withdrawal.
 #[tokio::main(flavor = "current_thread")]
 async fn work(directory: &Path, locked: bool) -> Outcome<()> {
     lockattr::install(Locker::new(SqliteStore::open(directory.join("locks.db")).await?));

@@ -33,7 +33,7 @@ pub struct Model {
     pub version: i64,
 }
 
-/// The key of an account's lock, the same that the attribute makes of this template.
+/// An account's lock key, identical to the attribute's.
 #[must_use]
 pub fn key(id: i64) -> String {
     lockattr::key!("account:{id}")

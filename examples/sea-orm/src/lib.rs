@@ -1,7 +1,7 @@
 //! SeaORM with lockattr: a bank transfer, written in two ways.
 //!
-//! - [`open`]: one line makes an application lock over the `DatabaseConnection` that it has.
-//! - [`business`]: the transfer under a lock that is taken before the transaction begins. **Do it like this.**
+//! - [`open`]: creates a locker from an existing `DatabaseConnection`.
+//! - [`business`]: acquires the lock before the transaction begins. **Prefer this.**
 //! - [`hooks`]: the same, for rows that `before_save` has to lock because many places save them.
 //! - [`account`]: the entity and its hook.
 #![forbid(unsafe_code)]
