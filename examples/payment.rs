@@ -1,4 +1,4 @@
-//! The first program of the README. Run it in two terminals at once: the second payment starts when the first has ended.
+//! The README's example. Run it in two terminals at once: the second payment waits for the first.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::time::Duration;
@@ -16,7 +16,6 @@ async fn pay(user: u64, cents: u64) -> Result<(), LockError> {
 
 #[tokio::main]
 async fn main() -> Result<(), LockError> {
-    // Once, at the start of the program.
     lockattr::install(Locker::connect("sqlite:locks.db").await?);
     pay(7, 250).await
 }

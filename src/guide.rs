@@ -1,30 +1,48 @@
-//! One topic a page: recipes, stores, fencing, guarantees, errors, operations, the command `lockattr`, measurements, and how to write a store.
-//!
-//! This module exists in the documentation only. Its pages are the files of `docs/`.
+#![doc = include_str!("guide/links.md")]
+#![doc = include_str!("../docs/README.md")]
 
-// The first definition of a link counts. So these lead to the pages here, and those at the end of each file, which lead to
-// other files, serve readers of the repository.
+// The first definition of a link wins, so `links.md` overrides the file paths at the end of each page.
 macro_rules! pages {
     ($($name:ident: $file:literal $([needs $feature:literal])? $({ $($inner:tt)* })?)*) => {$(
         #[doc = include_str!("guide/links.md")]
-        #[doc = include_str!(concat!("../", $file))]
-        // Examples that name a driver are tested when its feature is enabled.
-        $(#[cfg(any(not(doctest), feature = $feature))])?
+        // Examples that name a driver are tested only when its feature is enabled.
+        #[cfg_attr(any(not(doctest), all($(feature = $feature)?)), doc = include_str!(concat!("../", $file)))]
         pub mod $name { $(pages! { $($inner)* })? }
     )*};
 }
 
 pages! {
-    recipes: "docs/recipes.md"
-    stores: "docs/stores.md" [needs "redis"]
+    concepts: "docs/concepts.md"
+    stores: "docs/stores/README.md" [needs "redis"] {
+        memory: "docs/stores/memory.md"
+        sqlite: "docs/stores/sqlite.md"
+        redis: "docs/stores/redis.md" [needs "redis"]
+        postgres: "docs/stores/postgres.md" [needs "postgres"]
+        mysql: "docs/stores/mysql.md"
+        mongodb: "docs/stores/mongodb.md"
+        etcd: "docs/stores/etcd.md"
+        zookeeper: "docs/stores/zookeeper.md"
+        quorum: "docs/stores/quorum.md"
+        custom: "docs/stores/custom.md"
+    }
+    recipes: "docs/guides/README.md" {
+        web_services: "docs/guides/web-services.md"
+        scheduled_jobs: "docs/guides/scheduled-jobs.md"
+        lock_types: "docs/guides/lock-types.md"
+        guards: "docs/guides/guards.md"
+        testing: "docs/guides/testing.md"
+    }
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md"
+    troubleshooting: "docs/troubleshooting.md"
     command: "docs/cli.md"
     measurements: "docs/measurements.md" {
         torture: "docs/measurements/torture.md"
         peers: "docs/measurements/peers/README.md"
     }
-    store_authors: "docs/store_authors.md"
 }
+
+/// See [Custom stores](stores::custom).
+pub mod store_authors {}

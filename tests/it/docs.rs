@@ -1,5 +1,6 @@
-//! The documentation that doc tests do not see: links, the README's length, texts that stand elsewhere as well.
+//! What doc tests do not check: links, the README's length, and text copied from elsewhere.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
@@ -20,9 +21,15 @@ fn pages() -> Vec<PathBuf> {
     let files =
         ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "src/distributed_lock.md"];
     let mut pages: Vec<_> = files.iter().map(|file| root().join(file)).collect();
-    for directory in ["docs", "docs/measurements", "docs/measurements/peers"] {
-        let entries = fs::read_dir(root().join(directory)).unwrap().map(|entry| entry.unwrap().path());
-        pages.extend(entries.filter(|path| path.extension().is_some_and(|extension| extension == "md")));
+    let mut directories = vec![root().join("docs")];
+    while let Some(directory) = directories.pop() {
+        for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                directories.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "md") {
+                pages.push(path);
+            }
+        }
     }
     assert!(pages.len() > 10, "{pages:?}");
     pages
@@ -89,26 +96,74 @@ fn every_relative_link_leads_to_a_file_and_its_heading() {
 #[test]
 fn a_dead_link_is_found() {
     let page = root().join("README.md");
-    let text = "[a](docs/none.md) [b](docs/stores.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/stores.md#sqlite\n";
+    let text = "[a](docs/none.md) [b](docs/concepts.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/concepts.md#fairness\n";
     let found: Vec<_> = targets(text).into_iter().filter(|target| dead(&page, target).is_some()).collect();
-    assert_eq!(found, ["docs/none.md", "docs/stores.md#none", "none.md"]);
+    assert_eq!(found, ["docs/none.md", "docs/concepts.md#none", "none.md"]);
 }
 
-/// Rustdoc has no files to link to, only the pages that `links.md` names.
+/// Maps each page that rustdoc renders to its path there.
+fn rustdoc_pages() -> BTreeMap<PathBuf, String> {
+    let mut pages = vec![
+        ("README.md", "crate".to_owned()),
+        ("docs/README.md", "crate::guide".to_owned()),
+        ("src/distributed_lock.md", "macro@crate::distributed_lock".to_owned()),
+    ];
+    let guide = read(&root().join("src/guide.rs"));
+    let mut parents = vec!["crate::guide"];
+    for line in guide.split_once("\npages! {").unwrap().1.lines().map(str::trim) {
+        if let Some((name, rest)) = line.split_once(": \"") {
+            pages.push((rest.split_once('"').unwrap().0, format!("{}::{name}", parents.join("::"))));
+            if line.ends_with('{') {
+                parents.push(name);
+            }
+        } else if line == "}" {
+            parents.pop();
+        }
+    }
+    pages.into_iter().map(|(file, path)| (root().join(file).canonicalize().unwrap(), path)).collect()
+}
+
 #[test]
-fn links_between_pages_are_defined_for_the_api_documentation_too() {
-    let known = read(&root().join("src/guide/links.md"));
-    for page in
-        pages().iter().filter(|page| page.starts_with(root().join("docs")) || page.ends_with("README.md"))
-    {
-        for line in prose(&read(page)).lines().filter(|line| line.starts_with('[') && line.contains("]: ")) {
-            let name = line.split_once("]: ").unwrap().0;
-            // Files for contributors are in no package.
-            let is_for_contributors = name.contains('.');
+fn every_page_is_rendered_by_rustdoc() {
+    let rendered = rustdoc_pages();
+    for page in pages().iter().filter(|page| page.starts_with(root().join("docs"))) {
+        assert!(
+            rendered.contains_key(&page.canonicalize().unwrap()),
+            "add {} to src/guide.rs",
+            page.display()
+        );
+    }
+}
+
+#[test]
+fn links_reach_the_same_page_in_the_repository_and_in_rustdoc() {
+    let rendered = rustdoc_pages();
+    let links = read(&root().join("src/guide/links.md"));
+    for page in rendered.keys() {
+        let (name, text) = (page.display(), prose(&read(page)));
+        for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
+            let is_page = target.contains(".md") && !target.contains("://");
             assert!(
-                is_for_contributors || known.contains(&format!("{name}]: ")),
-                "{}: {name}] is not in src/guide/links.md",
-                page.display()
+                !is_page,
+                "{name}: rustdoc cannot follow ({target}); use a label from src/guide/links.md"
+            );
+        }
+        for (label, _) in links.lines().filter_map(|line| line.split_once(": ")) {
+            let is_used = text.split('`').step_by(2).any(|text| text.contains(label));
+            assert!(!is_used || text.contains(&format!("\n{label}: ")), "{name}: define {label} at the end");
+        }
+        for (label, target) in text.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: ")) {
+            if !target.contains(".md") || target.contains("://") {
+                continue;
+            }
+            let (file, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
+            let file = page.parent().unwrap().join(file).canonicalize().ok();
+            let path = file.and_then(|file| rendered.get(&file));
+            let path = path.unwrap_or_else(|| panic!("{name}: {target} is not in src/guide.rs"));
+            let expected = format!("[{label}]: {path}{anchor}");
+            assert!(
+                links.lines().any(|line| line == expected),
+                "{name}: src/guide/links.md needs `{expected}`"
             );
         }
     }
@@ -167,8 +222,8 @@ fn the_store_of_the_guide_is_the_one_that_passes_the_suite() {
     let store = read(&root().join("tests/it/stores/shelf.rs"));
     let (_, store) = store.split_once("\n\n").expect("a head");
     assert!(
-        read(&root().join("docs/store_authors.md")).contains(store),
-        "docs/store_authors.md has another store than tests/it/stores/shelf.rs"
+        read(&root().join("docs/stores/custom.md")).contains(store),
+        "docs/stores/custom.md has another store than tests/it/stores/shelf.rs"
     );
 }
 
@@ -183,7 +238,7 @@ fn the_figures_of_the_readme_are_the_measured_ones() {
         .map(|word| word.trim_end_matches(['.', ',']))
         .filter(|word| word.len() > 2 && word.starts_with(|c: char| c.is_ascii_digit()))
         .collect();
-    assert_eq!(figures.len(), 4, "{figures:?}");
+    assert!(figures.len() >= 4, "{figures:?}");
     for figure in figures {
         let measured = results.split([' ', '*']).any(|word| word == figure);
         assert!(
@@ -198,8 +253,11 @@ fn the_figures_of_the_readme_are_the_measured_ones() {
 fn the_tables_in_the_manual_are_those_of_the_stores() {
     use lockattr::store::{MySqlOptions, PostgresOptions};
 
-    let stores = read(&root().join("docs/stores.md"));
-    for ddl in [MySqlOptions::new().ddl(), PostgresOptions::new().ddl()] {
-        assert!(stores.contains(&format!("```sql\n{ddl};\n```")), "docs/stores.md lacks this:\n{ddl}");
+    for (store, ddl) in [("mysql", MySqlOptions::new().ddl()), ("postgres", PostgresOptions::new().ddl())] {
+        let page = format!("docs/stores/{store}.md");
+        assert!(
+            read(&root().join(&page)).contains(&format!("```sql\n{ddl};\n```")),
+            "{page} lacks this:\n{ddl}"
+        );
     }
 }

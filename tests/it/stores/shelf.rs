@@ -80,9 +80,9 @@ lockattr::conformance! {
         once_per: yes,
         token_blocks: yes,
         token_floor: yes,
-        watch: "waiters ask again",
+        watch: "waiters poll",
         one_step: yes,
-        queue: "waiters ask again",
+        queue: "waiters poll",
         any_executor: yes,
         processes: "its records are in one process",
     }

@@ -168,12 +168,18 @@ mod tests {
     ))]
     #[test]
     fn urls_that_others_give_out_are_read_or_refused_as_the_guide_says() {
-        let guide = include_str!("../../../../docs/stores.md");
-        let (_, table) = guide.split_once("| given out by | URL |").expect("the guide has the table");
-        let table = table.split("\n\n").next().unwrap_or_default();
-        let rows: Vec<Vec<_>> = table
-            .lines()
-            .skip(2)
+        let pages = [
+            include_str!("../../../../docs/stores/mongodb.md"),
+            include_str!("../../../../docs/stores/mysql.md"),
+            include_str!("../../../../docs/stores/postgres.md"),
+            include_str!("../../../../docs/stores/redis.md"),
+            include_str!("../../../../docs/stores/sqlite.md"),
+            include_str!("../../../../docs/stores/zookeeper.md"),
+        ];
+        let rows: Vec<Vec<_>> = pages
+            .iter()
+            .map(|page| page.split_once("| Source | URL |").expect("the page has the table").1)
+            .flat_map(|table| table.lines().skip(2).take_while(|row| !row.is_empty()))
             .map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
             .collect();
         assert!(rows.len() > 20, "{rows:?}");

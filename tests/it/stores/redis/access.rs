@@ -36,7 +36,7 @@ async fn the_least_rights_are_enough() {
     user(&server, "ann", &LEAST);
     // This key belongs to another application in the same database.
     server.tell(&["HSET", "session:7", "user", "bob"]);
-    let manual = include_str!("../../../../docs/stores.md").replace("\\|", "|");
+    let manual = include_str!("../../../../docs/stores/redis.md");
     assert!(manual.contains(&LEAST.join(" ")), "it names other rights");
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     use_all(&store).await.unwrap();
