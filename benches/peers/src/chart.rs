@@ -1,4 +1,4 @@
-//! Draws the first measure of some workloads as bars, all in one picture.
+//! Draws panels of bars, all in one picture.
 //!
 //! The picture has no background, and its colours are readable on a light and on a dark page.
 
@@ -11,11 +11,10 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use plotters::style::{Color as _, IntoFont as _};
 
 use crate::libraries::OURS;
+use crate::measure::Measure;
 use crate::report::shown;
-use crate::results::{Measured, Results};
-use crate::workload::{self, Workload};
+use crate::results::Row;
 
-const WORKLOADS: [&str; 6] = ["cycle", "keys", "processes", "both", "hand-over", "idle"];
 const COLUMNS: usize = 2;
 const WIDTH: u32 = 460;
 const LINE: i32 = 19;
@@ -30,46 +29,55 @@ const OWN: RGBColor = RGBColor(224, 108, 30);
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
-    let chosen = workload::ALL.iter().filter(|workload| WORKLOADS.contains(&workload.name));
-    let panels: Vec<(&Workload, &Measured)> =
-        chosen.filter_map(|workload| Some((workload, results.workloads.get(workload.name)?))).collect();
-    let lines = panels.iter().map(|(_, measured)| measured.rows.len() + 4).max().unwrap_or_default();
+pub(crate) struct Panel {
+    pub(crate) title: String,
+    pub(crate) measure: Measure,
+    pub(crate) bars: Vec<Bar>,
+}
+
+pub(crate) struct Bar {
+    label: String,
+    pub(crate) figure: f64,
+    is_ours: bool,
+}
+
+impl Bar {
+    pub(crate) fn of(label: String, row: &Row, measure: Measure) -> Option<Self> {
+        Some(Self { label, figure: *row.figures.get(&measure)?, is_ours: row.library == OURS })
+    }
+}
+
+pub(crate) fn write(panels: &[Panel], directory: &Path) -> Result<(), Failure> {
+    let Some(lines) = panels.iter().map(|panel| panel.bars.len() + 4).max() else { return Ok(()) };
     let height = u32::try_from(lines)? * LINE.unsigned_abs();
     let rows = panels.len().div_ceil(COLUMNS);
     let size = (WIDTH * u32::try_from(COLUMNS)?, height * u32::try_from(rows)?);
     let path = directory.join("overview.svg");
     let picture = SVGBackend::new(&path, size).into_drawing_area();
-    for (area, (workload, measured)) in picture.split_evenly((rows, COLUMNS)).iter().zip(panels) {
-        panel(area, workload, measured)?;
+    for (area, panel) in picture.split_evenly((rows, COLUMNS)).iter().zip(panels) {
+        draw(area, panel)?;
     }
     Ok(picture.present()?)
 }
 
-fn panel(area: &Area<'_>, workload: &Workload, measured: &Measured) -> Result<(), Failure> {
+fn draw(area: &Area<'_>, panel: &Panel) -> Result<(), Failure> {
     let text = |at: (i32, i32), size: i32, side: HPos, text: String| {
         let style = ("sans-serif", size).into_font().color(&TEXT).pos(Pos::new(side, VPos::Center));
         area.draw(&Text::new(text, at, style))
     };
-    let measure = workload.measures[0];
+    let measure = panel.measure;
     let better = if measure.more_is_better() { "longer" } else { "shorter" };
-    text((10, LINE), 18, HPos::Left, workload.title.to_owned())?;
+    text((10, LINE), 18, HPos::Left, panel.title.clone())?;
     text((10, LINE * 2), 15, HPos::Left, format!("{}; {better} is better", measure.title()))?;
-    let mut figures: Vec<(&str, f64)> =
-        measured.rows.iter().filter_map(|row| Some((&*row.library, *row.figures.get(&measure)?))).collect();
-    figures.sort_by(|(_, one), (_, other)| one.total_cmp(other));
-    if measure.more_is_better() {
-        figures.reverse();
-    }
-    let longest = figures.iter().map(|(_, figure)| *figure).fold(0.0, f64::max);
-    for (line, (library, figure)) in (3..).zip(figures) {
+    let longest = panel.bars.iter().map(|bar| bar.figure).fold(0.0, f64::max);
+    for (line, bar) in (3..).zip(&panel.bars) {
         let y = line * LINE;
         #[expect(clippy::cast_possible_truncation, reason = "a bar is a few hundred points long")]
-        let end = BARS + (LONGEST * figure / longest) as i32;
-        let colour = if library == OURS { OWN } else { OTHERS };
+        let end = BARS + (LONGEST * bar.figure / longest) as i32;
+        let colour = if bar.is_ours { OWN } else { OTHERS };
         area.draw(&Rectangle::new([(BARS, y - 6), (end.max(BARS + 1), y + 6)], colour.filled()))?;
-        text((BARS - 6, y), 15, HPos::Right, library.to_owned())?;
-        text((end + 5, y), 15, HPos::Left, shown(measure, figure))?;
+        text((BARS - 6, y), 15, HPos::Right, bar.label.clone())?;
+        text((end + 5, y), 15, HPos::Left, shown(measure, bar.figure))?;
     }
     Ok(())
 }

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use lockattr_peers::Failure;
+use tokio::process::Command;
 
-use crate::foreign::Foreign;
 use crate::libraries::Library;
 use crate::measure::Round;
 use crate::monitor::Monitor;
@@ -13,12 +13,12 @@ use crate::play::play;
 use crate::results::Row;
 use crate::workload::Workload;
 
-#[derive(Debug)]
 pub(crate) struct Comparison<'a> {
     pub(crate) libraries: &'a [Library],
-    pub(crate) foreign: &'a Foreign,
-    pub(crate) server: SocketAddr,
-    pub(crate) url: String,
+    pub(crate) worker: &'a dyn Fn(&Library) -> Result<Command, Failure>,
+    /// The Redis server, for workloads that count its commands.
+    pub(crate) redis: Option<SocketAddr>,
+    pub(crate) url: &'a str,
 }
 
 /// A library's version and its rounds so far, or the error that ended them.
@@ -40,8 +40,8 @@ impl Comparison<'_> {
                 }
             }
         }
-        if workload.counted.is_some() {
-            let monitor = Monitor::start(self.server).await?;
+        if let Some(redis) = workload.counted.and(self.redis) {
+            let monitor = Monitor::start(redis).await?;
             for (library, played) in &mut all {
                 self.go_on(library, workload, Some(&monitor), played).await;
             }
@@ -63,7 +63,11 @@ impl Comparison<'_> {
         played: &mut Played,
     ) {
         let Ok((version, rounds)) = played else { return };
-        let worker = || library.worker(self.foreign, &self.url, workload.expiry);
+        let worker = || {
+            let mut command = (self.worker)(library)?;
+            command.arg(library.name).arg(self.url).arg(workload.expiry.as_millis().to_string());
+            Ok(command)
+        };
         match play(workload, worker, monitor).await {
             Ok((round, told)) => {
                 rounds.push(round);

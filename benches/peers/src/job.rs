@@ -8,6 +8,7 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,13 @@ pub struct Job {
     pub section: u64,
     /// How long a task pauses after each section, at least and at most.
     pub away: [u64; 2],
-    /// The file for the worker's sections.
+    /// How much later each task starts than the one before, in microseconds. Rust workers only.
+    pub stagger: u64,
+    /// The wait limit. With one, a failed acquisition is recorded instead of ending the worker. Rust workers only.
+    pub wait: Option<Duration>,
+    /// If not 0, the tasks acquire this many locks in total, and hold them all for one section. Rust workers only.
+    pub locks: u64,
+    /// The file for the worker's sections. With `locks`, peak memory in KiB goes to a `.memory` file next to it.
     pub history: PathBuf,
 }
 
@@ -46,9 +53,9 @@ pub struct Section {
     pub entered: u64,
     /// When the task began to release the lock.
     pub left: u64,
-    /// When the release was done.
+    /// When the release was done, or the acquisition gave up.
     pub released: u64,
-    /// Whether the library said at release that the lock had been lost: 0 or 1.
+    /// Whether the library reported a lost lock or a store failure: 0 or 1.
     pub told: u64,
 }
 

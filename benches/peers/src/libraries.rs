@@ -1,7 +1,6 @@
 //! The libraries to measure, and how to start a worker of each.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use lockattr_peers::Failure;
 use tokio::process::Command;
@@ -19,7 +18,7 @@ pub(crate) struct Library {
     pub(crate) waits: bool,
 }
 
-const fn of(language: Language, name: &'static str) -> Library {
+pub(crate) const fn of(language: Language, name: &'static str) -> Library {
     Library { name, language, waits: true }
 }
 
@@ -41,19 +40,16 @@ pub(crate) const ALL: [Library; 12] = [
 pub(crate) const OURS: &str = "lockattr";
 
 impl Library {
-    /// The command that starts a worker of this library, as [`job`](crate::job) describes it.
-    pub(crate) fn worker(self, foreign: &Foreign, url: &str, expiry: Duration) -> Result<Command, Failure> {
-        let mut command = match self.language {
-            Language::Rust => {
-                let mut command = Command::new(std::env::current_exe()?);
-                command.arg("worker");
-                command
-            }
-            language => foreign.command(language)?,
-        };
-        command.arg(self.name).arg(url).arg(expiry.as_millis().to_string());
-        Ok(command)
+    /// The command that starts a worker of this library, without the arguments that every worker takes.
+    pub(crate) fn worker(self, foreign: &Foreign) -> Result<Command, Failure> {
+        if self.language == Language::Rust { rust_worker() } else { foreign.command(self.language) }
     }
+}
+
+pub(crate) fn rust_worker() -> Result<Command, Failure> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg("worker");
+    Ok(command)
 }
 
 /// The version of a crate that this program is built with.
@@ -64,9 +60,8 @@ pub(crate) fn version(name: &str) -> &'static str {
     package.and_then(|package| package.split("version = \"").nth(1)?.split('"').next()).unwrap_or("?")
 }
 
-/// The directory for this program's files, in Cargo's target directory.
-pub(crate) fn own_directory() -> Result<PathBuf, Failure> {
+/// Cargo's target directory.
+pub(crate) fn target_directory() -> Result<PathBuf, Failure> {
     let program = std::env::current_exe()?;
-    let target = program.ancestors().nth(2).ok_or("the program is not in a target directory")?;
-    Ok(Path::new(target).join("peers"))
+    Ok(program.ancestors().nth(2).ok_or("the program is not in a target directory")?.to_owned())
 }

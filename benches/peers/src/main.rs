@@ -1,11 +1,13 @@
-//! Runs lockattr and other lock libraries on one Redis server, which it starts; see `--help`.
+//! Compares lockattr with other locks, on servers that it starts; see `--help`.
 
 mod chart;
 mod compare;
+mod databases;
 mod foreign;
 mod libraries;
 mod measure;
 mod monitor;
+mod network;
 mod play;
 mod report;
 mod results;
@@ -13,7 +15,8 @@ mod results;
 mod servers;
 mod workload;
 
-use std::path::PathBuf;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -26,6 +29,7 @@ use crate::foreign::Foreign;
 use crate::results::{Measured, Results};
 use crate::servers::Server;
 use crate::servers::redis::Redis;
+use crate::workload::Workload;
 
 /// Runs lockattr and other lock libraries on one Redis server, prints the figures, and writes them as Markdown and SVG.
 ///
@@ -34,26 +38,51 @@ use crate::servers::redis::Redis;
 #[derive(Debug, Parser)]
 struct Options {
     /// Libraries, separated by commas; all by default
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, global = true, value_delimiter = ',')]
     libraries: Vec<String>,
-    /// Workloads, separated by commas; all by default
-    #[arg(long, value_delimiter = ',')]
+    /// Workloads, separated by commas; by default all except `held-*`
+    #[arg(long, global = true, value_delimiter = ',')]
     workloads: Vec<String>,
-    /// Length of a round, for workloads that have no fixed length
-    #[arg(long)]
-    seconds: Option<f64>,
-    /// Number of rounds, for workloads that have several
-    #[arg(long)]
-    rounds: Option<usize>,
-    /// Directory of the results
-    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/measurements/peers"))]
-    results: PathBuf,
+    /// Length of a round after its warm-up, for workloads that have no fixed length
+    #[arg(long, global = true, value_parser = seconds)]
+    seconds: Option<Duration>,
+    /// Number of rounds, for workloads in which the libraries take turns
+    #[arg(long, global = true)]
+    rounds: Option<NonZeroUsize>,
+    /// Directory of the results; by default `peers` or `databases` in `docs/measurements`
+    #[arg(long, global = true)]
+    results: Option<PathBuf>,
     #[command(subcommand)]
     instead: Option<Instead>,
 }
 
+impl Options {
+    fn directory(&self, default: &str) -> PathBuf {
+        let measurements = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/measurements"));
+        self.results.clone().unwrap_or_else(|| measurements.join(default))
+    }
+
+    /// Applies `--seconds` and `--rounds`.
+    fn resize(&self, mut workload: Workload) -> Workload {
+        if !workload.is_scene() {
+            workload.lasts = self.seconds.map_or(workload.lasts, |seconds| workload.warm_up + seconds);
+        }
+        if workload.rounds > 0 {
+            workload.rounds = self.rounds.map_or(workload.rounds, NonZeroUsize::get);
+        }
+        workload
+    }
+}
+
+fn seconds(text: &str) -> Result<Duration, Failure> {
+    let duration = Duration::try_from_secs_f64(text.parse()?)?;
+    if duration.is_zero() { Err("must be greater than zero".into()) } else { Ok(duration) }
+}
+
 #[derive(Debug, Subcommand)]
 enum Instead {
+    /// Compares lockattr with its previous release and with the databases' native locks
+    Databases(databases::Options),
     /// Writes the report again from the existing results
     Report,
     /// Lists libraries and workloads
@@ -74,7 +103,11 @@ fn main() -> Result<(), Failure> {
             }
             Ok(())
         }
-        Some(Instead::Report) => report::write(&Results::read(&options.results)?, &options.results),
+        Some(Instead::Databases(own)) => databases::run(&options, own),
+        Some(Instead::Report) => {
+            let directory = options.directory("peers");
+            report::write(&Results::read(&directory)?, &directory)
+        }
         Some(Instead::List) => {
             for library in libraries::ALL {
                 println!("{:?}: {}", library.language, library.name);
@@ -82,6 +115,7 @@ fn main() -> Result<(), Failure> {
             for workload in workload::ALL {
                 println!("{}: {}", workload.name, workload.title);
             }
+            databases::list();
             Ok(())
         }
         None => measure(&options),
@@ -92,31 +126,30 @@ fn measure(options: &Options) -> Result<(), Failure> {
     let libraries = chosen(libraries::ALL, |library| library.name, &options.libraries)?;
     let workloads = chosen(workload::ALL, |workload| workload.name, &options.workloads)?;
     let languages: Vec<_> = libraries.iter().map(|library| library.language).collect();
-    let foreign = Foreign::install(&libraries::own_directory()?, &languages);
-    let server = start_apart()?;
-    let comparison = Comparison {
-        libraries: &libraries,
-        foreign: &foreign,
-        server: server.place.address(),
-        url: server.url(),
-    };
-    let setting = setting()?;
-    let mut results = Results::read(&options.results)?;
+    let foreign = Foreign::install(&libraries::target_directory()?.join("peers"), &languages);
+    let (server, proxy) = start_apart(|| {
+        let server = Server::start(Redis::default())?;
+        let proxy = network::start(server.place.address())?;
+        Ok((server, proxy))
+    })?;
+    let setting = setting(&format!("Redis {}", redis_version(&server)?))?;
+    let directory = options.directory("peers");
+    let mut results = Results::read(&directory)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    for mut workload in workloads {
-        if !workload.is_scene() {
-            workload.lasts = options.seconds.map_or(workload.lasts, Duration::from_secs_f64);
-        }
-        if workload.rounds > 1 {
-            workload.rounds = options.rounds.unwrap_or(workload.rounds);
-        }
-        let rows = runtime.block_on(comparison.run(&workload))?;
+    for workload in workloads {
+        let comparison = Comparison {
+            libraries: &libraries,
+            worker: &|library| library.worker(&foreign),
+            redis: Some(server.place.address()),
+            url: &if workload.delayed { server.url_at(proxy) } else { server.url() },
+        };
+        let rows = runtime.block_on(comparison.run(&options.resize(workload)))?;
         let measured = Measured { setting: setting.clone(), rows };
         println!("{}", report::table(&workload, &measured));
         results.workloads.insert(workload.name.to_owned(), measured);
-        results.write(&options.results)?;
+        results.write(&directory)?;
     }
-    report::write(&results, &options.results)
+    report::write(&results, &directory)
 }
 
 /// The items with these names, or all items if there are no names.
@@ -138,7 +171,7 @@ fn chosen<T: Copy>(
 
 /// Starts the server on the last processor, and leaves the others to this process and its workers. If they shared a
 /// processor, the figures would measure the scheduler.
-fn start_apart() -> Result<Server, Failure> {
+fn start_apart<T>(start: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     let all = sched_getaffinity(None)?;
     let Some(last) = (0..CpuSet::MAX_CPU).rfind(|processor| all.is_set(*processor)) else {
         return Err("no processor is available".into());
@@ -149,25 +182,29 @@ fn start_apart() -> Result<Server, Failure> {
     if all.count() > 1 {
         sched_setaffinity(None, &own)?;
     }
-    let server = Server::start(Redis::default());
+    let server = start();
     sched_setaffinity(None, if all.count() > 1 { &others } else { &all })?;
     server
 }
 
+fn redis_version(server: &Server) -> Result<String, Failure> {
+    let info = Redis::ask(server.place.address(), &["INFO", "server"])?;
+    Ok(info.lines().find_map(|line| line.strip_prefix("redis_version:")).unwrap_or("?").to_owned())
+}
+
 /// The date, the machine and the versions of a measurement.
-fn setting() -> Result<String, Failure> {
+fn setting(server: &str) -> Result<String, Failure> {
     let said = |program: &str, arguments: &[&str]| -> Result<String, Failure> {
         Ok(String::from_utf8(Command::new(program).args(arguments).output()?.stdout)?.trim().to_owned())
     };
-    let server = said("redis-server", &["--version"])?;
-    let version = server.split("v=").nth(1).and_then(|rest| rest.split(' ').next()).unwrap_or("?");
     let kernel = said("uname", &["-r"])?;
     let kernel: Vec<&str> = kernel.split(['.', '-']).take(2).collect();
     let processors = said("nproc", &["--all"])?;
     Ok(format!(
-        "on {}, on a machine of {processors} cores, with Redis {version} and {} {}",
+        "on {}, on a machine of {processors} cores, with {server} and {} {}; the idle proxy added {:.1} ms",
         said("date", &["+%F"])?,
         said("uname", &["-s"])?,
-        kernel.join(".")
+        kernel.join("."),
+        network::added_delay()?.as_secs_f64() * 1e3
     ))
 }

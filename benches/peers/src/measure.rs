@@ -1,6 +1,7 @@
 //! The figures of a round, each computed from the sections of all its tasks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use lockattr_peers::job::Section;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,11 @@ pub(crate) enum Measure {
     Inside,
     Lost,
     Untold,
+    Busy,
+    Overtaken,
+    Kept,
+    Expired,
+    Memory,
 }
 
 /// The unit of a measure's figures, which decides how they are written.
@@ -43,13 +49,17 @@ impl Measure {
             Self::LongestWait => "longest wait",
             Self::AfterExpiry => "after the expiry, median",
             Self::Inside => "holders at once",
-            Self::Lost => "locks lost",
+            Self::Lost | Self::Expired => "locks lost",
+            Self::Busy => "calls that timed out, %",
+            Self::Overtaken => "most sections begun during one wait",
+            Self::Kept => "locks held to the end",
+            Self::Memory => "peak memory, MiB",
             Self::Untold => "of these, not reported at release",
         }
     }
 
     pub(crate) fn more_is_better(self) -> bool {
-        matches!(self, Self::Rate | Self::Fairness)
+        matches!(self, Self::Rate | Self::Fairness | Self::Kept)
     }
 
     pub(crate) fn unit(self) -> Unit {
@@ -68,9 +78,10 @@ pub(crate) struct Round {
     until: u64,
     /// The sections that began, in that order.
     sections: Vec<Section>,
-    /// The waits that never ended.
+    /// The waits that did not end in a section.
     unserved: Vec<Section>,
     commands: Option<u64>,
+    pub(crate) peak_kib: Option<u64>,
 }
 
 impl Round {
@@ -84,7 +95,7 @@ impl Round {
         let (mut sections, unserved): (Vec<_>, Vec<_>) =
             sections.into_iter().partition(|section| section.entered > 0);
         sections.sort_unstable_by_key(|section| section.entered);
-        Self { workload, from, until, sections, unserved, commands }
+        Self { workload, from, until, sections, unserved, commands, peak_kib: None }
     }
 
     pub(crate) fn sections(&self) -> usize {
@@ -96,13 +107,19 @@ impl Round {
         if self.workload.is_alone() {
             return 0;
         }
-        let mut free = 0;
+        let mut free = BTreeMap::new();
         let mut overlaps = 0;
         for section in &self.sections {
-            overlaps += usize::from(section.entered < free);
-            free = free.max(self.left(section));
+            let free = free.entry(self.key(section)).or_insert(0);
+            overlaps += usize::from(section.entered < *free);
+            *free = self.left(section).max(*free);
         }
         overlaps
+    }
+
+    /// The calls that ended in a store failure or a lost lock.
+    pub(crate) fn failures(&self) -> usize {
+        self.calls().filter(|call| call.told > 0).count()
     }
 
     /// `None` if the round has nothing to measure.
@@ -119,7 +136,14 @@ impl Round {
                 let ended = self.sections.iter().filter(|section| section.released > 0);
                 seconds(quantile(ended.map(|section| section.released - section.asked).collect(), 50)?)
             }
-            Measure::Rate => count / seconds(self.until - self.from),
+            Measure::Rate => {
+                let window = self.from + u64::try_from(self.workload.warm_up.as_nanos()).ok()?..self.until;
+                // With many tasks, acquisitions and releases come in alternating waves, so each counts as half.
+                let ends = self.sections.iter().flat_map(|section| [section.entered, section.released]);
+                ends.filter(|at| window.contains(at)).count() as f64
+                    / 2.0
+                    / seconds(window.end - window.start)
+            }
             Measure::Gap => seconds(quantile(self.gaps(), 50)?),
             Measure::LongGap => seconds(quantile(self.gaps(), 99)?),
             Measure::Commands if count > 0.0 => self.commands? as f64 / count,
@@ -129,11 +153,22 @@ impl Round {
                     / self.workload.lasts.saturating_sub(self.workload.counted?).as_secs_f64()
             }
             Measure::Fairness => self.fairness()?,
-            Measure::LongestWait => {
-                let served = self.sections.iter().map(|section| section.entered - section.asked);
-                let unserved = self.unserved.iter().map(|section| self.until.saturating_sub(section.asked));
-                seconds(served.chain(unserved).max()?)
+            Measure::LongestWait => seconds(self.calls().map(|call| self.wait_end(call) - call.asked).max()?),
+            Measure::Busy => {
+                let limit = self.workload.wait?;
+                let is_busy = |call: &&Section| {
+                    let gave_up = call.entered == 0 && call.released > 0 && call.told == 0;
+                    gave_up || Duration::from_nanos(self.wait_end(call) - call.asked) > limit
+                };
+                100.0 * self.calls().filter(is_busy).count() as f64 / self.calls().count().max(1) as f64
             }
+            Measure::Overtaken => {
+                let begun = |at| self.sections.partition_point(|section| section.entered < at);
+                self.calls().map(|call| begun(self.wait_end(call)) - begun(call.asked)).max()? as f64
+            }
+            Measure::Kept => self.sections.iter().filter(|section| section.told == 0).count() as f64,
+            Measure::Expired => self.sections.iter().filter(|section| section.told > 0).count() as f64,
+            Measure::Memory => (self.peak_kib? / 1024) as f64,
             Measure::AfterExpiry => {
                 let expired = self.from as f64 / 1e9 + self.workload.expiry.as_secs_f64();
                 seconds(self.sections.first()?.entered) - expired
@@ -149,9 +184,26 @@ impl Round {
         if section.left > 0 { section.left } else { self.until }
     }
 
+    fn calls(&self) -> impl Iterator<Item = &Section> {
+        self.sections.iter().chain(&self.unserved)
+    }
+
+    /// When the call acquired the lock or gave up, or else the end of the round.
+    fn wait_end(&self, call: &Section) -> u64 {
+        [call.entered, call.released].into_iter().find(|at| *at > 0).unwrap_or(self.until.max(call.asked))
+    }
+
+    /// With `own_keys`, tasks of different processes share a key if they have the same number.
+    fn key(&self, section: &Section) -> u64 {
+        if self.workload.crews[0].own_keys { section.task & u64::from(u32::MAX) } else { 0 }
+    }
+
     fn gaps(&self) -> Vec<u64> {
-        let pairs = self.sections.windows(2);
-        pairs.map(|pair| pair[1].entered.saturating_sub(self.left(&pair[0]))).collect()
+        let mut left = BTreeMap::new();
+        let gap = |section: &Section| {
+            Some(section.entered.saturating_sub(left.insert(self.key(section), self.left(section))?))
+        };
+        self.sections.iter().filter_map(gap).collect()
     }
 
     /// Jain's fairness index of the sections that each task had: 1 if all had equally many, 1/n if one of n had them
@@ -227,6 +279,22 @@ mod tests {
     fn a_gap_lasts_from_one_section_to_the_next() {
         let round = round(&[(1, 1, 27, 30), (0, 1, 10, 20)], None);
         assert_eq!(round.figure(Measure::Gap), Some(7e-9));
+    }
+
+    #[test]
+    fn a_call_that_gives_up_is_busy_and_stops_waiting() {
+        let mut round = round(&[(0, 1, 10, 20), (0, 20, 30, 40), (0, 40, 50, 60), (1, 5, 0, 45)], None);
+        round.workload.wait = Some(Duration::from_nanos(40));
+        assert_eq!(round.figure(Measure::Busy), Some(25.0));
+        assert_eq!(round.figure(Measure::Overtaken), Some(2.0));
+        assert_eq!(round.figure(Measure::LongestWait), Some(40e-9));
+    }
+
+    #[test]
+    fn gaps_and_overlaps_are_per_key() {
+        let mut round = round(&[(0, 1, 10, 20), (1, 1, 15, 25), (1 << 32, 1, 27, 30)], None);
+        round.workload.crews = &[workload::Crew { processes: 2, own_keys: true, ..workload::CREW }];
+        assert_eq!((round.overlaps(), round.gaps()), (0, vec![7]));
     }
 
     #[test]

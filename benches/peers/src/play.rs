@@ -42,7 +42,10 @@ pub(crate) async fn play(
     };
     let ((), commands) = tokio::join!(workers.disturb(workload, from), count);
     let sections = workers.end(workload, until).await?;
-    Ok((Round::new(*workload, (from, until), sections, commands), version))
+    let mut round = Round::new(*workload, (from, until), sections, commands);
+    let memory = std::fs::read_to_string(workers.directory.path().join("0.memory"));
+    round.peak_kib = memory.ok().and_then(|text| text.parse().ok());
+    Ok((round, version))
 }
 
 struct Workers {
@@ -92,6 +95,9 @@ impl Workers {
                 until,
                 section: micros(crew.section),
                 away: crew.away.map(micros),
+                stagger: micros(crew.stagger),
+                wait: workload.wait,
+                locks: crew.locks,
                 history: self.directory.path().join(number.to_string()),
             };
             let mut input = worker.stdin.take().ok_or("it has no input")?;

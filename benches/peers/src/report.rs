@@ -6,7 +6,7 @@ use std::path::Path;
 
 use lockattr_peers::Failure;
 
-use crate::chart;
+use crate::chart::{self, Bar, Panel};
 use crate::libraries;
 use crate::measure::{Measure, Unit};
 use crate::results::{Measured, Results, Row};
@@ -18,29 +18,50 @@ const HEAD: &str = "# lockattr beside other lock libraries
 
 Every library does the same work on one Redis server, with the same expiry. It runs in processes of its own, and is used
 as its own documentation shows. The libraries take turns, round after round, and the figures are medians of the rounds.
-If the machine has more than one core, the server has one for itself. Ratios are to the first line. Absolute figures are
-from a small machine without a network: elsewhere a round trip takes longer, and counts for more. The best lock library
-of each column is in bold.
+If the machine has more than one core, the server has one for itself. Ratios are to the first line. Workloads run on
+loopback unless their title names a round trip. The best lock library of each column is in bold.
 
 ";
 
+const CHARTED: [&str; 8] =
+    ["keys-2ms", "both-2ms", "cycle", "keys", "processes", "both", "hand-over", "idle"];
+
 pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
-    let text = text(results);
     fs::create_dir_all(directory)?;
-    fs::write(directory.join("README.md"), &text)?;
-    chart::write(results, directory)
+    fs::write(directory.join("README.md"), text(results))?;
+    let charted = workload::ALL.iter().filter(|workload| CHARTED.contains(&workload.name));
+    let panels: Vec<_> =
+        charted.filter_map(|workload| Some(panel(workload, results.workloads.get(workload.name)?))).collect();
+    chart::write(&panels, directory)
 }
 
-/// The text with the tables of all results.
-fn text(results: &Results) -> String {
-    let mut text = HEAD.to_owned();
+/// The first measure of a workload, best library first.
+fn panel(workload: &Workload, measured: &Measured) -> Panel {
+    let measure = workload.measures[0];
+    let mut bars: Vec<_> =
+        measured.rows.iter().filter_map(|row| Bar::of(row.library.clone(), row, measure)).collect();
+    bars.sort_by(|one, other| one.figure.total_cmp(&other.figure));
+    if measure.more_is_better() {
+        bars.reverse();
+    }
+    Panel { title: workload.title.to_owned(), measure, bars }
+}
+
+/// When and where the results were measured, and the chart.
+pub(crate) fn overview(results: &Results) -> String {
+    let mut text = String::new();
     let mut settings: Vec<&str> = results.workloads.values().map(|measured| &*measured.setting).collect();
     settings.sort_unstable();
     settings.dedup();
     for setting in settings {
-        writeln!(text, "Measured {setting}.").ok();
+        writeln!(text, "- Measured {setting}.").ok();
     }
-    text += "\n![Overview](overview.svg)\n";
+    text + "\n![Overview](overview.svg)\n"
+}
+
+/// The text with the tables of all results.
+fn text(results: &Results) -> String {
+    let mut text = HEAD.to_owned() + &overview(results);
     for workload in &workload::ALL {
         if let Some(measured) = results.workloads.get(workload.name) {
             text += &table(workload, measured);
@@ -96,7 +117,7 @@ fn best(measure: Measure, rows: &[Row]) -> Option<String> {
     best.map(|figure| shown(measure, figure))
 }
 
-fn quotient(ratio: f64) -> String {
+pub(crate) fn quotient(ratio: f64) -> String {
     if ratio < 10.0 { format!("{ratio:.2}") } else { grouped(&format!("{ratio:.0}")) }
 }
 

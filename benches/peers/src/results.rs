@@ -33,6 +33,8 @@ pub(crate) struct Row {
     /// Counted over all rounds, like the overlaps.
     pub(crate) sections: usize,
     pub(crate) overlaps: usize,
+    #[serde(default)]
+    pub(crate) failures: usize,
     /// The reason why there are no figures.
     pub(crate) left_out: Option<String>,
 }
@@ -66,6 +68,7 @@ impl Row {
             figures: measures.iter().filter_map(median).collect(),
             sections: rounds.iter().map(Round::sections).sum(),
             overlaps: rounds.iter().map(Round::overlaps).sum(),
+            failures: rounds.iter().map(Round::failures).sum(),
             left_out: None,
         }
     }

@@ -19,6 +19,10 @@ pub(crate) struct Crew {
     pub(crate) from: Duration,
     /// A process begins later by a random time of at most this.
     pub(crate) spread: Duration,
+    /// How much later each task starts than the one before.
+    pub(crate) stagger: Duration,
+    /// If not 0, the tasks acquire this many locks in total, and hold them all for one section.
+    pub(crate) locks: u64,
     pub(crate) section: Duration,
     /// How long a task pauses after a section, at least and at most.
     pub(crate) away: [Duration; 2],
@@ -34,8 +38,14 @@ pub(crate) struct Workload {
     pub(crate) crews: &'static [Crew],
     pub(crate) expiry: Duration,
     pub(crate) lasts: Duration,
+    /// The start of a round, which rates leave out.
+    pub(crate) warm_up: Duration,
+    /// The wait limit of each call.
+    pub(crate) wait: Option<Duration>,
+    /// Whether workers connect through the [delaying proxy](crate::network).
+    pub(crate) delayed: bool,
     pub(crate) rounds: usize,
-    /// Whether all libraries run at the same time. That needs a workload that measures no time.
+    /// Whether all libraries run at the same time. That needs a workload that leaves the machine mostly idle.
     pub(crate) together: bool,
     /// When to begin counting commands, in an extra round. `None` counts none.
     pub(crate) counted: Option<Duration>,
@@ -51,7 +61,7 @@ impl Workload {
 
     /// Whether no task waits for a lock.
     pub(crate) fn is_alone(&self) -> bool {
-        self.crews.iter().all(|crew| crew.own_keys)
+        matches!(self.crews, [Crew { processes: 1, own_keys: true, .. }])
     }
 
     /// Whether a holder continues after its lock has expired, so that two may be inside at once.
@@ -65,23 +75,25 @@ impl Workload {
     }
 }
 
-const fn ms(milliseconds: u64) -> Duration {
+pub(crate) const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-const CREW: Crew = Crew {
+pub(crate) const CREW: Crew = Crew {
     processes: 1,
     tasks: 1,
     own_keys: false,
     times: 0,
     from: Duration::ZERO,
     spread: Duration::ZERO,
+    stagger: Duration::ZERO,
+    locks: 0,
     section: Duration::ZERO,
     away: [Duration::ZERO; 2],
 };
 
 /// One key that many tasks want.
-const CONTENDED: Workload = Workload {
+pub(crate) const CONTENDED: Workload = Workload {
     name: "",
     title: "",
     text: "",
@@ -96,6 +108,9 @@ const CONTENDED: Workload = Workload {
     crews: &[],
     expiry: ms(10_000),
     lasts: ms(1000),
+    warm_up: Duration::ZERO,
+    wait: None,
+    delayed: false,
     rounds: 3,
     together: false,
     counted: Some(ms(0)),
@@ -108,7 +123,40 @@ const ALONE: Workload = Workload { lasts: ms(500), rounds: 5, counted: None, ..C
 /// Events at fixed times.
 const SCENE: Workload = Workload { counted: None, ..CONTENDED };
 
-pub(crate) const ALL: [Workload; 11] = [
+/// Work under the lock, and a network between the application and the server.
+const REALISTIC: Workload = Workload {
+    measures: &[Measure::Rate, Measure::Fairness, Measure::LongestWait],
+    lasts: ms(1500),
+    delayed: true,
+    counted: None,
+    ..CONTENDED
+};
+
+pub(crate) const ALL: [Workload; 14] = [
+    Workload {
+        name: "keys-2ms",
+        title: "64 tasks with a key each, 5 ms of work, 2 ms round trip",
+        text: "One process. Work is a sleep, as when the holder awaits a query.",
+        measures: &[Measure::Rate],
+        crews: &[Crew { tasks: 64, own_keys: true, section: ms(5), ..CREW }],
+        lasts: ms(1000),
+        warm_up: ms(200),
+        ..REALISTIC
+    },
+    Workload {
+        name: "processes-2ms",
+        title: "One key, 8 processes, 5 ms of work, 2 ms round trip",
+        text: "Each process has one task, which acquires the lock again as soon as it has released it.",
+        crews: &[Crew { processes: 8, section: ms(5), ..CREW }],
+        ..REALISTIC
+    },
+    Workload {
+        name: "both-2ms",
+        title: "One key, 8 × 4 tasks, 5 ms of work, 2 ms round trip",
+        text: "The same, with four tasks in each process.",
+        crews: &[Crew { processes: 8, tasks: 4, section: ms(5), ..CREW }],
+        ..REALISTIC
+    },
     Workload {
         name: "cycle",
         title: "Lock and unlock without contention",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockattr::{Guard, Locker, Wait};
+use lockattr::{Guard, LockError, Locker, Wait};
 
 use super::Contender;
 use crate::Failure;
@@ -22,6 +22,17 @@ impl Contender for Lockattr {
 
     async fn lock(&self, key: &str) -> Result<Guard, Failure> {
         Ok(self.locker.lock(key).expires(self.expiry).wait(Wait::Forever).acquire().await?)
+    }
+
+    async fn lock_within(&self, key: &str, limit: Duration) -> Result<Option<Guard>, Failure> {
+        match self.locker.lock(key).expires(self.expiry).wait(limit).acquire().await {
+            Err(LockError::Busy { .. }) => Ok(None),
+            outcome => Ok(Some(outcome?)),
+        }
+    }
+
+    fn is_lost(held: &Guard) -> bool {
+        !held.is_held()
     }
 
     async fn unlock(&self, held: Guard) -> Result<(), Failure> {

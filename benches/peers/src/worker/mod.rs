@@ -1,16 +1,23 @@
 //! A worker process that uses the lock of a Rust library, as [`job`](crate::job) describes it.
 
+#[cfg(feature = "libraries")]
 mod async_redis_lock;
+#[cfg(feature = "libraries")]
 mod by_hand;
+#[cfg(feature = "libraries")]
 mod distkit;
+#[cfg(feature = "libraries")]
 mod distributed_lock;
+mod hold;
 mod lockattr;
+mod native;
 #[cfg(feature = "redisson")]
 mod redisson;
+#[cfg(feature = "libraries")]
 mod rslock;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
@@ -26,6 +33,20 @@ trait Contender: Clone + Send + Sync + 'static {
     /// Waits until it has the lock.
     fn lock(&self, key: &str) -> impl Future<Output = Result<Self::Held, Failure>> + Send;
 
+    /// Returns `None` if the key stayed busy. By default the limit is ignored.
+    fn lock_within(
+        &self,
+        key: &str,
+        _limit: Duration,
+    ) -> impl Future<Output = Result<Option<Self::Held>, Failure>> + Send {
+        async move { self.lock(key).await.map(Some) }
+    }
+
+    /// Whether the library knows, without a request, that the lock was lost.
+    fn is_lost(_held: &Self::Held) -> bool {
+        false
+    }
+
     /// Returns an error if the library reports that the lock was lost.
     fn unlock(&self, held: Self::Held) -> impl Future<Output = Result<(), Failure>> + Send;
 }
@@ -40,18 +61,25 @@ pub fn work(library: &str, version: &str, url: &str, expiry: Duration) -> Result
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         match library {
+            #[cfg(feature = "libraries")]
             "redis-rs" => serve::<by_hand::ByHand>(version, url, expiry).await,
+            #[cfg(feature = "libraries")]
             "redis-rs on a thread" => serve::<by_hand::LikeLockattr>(version, url, expiry).await,
+            "native" => serve::<native::Native>(version, url, expiry).await,
             "lockattr" => serve::<lockattr::Lockattr>(version, url, expiry).await,
+            #[cfg(feature = "libraries")]
             "async-redis-lock" => serve::<async_redis_lock::AsyncRedisLock>(version, url, expiry).await,
+            #[cfg(feature = "libraries")]
             "distkit" => serve::<distkit::Distkit>(version, url, expiry).await,
+            #[cfg(feature = "libraries")]
             "distributed-lock-redis" => {
                 serve::<distributed_lock::DistributedLock>(version, url, expiry).await
             }
             #[cfg(feature = "redisson")]
             "redisson" => serve::<redisson::Redisson>(version, url, expiry).await,
+            #[cfg(feature = "libraries")]
             "rslock" => serve::<rslock::Rslock>(version, url, expiry).await,
-            _ => Err(format!("it was built without `--features {library}`").into()),
+            _ => Err(format!("it was built without the Cargo feature for {library}").into()),
         }
     })?;
     // Do not wait for tasks that the library has left running.
@@ -60,10 +88,12 @@ pub fn work(library: &str, version: &str, url: &str, expiry: Duration) -> Result
 
 async fn serve<C: Contender>(version: &str, url: &str, expiry: Duration) -> Result<(), Failure> {
     const TRIED: usize = 100;
+    const WARM_UP: Duration = Duration::from_millis(100);
     let contender = C::connect(url, expiry).await?;
     let trying = contender.clone();
     let tried = async move {
-        for _ in 0..TRIED {
+        let start = Instant::now();
+        for _ in (0..TRIED).take_while(|_| start.elapsed() < WARM_UP) {
             let held = trying.lock(&format!("tried-{}", std::process::id())).await?;
             trying.unlock(held).await?;
         }
@@ -75,6 +105,9 @@ async fn serve<C: Contender>(version: &str, url: &str, expiry: Duration) -> Resu
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     let job: Arc<Job> = Arc::new(serde_json::from_str(&line)?);
+    if job.locks > 0 {
+        return hold::run(contender, job).await;
+    }
     let tasks: Vec<_> = (0..job.tasks)
         .map(|number| tokio::spawn(take_part(contender.clone(), Arc::clone(&job), number)))
         .collect();
@@ -90,10 +123,19 @@ async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Re
     let unasked = Section { task: number, ..Section::default() };
     let (mut section, mut done) = (unasked, Vec::new());
     let sections = async {
-        sleep(Duration::from_nanos(job.from.saturating_sub(now()))).await;
+        sleep(Duration::from_nanos((job.from + number * job.stagger * 1000).saturating_sub(now()))).await;
         section.asked = now();
         while job.times == 0 || (done.len() as u64) < job.times {
-            let held = contender.lock(&key).await?;
+            let outcome = match job.wait {
+                Some(limit) => contender.lock_within(&key, limit).await,
+                None => Ok(Some(contender.lock(&key).await?)),
+            };
+            let failed = outcome.is_err();
+            let Ok(Some(held)) = outcome else {
+                done.push(Section { released: now(), told: failed.into(), ..section });
+                section.asked = now();
+                continue;
+            };
             section.entered = now();
             if job.section > 0 {
                 sleep(Duration::from_micros(job.section)).await;

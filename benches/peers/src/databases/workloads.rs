@@ -1,0 +1,179 @@
+//! The workloads of the database comparison.
+
+use clap::ValueEnum;
+
+use super::store::Store::{self, Mariadb, Mongodb, Postgres, Redis, Sqlite};
+use crate::measure::Measure;
+use crate::workload::{CONTENDED, CREW, Crew, Workload, ms};
+
+/// How workers reach the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Link {
+    Local,
+    #[value(name = "2ms")]
+    Delayed,
+}
+
+impl Link {
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Delayed => "2 ms",
+        }
+    }
+}
+
+/// A workload, and where it runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Case {
+    pub(super) workload: Workload,
+    pub(super) stores: &'static [Store],
+    /// The chart shows the first.
+    pub(super) links: &'static [Link],
+}
+
+impl Case {
+    /// Such a workload takes minutes, and has no native equivalent.
+    pub(super) fn holds_many(&self) -> bool {
+        self.workload.crews[0].locks > 0
+    }
+}
+
+const BASE: Workload = Workload {
+    measures: &[Measure::Rate],
+    expiry: ms(60_000),
+    wait: Some(ms(5000)),
+    rounds: 1,
+    counted: None,
+    ..CONTENDED
+};
+
+const HELD: Workload = Workload {
+    text: "256 tasks acquire the locks for at most 60 s, then hold them for 65 s.",
+    measures: &[Measure::Kept, Measure::Expired, Measure::Memory],
+    lasts: ms(125_000),
+    ..BASE
+};
+const HOLDERS: Crew =
+    Crew { tasks: 256, own_keys: true, times: 1, locks: 10_000, section: ms(65_000), ..CREW };
+const PAIRED: Crew = Crew { tasks: 15, own_keys: true, times: 1, stagger: ms(37), ..CREW };
+
+const WAITING: &[Store] = &[Postgres, Mariadb, Mongodb, Sqlite];
+const THROUGHPUT: &[Store] = &[Postgres, Mariadb, Mongodb, Redis];
+
+pub(super) const ALL: [Case; 9] = [
+    Case {
+        workload: Workload {
+            name: "crowd",
+            title: "One key, 8 × 4 callers, 50 ms of work",
+            text: "Eight processes of four tasks. A perfectly fair lock serves every call within 1.6 s.",
+            measures: &[Measure::LongestWait, Measure::Busy, Measure::Rate],
+            crews: &[Crew { processes: 8, tasks: 4, section: ms(50), ..CREW }],
+            lasts: ms(6500),
+            together: true,
+            ..BASE
+        },
+        stores: WAITING,
+        links: &[Link::Local, Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "order",
+            title: "One key, 8 processes, 5 ms of work",
+            text: "In strict arrival order, at most seven sections begin while a caller waits.",
+            measures: &[Measure::Overtaken, Measure::Rate],
+            crews: &[Crew { processes: 8, section: ms(5), ..CREW }],
+            lasts: ms(1500),
+            ..BASE
+        },
+        stores: WAITING,
+        links: &[Link::Local, Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "handoff",
+            title: "Handoff after a 3 s hold",
+            text: "Each of 15 keys has a holder in one process and a waiter in another.",
+            measures: &[Measure::Gap],
+            crews: &[Crew { section: ms(3000), ..PAIRED }, Crew { from: ms(300), ..PAIRED }],
+            lasts: ms(6000),
+            together: true,
+            ..BASE
+        },
+        stores: WAITING,
+        links: &[Link::Local, Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "tasks-1",
+            title: "One task on a free key",
+            text: "The task acquires and releases the lock, with no work in between.",
+            crews: &[Crew { own_keys: true, ..CREW }],
+            lasts: ms(300),
+            warm_up: ms(50),
+            rounds: 3,
+            ..BASE
+        },
+        stores: THROUGHPUT,
+        links: &[Link::Local, Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "tasks-64",
+            title: "64 tasks with a key each",
+            text: "One process, no work under the lock. Native locks use 64 connections.",
+            crews: &[Crew { tasks: 64, own_keys: true, ..CREW }],
+            lasts: ms(1700),
+            warm_up: ms(700),
+            ..BASE
+        },
+        stores: THROUGHPUT,
+        links: &[Link::Delayed, Link::Local],
+    },
+    Case {
+        workload: Workload {
+            name: "tasks-640",
+            title: "640 tasks with a key each",
+            text: "The same. Native locks still use 64 connections.",
+            crews: &[Crew { tasks: 640, own_keys: true, ..CREW }],
+            lasts: ms(3000),
+            warm_up: ms(1500),
+            ..BASE
+        },
+        stores: THROUGHPUT,
+        links: &[Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "held-10s",
+            title: "10,000 locks held with `expires = 10`",
+            text: "256 tasks acquire the locks for at most 20 s, then hold them for 20 s.",
+            crews: &[Crew { section: ms(20_000), ..HOLDERS }],
+            expiry: ms(10_000),
+            lasts: ms(40_000),
+            ..HELD
+        },
+        stores: &[Postgres, Mariadb],
+        links: &[Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "held-60s",
+            title: "10,000 locks held with `expires = 60`",
+            crews: &[HOLDERS],
+            ..HELD
+        },
+        stores: &[Mongodb],
+        links: &[Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "held-100k",
+            title: "100,000 locks held with `expires = 60`",
+            crews: &[Crew { locks: 100_000, ..HOLDERS }],
+            ..HELD
+        },
+        stores: &[Postgres],
+        links: &[Link::Delayed],
+    },
+];
