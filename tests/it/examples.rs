@@ -61,7 +61,7 @@ fn fencing_refuses_the_stale_write() {
         ["the next writer: written", "the paused writer: refused, its token is stale"],
         "{lines:?}"
     );
-    assert!(lines[2].contains("it was lost"), "{lines:?}");
+    assert!(lines[2].contains("was lost after"), "{lines:?}");
 }
 
 #[test]

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use crate::lease::Shown;
 
-/// The name of what was locked: the template for people, the rendered key for code.
+/// The name of a lock: its key template and its rendered key.
 ///
-/// `Display` and `Debug` show the template (for the API, which has none, the key it was given), so that
-/// values which may be personal or secret stay out of logs.
+/// `Display` and `Debug` print the template, which keeps personal or secret values out of logs. A lock
+/// requested through [`Locker::lock`](crate::Locker::lock) has no template, so its key is printed.
 #[derive(Clone)]
 pub struct Locked(Arc<Names>);
 
@@ -32,13 +32,13 @@ impl Locked {
         Self(Arc::new(Names { shown: None, key: key.into() }))
     }
 
-    /// The template, or the source of the key's expression.
+    /// Returns the key template, or the source code of the key expression.
     #[must_use]
     pub fn template(&self) -> &str {
         self.0.shown.as_deref().unwrap_or(&self.0.key)
     }
 
-    /// The rendered key, without the locker's prefix and before it is shortened for the store.
+    /// Returns the rendered key, unshortened and without the locker's prefix.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.0.key

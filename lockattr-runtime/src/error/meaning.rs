@@ -3,14 +3,14 @@
 use super::{LockError, Locked};
 
 impl LockError {
-    /// The rendered key that this is about, without the locker's prefix; `None` when it is about no key, or about an
-    /// empty one.
+    /// Returns the rendered key without the locker's prefix, or `None` if the key is empty or the error has
+    /// no key.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         self.locked().map(Locked::key).filter(|key| !key.is_empty())
     }
 
-    /// What was locked, or was to be locked; `None` when the error is about no key.
+    /// Returns the name of the lock, or `None` if the error has no key.
     #[must_use]
     pub fn locked(&self) -> Option<&Locked> {
         match self {
@@ -30,37 +30,41 @@ impl LockError {
         }
     }
 
-    /// Whether the lock is in use: [`Busy`](Self::Busy), [`WouldDeadlock`](Self::WouldDeadlock) or
-    /// [`QueueFull`](Self::QueueFull). A store failure is never busy.
+    /// Returns `true` for [`Busy`](Self::Busy), [`WouldDeadlock`](Self::WouldDeadlock) and
+    /// [`QueueFull`](Self::QueueFull). A store failure never counts as busy.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
         matches!(self, Self::Busy { .. } | Self::WouldDeadlock { .. } | Self::QueueFull { .. })
     }
 
-    /// Whether the lock had been held and was lost.
+    /// Returns `true` if the lock was lost after it was acquired.
     #[must_use]
     pub const fn is_lost(&self) -> bool {
         matches!(self, Self::Lost { .. })
     }
 
-    /// Whether the same call may succeed later in this process: the key was busy, too many tasks were waiting, or the
-    /// store failed.
+    /// Returns `true` if the call may succeed later in this process: the lock was busy, the wait queue was
+    /// full, or the store failed.
+    ///
+    /// This includes store failures that need an operator, such as a wrong password. Limit the number of
+    /// retries, and see [`StoreError::is_lasting`](crate::store::StoreError::is_lasting).
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Busy { .. } | Self::QueueFull { .. } | Self::Store { .. })
     }
 
-    /// The HTTP status with which a web service answers, when this error ends a request.
+    /// Returns the HTTP status code for a request that failed with this error.
     ///
-    /// | status | errors | what it tells the client |
+    /// | Status | Errors | Meaning |
     /// |---|---|---|
-    /// | 409 Conflict | [`Busy`](Self::Busy) | another request is at work on the same thing; try again later |
-    /// | 503 Service Unavailable | [`Store`](Self::Store), [`QueueFull`](Self::QueueFull), [`ShuttingDown`](Self::ShuttingDown) | the service cannot do it at the moment; another instance may |
-    /// | 400 Bad Request | [`InvalidKey`](Self::InvalidKey) | the request's values make no key: there is none, it is too long, or has control characters |
-    /// | 500 Internal Server Error | [`Lost`](Self::Lost) | the work was stopped on its way, so a blind repetition may do a part of it twice |
-    /// | 500 Internal Server Error | all others | the service itself has to be mended |
+    /// | 409 Conflict | [`Busy`](Self::Busy) | Another request holds the lock; retry later |
+    /// | 503 Service Unavailable | [`Store`](Self::Store), [`QueueFull`](Self::QueueFull), [`ShuttingDown`](Self::ShuttingDown) | Retry later or on another instance |
+    /// | 400 Bad Request | [`InvalidKey`](Self::InvalidKey) | The key is empty, is too long or contains control characters |
+    /// | 500 Internal Server Error | [`Lost`](Self::Lost) | The work was interrupted; a retry may repeat part of it |
+    /// | 500 Internal Server Error | All others | A bug or misconfiguration in the service |
     ///
-    /// Send the status with words of your own. The error's text is for logs: it may name hosts, processes and servers.
+    /// Write your own response body. The error message is meant for logs, and may name hosts, processes and
+    /// servers.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;

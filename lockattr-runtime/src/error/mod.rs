@@ -26,163 +26,171 @@ pub(crate) use self::text::causes;
 pub(crate) use self::window::{MAY_BE_USED, REOPENING, window_may_be_used};
 use crate::lease::Holder;
 
-/// Why a lock was not taken, or not kept.
+/// An error from acquiring, holding or releasing a lock.
 ///
-/// The text says it all on one line, causes included, for logs and for the developer. It names what was locked by its
-/// template; [`LockError::key`] gives the rendered key.
+/// The message is a single line that includes all causes. It identifies the lock by its key template; use
+/// [`LockError::key`] to get the rendered key.
 ///
-/// # What a client of a service may see
+/// # HTTP responses
 ///
-/// [`LockError::http_status`] gives the status. Send it with words of your own, not with the text: that may name the
-/// holder's host and process, addresses of servers, tables and places in the source code.
+/// [`LockError::http_status`] maps the error to a status code. Do not send the message to clients: it may
+/// contain hostnames, process IDs, server addresses, table names and source locations.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// Others held it for the whole wait, or its window of `once_per` is used up. Nothing is held.
+    /// The lock was still held when the wait timed out, or its `once_per` window is already used. Nothing was
+    /// acquired.
     #[error("{}", text::busy(locked, *waited, holder.as_deref(), used_window.as_deref()))]
     #[non_exhaustive]
     Busy {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
         /// How long the caller waited.
         waited: Duration,
-        /// The holder, where the store knows it.
+        /// The current holder, if the store reports it.
         holder: Option<Arc<Holder>>,
-        /// The window, if nobody holds the key and only that keeps it.
+        /// The used `once_per` window, if the key is otherwise free.
         used_window: Option<Arc<UsedWindow>>,
     },
-    /// It was held, and then no longer. With `on_lost = cancel` the body was stopped before this came back.
+    /// The lock was lost after it was acquired. With `on_lost = cancel`, the body has already been cancelled.
     #[error(
-        "{locked} is no longer held: it was lost after {held_for:.1?}, since {cause}; another holder may have run since, so check what was done before trying again"
+        "{locked} was lost after {held_for:.1?} because {cause}; another holder may have run since, so \
+         check for partial work before retrying"
     )]
     #[non_exhaustive]
     Lost {
-        /// What was locked.
+        /// The affected lock.
         locked: Locked,
-        /// Why it was lost.
+        /// Why the lock was lost.
         cause: LossCause,
-        /// How long it was held.
+        /// How long the lock was held.
         held_for: Duration,
     },
-    /// The store failed. It says nothing about whether others hold the lock.
+    /// A store operation failed. The lock may or may not be held by someone else.
     #[error("{}", text::store_failed(locked, *step, store, source))]
     #[non_exhaustive]
     Store {
-        /// What was to be locked; for a step that is about no key, the address, table or prefix that it is about.
+        /// The requested lock, or the address, table or prefix for an operation without a key.
         locked: Locked,
-        /// The step that failed.
+        /// The operation that failed.
         step: Step,
         /// The store's name.
         store: &'static str,
-        /// What the store said. The error's text has it already, so [`Error::source`](std::error::Error::source) gives
-        /// nothing.
+        /// The underlying error. It is part of the message, so [`Error::source`](std::error::Error::source)
+        /// returns `None`.
         // A raw name: `thiserror` would take the field for the error's `source()`, and printers of error chains would
         // repeat it.
         r#source: Arc<StoreError>,
     },
-    /// The enclosing body holds the same key: waiting for it could never end.
+    /// The caller already holds this key, so waiting for it would deadlock.
     #[error(
-        "acquiring {locked} at {place} would never end: the body that is running already holds it as {outer}, taken at {outer_place}; {}",
+        "acquiring {locked} at {place} would deadlock: the caller already holds it as {outer}, acquired at {outer_place}; {}",
         text::way_out(*is_shared)
     )]
     #[non_exhaustive]
     WouldDeadlock {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
-        /// Where that was asked for.
+        /// The call site of the inner request.
         place: &'static Location<'static>,
-        /// What the enclosing body holds it as.
+        /// The outer lock.
         outer: Locked,
-        /// Where the enclosing body took it.
+        /// The call site that acquired the outer lock.
         outer_place: &'static Location<'static>,
-        /// Whether the enclosing body shares the key with others, and this asks for more than it has.
+        /// Whether the outer lock is shared and the inner request would have to upgrade it.
         is_shared: bool,
     },
-    /// The key cannot be locked; the store was not asked.
+    /// The key is invalid. No request was sent to the store.
     #[error("{locked} cannot be locked: the key {reason}")]
     #[non_exhaustive]
     InvalidKey {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
-        /// What is wrong with it.
+        /// Why the key is invalid.
         reason: &'static str,
     },
-    /// The options contradict each other or a limit, and the store was not asked; or they contradict those of the
-    /// callers that share the key at the moment. Nothing is held.
+    /// The options are out of range or conflict with each other, in which case no request was sent, or they
+    /// conflict with the current holders of a shared key. Nothing was acquired.
     #[error("{locked} cannot be locked with these options: {reason}")]
     #[non_exhaustive]
     InvalidOptions {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
-        /// What is wrong with them.
+        /// Why the options are invalid.
         reason: String,
     },
-    /// The store cannot do this; it was not asked, and no weaker lock was taken.
+    /// The store does not support a requested feature. There is no fallback to a weaker lock.
     #[error("{}", text::unsupported(locked, feature, store))]
     #[non_exhaustive]
     Unsupported {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
-        /// What was asked for.
+        /// The unsupported feature.
         feature: &'static str,
         /// The store's name.
         store: &'static str,
     },
-    /// A transaction was to pin a lock whose record is not where the transaction is. The lock may well be held.
-    #[error("{locked} is not pinned: {reason}; roll the transaction back")]
+    /// The transaction cannot pin the lock, for example because the lock is in another database. The lock may
+    /// still be held.
+    #[error("{locked} is not pinned: {reason}; roll back the transaction")]
     #[non_exhaustive]
     NotPinned {
         /// What is locked.
         locked: Locked,
-        /// Where the record is, and what to do.
+        /// The problem and how to fix it.
         reason: String,
     },
     /// No locker is installed in this process.
     #[error(
-        "{locked} cannot be locked: no locker is installed; add `lockattr::install(lockattr::Locker::connect(\"memory:\").await?);` with your store's URL to the start of `main`, or give the attribute `locker = ..`"
+        "{locked} cannot be locked: no locker is installed; add \
+         `lockattr::install(lockattr::Locker::connect(\"memory:\").await?);` with your store's URL to the \
+         start of `main`, or pass `locker = ..` to the attribute"
     )]
     #[non_exhaustive]
     NotInstalled {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
     },
-    /// A URL or a setting of a locker is wrong.
+    /// The store URL or a locker setting is invalid.
     #[error("the locker cannot be used: {reason}")]
     #[non_exhaustive]
     Setup {
-        /// What is wrong, and what to do.
+        /// The problem and how to fix it.
         reason: String,
     },
-    /// Too many tasks of this process wait for locks already.
+    /// The number of waiting tasks has reached [`Locker::max_waiters`](crate::Locker::max_waiters).
     #[error(
-        "{locked} was not waited for: {waiting} tasks of this process wait already, which is the limit; raise `max_waiters`, or send less"
+        "{locked} cannot be locked: the wait queue is full ({waiting} tasks in this process); raise \
+         `max_waiters` or reduce concurrency"
     )]
     #[non_exhaustive]
     QueueFull {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
-        /// How many wait.
+        /// The number of waiting tasks.
         waiting: usize,
     },
-    /// The locker is being shut down and takes no new locks.
-    #[error("{locked} was not locked: the locker is shutting down")]
+    /// The locker is shutting down and rejects new requests.
+    #[error("{locked} cannot be locked: the locker is shutting down")]
     #[non_exhaustive]
     ShuttingDown {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
     },
-    /// This process is a fork of the one that made the locker, and has neither its threads nor its connections.
+    /// The locker was created before a `fork`. Its threads and connections are unavailable in the child
+    /// process.
     #[error(
-        "{locked} cannot be used here: this process was forked after the locker was made; make a new locker in the child"
+        "{locked} cannot be used here: this process was forked after the locker was created; create a new \
+         locker in the child"
     )]
     #[non_exhaustive]
     Forked {
-        /// What was to be locked.
+        /// The requested lock.
         locked: Locked,
     },
 }
 
-/// The same text as `Display`: a `main` that returns the error prints this one.
+/// Matches `Display`, so that returning the error from `main` prints a readable message.
 impl fmt::Debug for LockError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -8,25 +8,25 @@ use std::time::Duration;
 
 use crate::lease::Holder;
 
-/// The step at which a store failed.
+/// The store operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Step {
-    /// Opening the store or reaching its server.
+    /// Opening or connecting to the store.
     Connect,
-    /// Taking a lock.
+    /// Acquiring a lock.
     Acquire,
-    /// Keeping it.
+    /// Renewing a lease.
     Renew,
-    /// Checking and keeping its record in a transaction of the application.
+    /// Pinning a lock in the application's transaction.
     Pin,
-    /// Giving it back.
+    /// Releasing a lock.
     Release,
-    /// Looking at a record.
+    /// Reading a record.
     Inspect,
     /// Listing records.
     List,
-    /// Ending somebody else's lease.
+    /// Force-releasing another holder's lease.
     ForceRelease,
     /// Removing old records.
     Collect,
@@ -70,44 +70,45 @@ impl fmt::Display for Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LossCause {
-    /// The lease ran out without a renewal that succeeded: the store was out of reach, the process was
-    /// paused, or renewal is off.
+    /// The lease expired without a successful renewal: the store was unreachable, the process was paused, or
+    /// renewal is disabled.
     Expired,
-    /// The store said that another holder has it, or nobody: it expired there, was forced, or its record is gone.
-    /// The log says which, as far as the record shows.
+    /// The store no longer has the lease: it expired there, was force-released, or its record was deleted.
+    /// The likely cause is logged.
     NotOurs,
     /// `max_hold` was reached.
     MaxHold,
-    /// The task that renews it died.
+    /// The renewal task terminated unexpectedly.
     RenewalDied,
-    /// The locker was shut down, and the lease ran out after the grace time.
+    /// The locker was shut down, and the lease expired after the grace period.
     ShutDown,
-    /// It was given back: the guard or the body that held it has ended.
+    /// The lock was released because its guard was dropped or its body finished.
+    #[doc(alias = "Released")]
     GivenBack,
 }
 
 impl fmt::Display for LossCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Expired => "its lease ran out without a renewal",
+            Self::Expired => "its lease expired without being renewed",
             Self::NotOurs => "the store no longer has this lease",
-            Self::MaxHold => "it was held for as long as `max_hold` allows",
-            Self::RenewalDied => "the task that renews it died",
+            Self::MaxHold => "it reached its `max_hold` limit",
+            Self::RenewalDied => "its renewal task terminated unexpectedly",
             Self::ShutDown => "its locker was shut down",
-            Self::GivenBack => "it was given back",
+            Self::GivenBack => "it was released",
         })
     }
 }
 
-/// A window of `once_per` in which the key was granted before.
+/// A `once_per` window in which the key has already been granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UsedWindow {
-    /// How long the window is.
+    /// The length of the window.
     pub length: Duration,
-    /// How long until the next one begins.
+    /// The time until the next window starts.
     pub next_in: Duration,
-    /// The last holder of the key, where the store knows it. It may have failed.
+    /// The key's last holder, if the store reports it. Its job did not necessarily succeed.
     pub last_holder: Option<Arc<Holder>>,
 }
 

@@ -11,12 +11,13 @@ pub(crate) enum Duty {
     Grant,
 }
 
-/// A store could not do what it was asked.
+/// An error from a store operation.
 ///
-/// There are two ways to fail, and the difference matters: after [`StoreError::refused`] the store certainly
-/// did nothing; after [`StoreError::unknown`] it may have done it. Neither ever means "held by another".
+/// After [`StoreError::refused`], the operation definitely had no effect. After [`StoreError::unknown`], it
+/// may have been applied. Neither means that another owner holds the lock.
 ///
-/// The text says which of the two it was, and [`source`](Error::source) why: print both, as `anyhow` does.
+/// The message gives the outcome and [`source`](Error::source) gives the cause, so print the whole chain, as
+/// `anyhow` does.
 #[derive(Debug)]
 pub struct StoreError {
     unknown: bool,
@@ -26,22 +27,24 @@ pub struct StoreError {
 }
 
 impl StoreError {
-    /// The store certainly did nothing: it refused, or could not be reached.
+    /// Creates an error for an operation that definitely had no effect, because it was rejected or never
+    /// sent.
     ///
-    /// `source` says why, and what to do about it; a text will do. If it is an error with causes of its own, its text
-    /// should not repeat them.
+    /// `source` is a string or an error that describes the problem and how to fix it. Its message should not
+    /// repeat its own causes.
     pub fn refused(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { unknown: false, lasting: false, fails: Duty::Answer, source: source.into() }
     }
 
-    /// The store may have done it: a time-out, a broken connection, a lost answer. `source` is as in
-    /// [`refused`](Self::refused).
+    /// Creates an error for an operation that may have been applied, as after a timeout, a broken connection
+    /// or a lost response. See [`refused`](Self::refused) for `source`.
     pub fn unknown(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { unknown: true, lasting: false, fails: Duty::Answer, source: source.into() }
     }
 
-    /// Says that only a person can end this failure, for example by creating a table or granting a right. The caller gets
-    /// such an error at once, and not at the end of its wait.
+    /// Marks the error as permanent until an operator intervenes, for example to create a table or grant a
+    /// permission. The locker returns such an error immediately instead of retrying until the wait times out.
+    #[doc(alias = "permanent")]
     #[must_use]
     pub fn lasting(self) -> Self {
         Self { lasting: true, ..self }
@@ -58,13 +61,13 @@ impl StoreError {
         self.fails
     }
 
-    /// Whether only a person can end this failure.
+    /// Returns `true` if retrying cannot succeed until an operator intervenes.
     #[must_use]
     pub const fn is_lasting(&self) -> bool {
         self.lasting
     }
 
-    /// Whether the store may have done what it was asked.
+    /// Returns `true` if the operation may have been applied.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {
         self.unknown
@@ -74,9 +77,9 @@ impl StoreError {
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.unknown {
-            "the request failed, perhaps after it was done"
+            "the request failed (outcome unknown)"
         } else {
-            "the request failed and changed nothing"
+            "the request failed and had no effect"
         })
     }
 }

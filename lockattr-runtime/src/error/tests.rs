@@ -42,7 +42,7 @@ fn texts_show_the_template_and_not_the_key() {
         used_window: None,
     };
     let text =
-        "`user:{email}` is still taken by process 7 on web-1 after 5.0s; wait longer, or treat this as busy";
+        "`user:{email}` is still held by process 7 on web-1 after 5.0s; retry later or increase `wait`";
     assert_eq!([error.to_string(), format!("{error:?}")], [text, text]);
     assert_eq!(error.key(), Some("user:ann@example.org"));
 }
@@ -60,7 +60,8 @@ fn a_used_window_says_who_ran_in_it_and_when_the_next_one_begins() {
         holder: None,
         used_window: Some(Arc::new(window)),
     };
-    let text = "`bill:{month}` has run in this window of 1d already, in process 7 on web-1; the next one begins in 3h";
+    let text =
+        "`bill:{month}` has already run in this 1d window, in process 7 on web-1; the next one begins in 3h";
     assert_eq!(error.to_string(), text);
     assert!(error.is_busy());
 }
@@ -77,9 +78,7 @@ fn a_store_failure_is_not_busy_and_says_each_cause_once() {
 #[test]
 fn whether_it_was_done_is_said_where_that_matters() {
     let perhaps = |step| {
-        failed(step, StoreError::unknown("no answer"))
-            .to_string()
-            .contains("failed, perhaps after it was done")
+        failed(step, StoreError::unknown("no answer")).to_string().contains("failed (outcome unknown)")
     };
     assert!(perhaps(Step::ForceRelease) && perhaps(Step::Release) && !perhaps(Step::Connect));
 }

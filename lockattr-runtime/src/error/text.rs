@@ -16,11 +16,11 @@ pub(super) fn busy(
     used: Option<&UsedWindow>,
 ) -> String {
     let Some(used) = used else {
-        return format!("{}; wait longer, or treat this as busy", taken(locked, waited, holder));
+        return format!("{}; retry later or increase `wait`", taken(locked, waited, holder));
     };
     let by = used.last_holder.as_deref().map(|last| format!(", in {}", brief(last, locked)));
     format!(
-        "{locked} has run in this window of {} already{}; the next one begins in {}",
+        "{locked} has already run in this {} window{}; the next one begins in {}",
         span(used.length),
         by.unwrap_or_default(),
         span(used.next_in)
@@ -49,7 +49,7 @@ fn span(time: Duration) -> String {
 fn taken(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> String {
     // A single attempt takes time as well, but nobody waited.
     let has_waited = waited >= Duration::from_millis(1);
-    let mut text = format!("{locked} is {}taken", if has_waited { "still " } else { "" });
+    let mut text = format!("{locked} is {}held", if has_waited { "still " } else { "" });
     if let Some(holder) = holder {
         text.extend([" by ", &brief(holder, locked)]);
     }
@@ -72,8 +72,7 @@ pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &Sto
         Step::List => format!("listing the keys of the {store} store that begin with {locked}"),
         _ => format!("{step} {locked} in the {store} store"),
     };
-    let perhaps =
-        if error.is_unknown() && step.changes_records() { ", perhaps after it was done" } else { "" };
+    let perhaps = if error.is_unknown() && step.changes_records() { " (outcome unknown)" } else { "" };
     format!("{what} failed{perhaps}: {why}")
 }
 
@@ -99,8 +98,8 @@ pub(super) fn unsupported(locked: &Locked, feature: &str, store: &str) -> String
 
 pub(super) const fn way_out(is_shared: bool) -> &'static str {
     if is_shared {
-        "it shares the key with others there, and cannot have more of it here: take it there as it is needed here"
+        "a shared lock cannot be upgraded, so acquire the outer lock in the mode this call needs"
     } else {
-        "say `reentrant` here to enter again with all of its keys, pass the held lease on, or use another key"
+        "set `reentrant` on this call, pass it the `Held` handle, or use a different key"
     }
 }

@@ -10,8 +10,8 @@ use super::text::causes;
 /// The unsupported feature of a store that cannot reopen windows.
 pub(crate) const REOPENING: &str = "reopening `once_per` windows";
 
-pub(crate) const MAY_BE_USED: &str = "this attempt may have used the `once_per` window: if a retry is refused although \
-    the job has run nowhere, reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
+pub(crate) const MAY_BE_USED: &str = "this attempt may have used the `once_per` window: if a retry is rejected although the job has not run, \
+    reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
 
 /// Adds that warning to the last failure of an acquisition, and keeps its chain of causes.
 pub(crate) fn window_may_be_used(failure: Arc<StoreError>) -> StoreError {

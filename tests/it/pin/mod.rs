@@ -39,5 +39,5 @@ fn is_elsewhere(pinned: Result<(), LockError>, says: &str) {
     let error = pinned.unwrap_err();
     let LockError::NotPinned { ref reason, .. } = error else { panic!("{error}") };
     assert!(reason.contains(says), "{error}");
-    assert!(error.to_string().contains("roll the transaction back"), "{error}");
+    assert!(error.to_string().contains("roll back the transaction"), "{error}");
 }

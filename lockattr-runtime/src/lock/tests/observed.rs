@@ -76,7 +76,7 @@ async fn spans_and_events_carry_the_template_and_never_the_key_or_the_owner() {
         "outcome=\"timeout\"",
         "message=acquisition cancelled",
         "event DEBUG in [] message=renewal failed, trying again template=\"user:{email}\"",
-        "event ERROR in [] message=lock lost: the store fails template=\"user:{email}\" cause=its lease ran out",
+        "event ERROR in [] message=lock lost: the store fails template=\"user:{email}\" cause=its lease expired",
         "event DEBUG in [lock.release] message=release failed, trying again",
         "event INFO in [lock.hold] message=the body's own",
         "event DEBUG in [lock.release] message=lock released",

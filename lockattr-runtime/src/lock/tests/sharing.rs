@@ -145,7 +145,7 @@ async fn a_request_for_more_than_the_body_has_is_told_so() {
         for wants_more in [locker.lock("k").reentrant(true), locker.lock("k").permits(2).reentrant(true)] {
             let error = wants_more.wait(Wait::Forever).acquire().await.expect_err("it would wait for itself");
             assert!(matches!(error, LockError::WouldDeadlock { is_shared: true, .. }), "{error}");
-            assert!(error.to_string().contains("take it there as it is needed here"), "{error}");
+            assert!(error.to_string().contains("a shared lock cannot be upgraded"), "{error}");
         }
         // If a writer waited in between, it and the inner reader would wait for each other for ever.
         let twice = locker.lock("k").read(true).acquire().await;
