@@ -8,12 +8,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::lease::FencingToken;
 
-/// A value that refuses a fencing token smaller than one it has seen.
+/// Protects an in-process value from stale lock holders by checking fencing tokens.
 ///
-/// Use it for things that live in this process and are written under a lock: a cache, a file handle, a client
-/// of a device. A holder that was paused and has lost its lock meanwhile cannot write to the value once a
-/// newer holder has. A resource outside this process needs the same check on its side, in one step with the
-/// write.
+/// Use it for a cache, file handle or device client that is written under a lock. Once a newer holder has
+/// accessed the value, a paused holder that lost its lock is rejected. An external resource must perform the
+/// same check itself, atomically with the write.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -27,7 +26,7 @@ use crate::lease::FencingToken;
 ///     .lock("account:7")
 ///     .run(async |held| balance.enter(held.token(), |cents| *cents -= 30))
 ///     .await?
-///     .expect("it is the newest");
+///     .expect("the token is current");
 ///
 /// let refused = balance.enter(stale, |cents| *cents = 0).unwrap_err();
 /// assert!(refused.newest() > refused.token());
@@ -42,24 +41,24 @@ struct Behind<T> {
 }
 
 impl<T> FenceGate<T> {
-    /// A gate that has seen no token yet.
+    /// Creates a gate that has not seen a token yet.
     pub const fn new(value: T) -> Self {
         Self(Mutex::new(Behind { newest: None, value }))
     }
 
-    /// A gate that has seen `newest`, for a value that was stored and loaded together with its last token.
+    /// Creates a gate that has already seen `newest`. Use it to restore a value that was saved with its last
+    /// token.
     pub const fn since(newest: FencingToken, value: T) -> Self {
         Self(Mutex::new(Behind { newest: Some(newest), value }))
     }
 
-    /// Runs `work` on the value, and remembers `token`. The same token may come many times.
+    /// Runs `work` on the value and records `token`. The same token may be used repeatedly.
     ///
-    /// Other callers wait while `work` runs, so it should be short. If it panics, the value stays as it is at
-    /// that moment.
+    /// Other callers block while `work` runs, so keep it short. If it panics, its partial changes remain.
     ///
     /// # Errors
     ///
-    /// [`StaleToken`] if the gate has seen a larger token; `work` did not run.
+    /// Returns [`StaleToken`] without running `work` if the gate has seen a larger token.
     pub fn enter<R>(&self, token: FencingToken, work: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
         let mut behind = self.behind();
         if let Some(newest) = behind.newest.filter(|newest| token < *newest) {
@@ -69,12 +68,12 @@ impl<T> FenceGate<T> {
         Ok(work(&mut behind.value))
     }
 
-    /// The largest token that the gate has seen; `None` if it has seen none.
+    /// Returns the largest token seen so far, if any.
     pub fn newest(&self) -> Option<FencingToken> {
         self.behind().newest
     }
 
-    /// The value.
+    /// Consumes the gate and returns the value.
     pub fn into_inner(self) -> T {
         self.0.into_inner().unwrap_or_else(PoisonError::into_inner).value
     }
@@ -91,10 +90,10 @@ impl<T> fmt::Debug for FenceGate<T> {
     }
 }
 
-/// The fencing token is smaller than one that the gate has seen: a newer holder has been there.
+/// The error returned by [`FenceGate::enter`] if the gate has already seen a larger token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the fencing token {token} is stale: a newer holder has used {newest}; its lock is lost, so stop this work"
+    "fencing token {token} is stale: a newer holder has used {newest}; the lock was lost, so abort this work"
 )]
 pub struct StaleToken {
     token: FencingToken,
@@ -102,13 +101,13 @@ pub struct StaleToken {
 }
 
 impl StaleToken {
-    /// The token that was refused.
+    /// Returns the rejected token.
     #[must_use]
     pub const fn token(&self) -> FencingToken {
         self.token
     }
 
-    /// The largest that the gate had seen.
+    /// Returns the largest token that the gate had seen.
     #[must_use]
     pub const fn newest(&self) -> FencingToken {
         self.newest

@@ -43,7 +43,7 @@ pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     } else if key.len() > LONGEST {
         Err("is longer than 64 KiB")
     } else if key.chars().any(char::is_control) {
-        Err("has a control character; encode it")
+        Err("contains a control character; encode it")
     } else {
         Ok(())
     }

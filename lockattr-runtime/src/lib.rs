@@ -1,4 +1,4 @@
-//! The runtime of lockattr. Use the `lockattr` crate, which re-exports all of this.
+//! The runtime of lockattr. Depend on the `lockattr` crate instead, which re-exports this API.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// How long to wait for a lock that others hold.
+/// How long to wait for a busy lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Wait {
-    /// At most this long; zero means one attempt.
+    /// Wait up to this long. Zero makes a single attempt.
     AtMost(Duration),
-    /// Without a limit.
+    /// Wait indefinitely.
     Forever,
 }
 
@@ -22,48 +22,43 @@ impl From<Duration> for Wait {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum OnLost {
-    /// It is dropped at its next await point, and the call returns [`LockError::Lost`](crate::LockError::Lost).
+    /// Cancel the body at its next await point and return [`LockError::Lost`](crate::LockError::Lost).
     #[default]
     Cancel,
-    /// It runs on; [`Held`](crate::Held) says that the lock is lost.
+    /// Let the body continue. It can detect the loss through [`Held`](crate::Held).
     Continue,
 }
 
-/// How a lock is taken and kept. The defaults are those of the attribute.
+/// Options for acquiring and holding a lock, with the same defaults as the attribute.
 ///
-/// [`LockBuilder::options`](crate::LockBuilder::options) takes a whole set.
+/// Apply them with [`LockBuilder::options`](crate::LockBuilder::options). The builder method of the same name
+/// documents each field in detail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockOptions {
-    /// How long the store keeps the lock without a renewal: 100 ms to 24 h. 60 s by default.
+    /// The lease duration (TTL), from 100 ms to 24 h. Defaults to 60 s.
     pub expires: Duration,
-    /// How long to wait while others hold it. One attempt by default.
+    /// How long to wait for a busy lock. Defaults to a single attempt.
     pub wait: Wait,
-    /// Whether the lock is renewed while it is held. Otherwise it is lost after nine tenths of `expires`. True by
-    /// default.
+    /// Whether the lease is renewed automatically. Defaults to `true`.
     pub renew: bool,
-    /// What happens to the body when the lock is lost. It is cancelled by default.
+    /// What happens to the body if the lock is lost. Defaults to [`OnLost::Cancel`].
     pub on_lost: OnLost,
-    /// Keep the key taken until this long after the grant, even if the work is done sooner. None by default.
+    /// The minimum time for which the key is reserved after it is acquired. Defaults to `None`.
     pub min_hold: Option<Duration>,
-    /// Give the lock up after this long, however the work goes. None by default.
+    /// The maximum time for which the lock may be held. Defaults to `None`.
     pub max_hold: Option<Duration>,
-    /// Grant the key at most once in each window of this length, which the store's wall clock counts from 1970
-    /// in UTC: 1 ms to 366 days, for one key. None by default.
+    /// The length of the window in which the key is granted at most once. Defaults to `None`.
     pub once_per: Option<Duration>,
-    /// By how much the windows of `once_per` begin later, such as 12 hours for days that begin at noon UTC: less than a
-    /// window. Zero by default.
+    /// The offset of the `once_per` windows from the Unix epoch. Defaults to zero.
     pub window_offset: Duration,
-    /// Whether the key is shared with other readers. False by default: one holder has it alone.
+    /// Whether to acquire a shared read lock. Defaults to `false`.
     pub read: bool,
-    /// How many holders the key may have at once, at least 1. All requests for the key must say the same
-    /// number. None by default: one holder has it alone.
+    /// The number of semaphore permits, at least 1. Defaults to `None`, an exclusive lock.
     pub permits: Option<u32>,
-    /// Whether a body that already holds the keys enters the lock again, without asking the store. False by
-    /// default.
+    /// Whether a body that already holds the keys may reenter the lock. Defaults to `false`.
     pub reentrant: bool,
-    /// The holder's name in the store's record. By default the template of the key. Of a longer text the
-    /// store gets the first 255 bytes.
+    /// The label that describes the holder in the store. Defaults to the key template.
     pub label: Option<String>,
 }
 

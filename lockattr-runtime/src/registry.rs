@@ -8,9 +8,9 @@ use crate::rt::fork::OfProcess;
 
 static INSTALLED: OfProcess<RwLock<Option<Locker>>> = OfProcess::new();
 
-/// Installs `locker` for the whole process: attributes without a `locker` argument use it.
+/// Installs `locker` as the process-wide default, used by attributes without a `locker` argument.
 ///
-/// Returns the locker that was installed before, if any. Locks that were taken through it stay as they are.
+/// Returns the previously installed locker, if any. Locks acquired through it are unaffected.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -18,12 +18,12 @@ static INSTALLED: OfProcess<RwLock<Option<Locker>>> = OfProcess::new();
 ///
 /// lockattr::install(Locker::new(MemoryStore::new()));
 /// ```
+#[doc(alias = "init", alias = "set_global_default")]
 pub fn install(locker: Locker) -> Option<Locker> {
     INSTALLED.get().write().unwrap_or_else(PoisonError::into_inner).replace(locker)
 }
 
-/// The locker that [`install`] has installed for this process: the one that attributes without a `locker`
-/// argument use. `None` if there is none.
+/// Returns the default locker set by [`install`], if any.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -31,7 +31,7 @@ pub fn install(locker: Locker) -> Option<Locker> {
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
 /// lockattr::install(Locker::new(MemoryStore::new()));
 ///
-/// let locker = lockattr::installed().expect("it was installed at the start of `main`");
+/// let locker = lockattr::installed().expect("`main` installs a locker");
 /// let sum = locker.lock("sum").run(async |_| 1 + 1).await?;
 /// # assert_eq!(sum, 2);
 /// # Ok(()) }

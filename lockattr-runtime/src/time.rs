@@ -6,42 +6,44 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A point on this machine's clock, in nanoseconds since boot (or since an arbitrary start elsewhere).
+/// A reading of the local monotonic clock, in nanoseconds since boot or, on some platforms, an arbitrary
+/// origin.
 ///
-/// Unlike [`std::time::Instant`] on Linux it keeps counting while the machine is suspended
-/// (`CLOCK_BOOTTIME`, see `clock_gettime(2)`).
+/// Unlike [`std::time::Instant`] on Linux, it advances while the machine is suspended (`CLOCK_BOOTTIME`, see
+/// `clock_gettime(2)`).
+#[doc(alias = "Instant")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(u64);
 
 impl Moment {
-    /// The latest moment there is; used for "no deadline".
+    /// The maximum value, which represents no deadline.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// Reads the machine's clock.
+    /// Returns the current time.
     #[must_use]
     pub fn now() -> Self {
         Self(boot_nanos())
     }
 
-    /// The moment that lies `nanos` nanoseconds after the clock's start.
+    /// Creates a moment from nanoseconds since the clock's origin.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the clock's start.
+    /// Returns the nanoseconds since the clock's origin.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The time from `earlier` to this moment; zero when `earlier` is later.
+    /// Returns the time elapsed from `earlier` to this moment, saturating at zero.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// The time from this moment until `later`; zero when it has passed.
+    /// Returns the time from this moment to `later`, saturating at zero.
     #[must_use]
     pub const fn until(self, later: Self) -> Duration {
         later.since(self)

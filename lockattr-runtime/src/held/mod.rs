@@ -20,10 +20,10 @@ use self::validity::Standing;
 use crate::error::{LockError, Locked, LossCause};
 use crate::lease::FencingToken;
 
-/// A handle on a held lock, for the code that runs under it.
+/// A handle for checking a held lock and reading its fencing token.
 ///
-/// It is owned, cheap to clone, and may go to other tasks. It does not keep the lock: when the guard or the
-/// body has ended, the handle reports that the lock is no longer held.
+/// It is cheap to clone and can be sent to other tasks. It does not keep the lock alive: once the guard is
+/// dropped or the body finishes, the handle reports that the lock is no longer held.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -33,7 +33,7 @@ use crate::lease::FencingToken;
 /// let written = locker
 ///     .lock("report")
 ///     .run(async |held| {
-///         held.check()?; // before a step that must not be done twice
+///         held.check()?; // before a non-idempotent step
 ///         Ok::<_, LockError>(held.token().get())
 ///     })
 ///     .await??;
@@ -66,16 +66,18 @@ impl Held {
         std::iter::once(&self.hold).chain(self.around.iter().flat_map(|around| around.iter()))
     }
 
-    /// The fencing token. For several keys it is the largest of their tokens, which may be ahead of the next
-    /// tokens of the other keys. So if a resource is protected by one of the keys, give it the token of that
-    /// key, from [`Held::token_of`].
+    /// Returns the fencing token.
+    ///
+    /// For multiple keys this is the largest of their tokens, which may exceed the next token of another key.
+    /// Use [`Held::token_of`] for a resource that is protected by just one of the keys.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         let tokens = self.holds().flat_map(|hold| hold.tokens.iter().copied());
         tokens.max().unwrap_or(FencingToken::new(0))
     }
 
-    /// The fencing token of one of the keys, as the caller wrote it; `None` for a key that is not among them.
+    /// Returns the fencing token of `key` (without the locker's prefix), or `None` if this lock does not
+    /// cover it.
     #[must_use]
     pub fn token_of(&self, key: &str) -> Option<FencingToken> {
         self.holds().find_map(|hold| {
@@ -84,19 +86,19 @@ impl Held {
         })
     }
 
-    /// What is locked. For several keys, the first in byte order.
+    /// Returns the name of the lock. For multiple keys, this is the first in byte order.
     #[must_use]
     pub fn locked(&self) -> &Locked {
         first(self.holds()).unwrap_or_else(|| self.hold.locked())
     }
 
-    /// The key, as the caller wrote it. For several keys, the first in byte order.
+    /// Returns the key, without the locker's prefix. For multiple keys, this is the first in byte order.
     #[must_use]
     pub fn key(&self) -> &str {
         self.locked().key()
     }
 
-    /// All keys, in byte order.
+    /// Returns all keys in byte order.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.names().map(Locked::key)
     }
@@ -110,7 +112,7 @@ impl Held {
         names.into_iter()
     }
 
-    /// How long the lock stays valid without a renewal; zero once it is lost or given back.
+    /// Returns how long the lease remains valid without renewal, or zero if the lock was lost or released.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         if !self.is_held() {
@@ -120,20 +122,22 @@ impl Held {
         self.holds().map(left).min().unwrap_or_default()
     }
 
-    /// Whether the lock is held: by this machine's clock, without asking the store.
+    /// Returns `true` if the lock is still held according to the local clock. This does not contact the
+    /// store.
     ///
-    /// The process may be paused between this answer and your next step. Only a resource that checks the
-    /// [fencing token](Held::token), or a transaction that pins the lock, is safe from that.
+    /// The process can be paused right after this returns. To be safe from that, have the resource check the
+    /// [fencing token](Held::token), or pin the lock in a transaction.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.holds().all(|hold| hold.standing_for_body() == Standing::Held)
     }
 
-    /// Like [`Held::is_held`], for use with `?` in loops and before steps that must not be done twice.
+    /// Like [`Held::is_held`], but returns a `Result`. Use it with `?` in loops and before non-idempotent
+    /// steps.
     ///
     /// # Errors
     ///
-    /// [`LockError::Lost`] once the lock is lost or given back.
+    /// Returns [`LockError::Lost`] if the lock was lost or released.
     pub fn check(&self) -> Result<(), LockError> {
         self.holds().try_for_each(|hold| match hold.standing_for_body() {
             Standing::Held => Ok(()),
@@ -142,7 +146,11 @@ impl Held {
         })
     }
 
-    /// Waits until the lock is lost or given back.
+    /// Waits until the lock is lost or released.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the lock is already lost or released, it completes immediately.
     pub async fn lost(&self) {
         loop {
             let mut ended: Vec<_> = self.holds().map(|hold| Box::pin(hold.ended.notified())).collect();

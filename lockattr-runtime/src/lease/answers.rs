@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::{FencingToken, Holder, Mode};
 
-/// A store's answer to [`Store::acquire`](crate::store::Store::acquire).
+/// The response to [`Store::acquire`](crate::store::Store::acquire).
 ///
-/// No variant ever gets another field: a later version adds variants and methods.
+/// Future versions may add variants, but will not add fields to existing ones.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -24,80 +24,81 @@ use super::{FencingToken, Holder, Mode};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Acquired {
-    /// The key is this owner's. A repeated request of the same live owner gets the same token again.
+    /// The owner holds the key. Repeating the request while the lease is live returns the same token.
     Granted {
         /// The first token of the block.
         token: FencingToken,
-        /// How long the lease lasts, counted from when the store handled the request: for a new lease its ttl, or at most
-        /// 10 milliseconds less. A repeated request does not extend it.
+        /// The remaining lease time, measured from when the store handled the request. For a new lease this
+        /// is the TTL, or up to 10 ms less. Repeating the request does not extend it.
         remaining: Duration,
     },
-    /// Another owner has the key, a minimum hold keeps it, or its window is used up.
+    /// The key is held by another owner or reserved by a minimum hold, or its `once_per` window is used.
     Taken {
-        /// How long until it may be free, lock delay included; zero when that is not known.
+        /// The time until the key may be free, including the lock delay, or zero if unknown.
         remaining: Duration,
         /// The holder, if the store knows it.
         holder: Option<Arc<Holder>>,
-        /// Whether the store has put this owner into its queue.
+        /// Whether the owner was added to the store's wait queue.
         queued: bool,
     },
-    /// Others share the key in a mode that leaves no place for this request, however long it waits for one of
-    /// them to leave. They are readers and this request asks for a permit, or the reverse, or they say
-    /// another number of permits.
+    /// The key is shared in an incompatible mode: readers versus permits, or a different permit count.
     OtherMode {
-        /// How they hold it.
+        /// The mode of the current holders.
         mode: Mode,
         /// One of the holders, if the store knows it.
         holder: Option<Arc<Holder>>,
     },
-    /// This owner's own lease is over: released, forced or expired. It can never be granted again.
+    /// This owner's lease has expired or was released or force-released. The owner cannot acquire the key
+    /// again.
     Spent,
 }
 
 impl Acquired {
-    /// [`Granted`](Self::Granted), with the first token of the block and the time that the lease lasts.
+    /// Creates a [`Granted`](Self::Granted) response from the block's first token and the remaining lease
+    /// time.
     #[must_use]
     pub const fn granted(token: FencingToken, remaining: Duration) -> Self {
         Self::Granted { token, remaining }
     }
 
-    /// [`Taken`](Self::Taken), without a place in a queue.
+    /// Creates a [`Taken`](Self::Taken) response for an owner that was not queued.
     #[must_use]
     pub const fn taken(remaining: Duration, holder: Option<Arc<Holder>>) -> Self {
         Self::Taken { remaining, holder, queued: false }
     }
 
-    /// [`Taken`](Self::Taken), with a place in the store's queue: for [`Store::join`](crate::store::Store::join).
+    /// Creates a [`Taken`](Self::Taken) response for an owner that [`Store::join`](crate::store::Store::join)
+    /// queued.
     #[must_use]
     pub const fn queued(remaining: Duration, holder: Option<Arc<Holder>>) -> Self {
         Self::Taken { remaining, holder, queued: true }
     }
 
-    /// [`OtherMode`](Self::OtherMode): the holders share the key in `mode`.
+    /// Creates an [`OtherMode`](Self::OtherMode) response for a key that is held in `mode`.
     #[must_use]
     pub const fn other_mode(mode: Mode, holder: Option<Arc<Holder>>) -> Self {
         Self::OtherMode { mode, holder }
     }
 }
 
-/// A store's answer to [`Store::renew`](crate::store::Store::renew).
+/// The response to [`Store::renew`](crate::store::Store::renew).
 ///
-/// No variant ever gets another field: a later version adds variants and methods.
+/// Future versions may add variants, but will not add fields to existing ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Renewed {
-    /// Still this owner's.
+    /// The owner still holds the key.
     Renewed {
-        /// How long the lease lasts, counted from when the store handled the request. It is never less than
-        /// before the renewal.
+        /// The remaining lease time, measured from when the store handled the request. A renewal never
+        /// shortens it.
         remaining: Duration,
     },
-    /// No longer this owner's: expired, released, forced, or taken by another.
+    /// The lease has expired, was released or force-released, or another owner holds the key.
     Lost,
 }
 
 impl Renewed {
-    /// [`Renewed`](Self::Renewed), with the time that the lease lasts.
+    /// Creates a [`Renewed`](Self::Renewed) response from the remaining lease time.
     #[must_use]
     #[expect(clippy::self_named_constructors, reason = "constructors have the names of their variants")]
     pub const fn renewed(remaining: Duration) -> Self {
@@ -105,89 +106,91 @@ impl Renewed {
     }
 }
 
-/// A store's answer to [`Store::release`](crate::store::Store::release).
+/// The response to [`Store::release`](crate::store::Store::release).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Released {
-    /// It was this owner's and is free now, or kept for the rest of its minimum hold.
+    /// The lease was released. The key is now free, or reserved for the rest of its minimum hold.
     Released,
-    /// It had been released before, and nobody has had the key since.
+    /// The lease was already released, and the key has not been granted since.
     AlreadyReleased,
-    /// It is not this owner's, or no longer: its lease has expired and another owner has had the key.
+    /// The owner never held the key, or its lease expired and the key has been granted again.
     NotHeld,
 }
 
-/// A store's answer to [`Store::acquire_many`](crate::store::Store::acquire_many).
+/// The response to [`Store::acquire_many`](crate::store::Store::acquire_many).
 ///
-/// No variant ever gets another field: a later version adds variants and methods.
+/// Future versions may add variants, but will not add fields to existing ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AcquiredMany {
-    /// All keys are this owner's.
+    /// The owner holds all of the keys.
     Granted {
-        /// A token for each lease, in the order asked.
+        /// One token per lease, in request order.
         tokens: Vec<FencingToken>,
-        /// The shortest time any of them lasts.
+        /// The shortest remaining time of the leases.
         remaining: Duration,
     },
-    /// The lease at `index` was taken; none is held.
+    /// The key at `index` is unavailable. No key was acquired.
     Taken {
-        /// Which lease of the list.
+        /// The position of the lease in the request.
         index: usize,
         /// As in [`Acquired::Taken`].
         remaining: Duration,
         /// As in [`Acquired::Taken`].
         holder: Option<Arc<Holder>>,
     },
-    /// The lease at `index` is shared in another way; none is held.
+    /// The key at `index` is shared in an incompatible mode. No key was acquired.
     OtherMode {
-        /// Which lease of the list.
+        /// The position of the lease in the request.
         index: usize,
         /// As in [`Acquired::OtherMode`].
         mode: Mode,
         /// As in [`Acquired::OtherMode`].
         holder: Option<Arc<Holder>>,
     },
-    /// The lease at `index` is over for this owner; none is held.
+    /// This owner's lease at `index` has already ended. No key was acquired.
     Spent {
-        /// Which lease of the list.
+        /// The position of the lease in the request.
         index: usize,
     },
 }
 
 impl AcquiredMany {
-    /// [`Granted`](Self::Granted), with a token for each lease and the shortest time that any of them lasts.
+    /// Creates a [`Granted`](Self::Granted) response from one token per lease and the shortest remaining
+    /// time.
     #[must_use]
     pub const fn granted(tokens: Vec<FencingToken>, remaining: Duration) -> Self {
         Self::Granted { tokens, remaining }
     }
 
-    /// [`Taken`](Self::Taken): the lease at `index` of the list was taken.
+    /// Creates a [`Taken`](Self::Taken) response for the lease at `index`.
     #[must_use]
     pub const fn taken(index: usize, remaining: Duration, holder: Option<Arc<Holder>>) -> Self {
         Self::Taken { index, remaining, holder }
     }
 
-    /// [`OtherMode`](Self::OtherMode): the holders share the key of the lease at `index` in `mode`.
+    /// Creates an [`OtherMode`](Self::OtherMode) response for the lease at `index`, whose key is held in
+    /// `mode`.
     #[must_use]
     pub const fn other_mode(index: usize, mode: Mode, holder: Option<Arc<Holder>>) -> Self {
         Self::OtherMode { index, mode, holder }
     }
 
-    /// [`Spent`](Self::Spent): the lease at `index` of the list is over for its owner.
+    /// Creates a [`Spent`](Self::Spent) response for the lease at `index`.
     #[must_use]
     pub const fn spent(index: usize) -> Self {
         Self::Spent { index }
     }
 }
 
-/// A store's answer to [`Store::force_release`](crate::store::Store::force_release).
+/// The response to [`Store::force_release`](crate::store::Store::force_release).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Forced {
-    /// The lease with that token is over; its owner can neither renew nor come back.
+    /// The lease was released. Its owner can neither renew nor reacquire it.
     Released,
-    /// The record has another token, or nobody holds it: nothing was changed.
+    /// Nothing was released: the key is free or has a different token.
     Changed,
 }
 

@@ -1,4 +1,4 @@
-//! Plain values of a lock: requests to a store, and its answers.
+//! Fencing tokens, lock records, and the request and response types of a store.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -21,27 +21,26 @@ pub(crate) use shown::Shown;
 pub use token::{FencingToken, InvalidToken};
 pub use waiting::{Turn, Waiting};
 
-/// The identity of one acquisition: 128 bits, random by the operating system, never used again.
+/// A random 128-bit ID that identifies one acquisition and is never reused.
 ///
-/// It is a capability: any code that knows it can renew and release the lease. Its `Debug` form therefore
-/// shows nothing.
+/// Anyone who knows the owner can renew or release its lease, so `Debug` redacts the value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(Uuid);
 
 impl Owner {
-    /// Draws a new owner from the operating system's random source.
+    /// Generates an owner from the operating system's random source.
     #[must_use]
     pub fn random() -> Self {
         Self(Uuid::new_v4())
     }
 
-    /// Makes an owner from a given UUID, for stores that read one back, and for tests.
+    /// Creates an owner from a UUID, for tests and for stores that decode a record.
     #[must_use]
     pub const fn from_uuid(uuid: Uuid) -> Self {
         Self(uuid)
     }
 
-    /// The UUID itself, for a store to keep.
+    /// Returns the underlying UUID.
     #[must_use]
     pub const fn as_uuid(&self) -> &Uuid {
         &self.0
@@ -61,9 +60,9 @@ pub enum Mode {
     /// One holder at a time.
     #[default]
     Exclusive,
-    /// Any number of readers, or one [`Mode::Exclusive`] holder.
+    /// Any number of readers, who exclude [`Mode::Exclusive`] holders.
     Shared,
-    /// At most this many holders at a time.
+    /// A semaphore with this many permits.
     Permits(NonZeroU32),
 }
 
@@ -74,21 +73,21 @@ impl Mode {
     }
 }
 
-/// The holder of a key, described for people: in errors, and from
+/// A human-readable description of a lock's holder, shown in errors and by
 /// [`Locker::inspect`](crate::Locker::inspect).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Holder {
-    /// The host's name.
+    /// The hostname.
     pub host: String,
-    /// The process id on that host.
+    /// The process ID.
     pub pid: u32,
-    /// What the holder calls its work; the attribute puts the key's template here.
+    /// A description of the holder's work. The attribute uses the key template.
     pub label: String,
 }
 
 impl Holder {
-    /// Names a holder.
+    /// Creates a holder description.
     #[must_use]
     pub fn new(host: impl Into<String>, pid: u32, label: impl Into<String>) -> Self {
         Self { host: host.into(), pid, label: label.into() }
@@ -105,43 +104,45 @@ impl fmt::Display for Holder {
     }
 }
 
-/// A request to a store: one key, for one owner, for a certain time.
+/// A request to a store to lease one key to one owner for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lease {
-    /// The key as the store keeps it, prefix included: 1 to 383 bytes, no control bytes.
+    /// The stored key, including the prefix: 1 to 383 bytes, without control characters.
     pub key: Arc<str>,
     /// The identity of this acquisition.
     pub owner: Owner,
     /// How the key is held.
     pub mode: Mode,
-    /// How long the store keeps the lease without a renewal, counted from when it handles the request.
+    /// The lease duration, measured from when the store handles the request.
     pub ttl: Duration,
-    /// How long another owner's lease still keeps this one out after it has expired without a release.
+    /// How long the key stays unavailable to this request after another owner's lease expires without being
+    /// released.
     pub lock_delay: Duration,
-    /// How many tokens the grant takes: the answer is the first, the record keeps the last. At least 1.
+    /// The number of consecutive tokens to reserve, at least 1. The store returns the first and records the
+    /// last.
     pub tokens: u16,
-    /// The token must not be below this.
+    /// The smallest token that may be issued.
     pub token_floor: Option<u64>,
-    /// Refuse while the store's wall clock is in the same window of this length as at the last grant.
+    /// Rejects the request while the store's wall clock is in the same window of this length as the last
+    /// grant.
     pub once_per: Option<Duration>,
-    /// By how much the windows of `once_per` begin later than those that are counted from 1970: less than a window.
-    /// Only for stores that [honour it](crate::store::Store::offsets_windows).
+    /// The offset of the `once_per` windows from the Unix epoch, less than one window. Only set for stores
+    /// that [support it](crate::store::Store::offsets_windows).
     pub window_offset: Duration,
     /// Set on the release of a `once_per` lease whose acquisition failed, so that no work ever started under it. See
     /// [`Store::release`](crate::store::Store::release).
     pub is_unused: bool,
-    /// For how long the caller goes on asking while the key is taken; zero if it does not. If others share
-    /// the key, the store lets no new holders in for that time, but for a few seconds at most, so that this
-    /// request gets its turn.
+    /// How long the caller will keep retrying, or zero for a single attempt. If the key is shared, the store
+    /// admits no new holders for this long, capped at a few seconds, so that this request is not starved.
     pub waits: Duration,
-    /// The caller, described for people.
+    /// A description of the caller.
     pub holder: Arc<Holder>,
     pub(crate) remarks: Remarks,
 }
 
 impl Lease {
-    /// An exclusive lease of `key` for `ttl` by `owner`, every other field at its default.
+    /// Creates an exclusive lease with defaults for all other fields.
     #[must_use]
     pub fn new(key: impl Into<Arc<str>>, owner: Owner, ttl: Duration) -> Self {
         Self {

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{Holder, Lease};
 
-/// What a store can add to its answer for the error and the log, see [`Lease::remark`].
+/// Diagnostic context for errors and logs that a store can attach with [`Lease::remark`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remark {
-    /// The key is granted. Its last holder, this one, had not given it back: the lease ran out.
+    /// The key was granted after this holder's lease expired without being released.
     TakenOver(Arc<Holder>),
-    /// The key is free, but its window of [`Lease::once_per`] is used up: by this holder, if the store knows it.
+    /// The key is free, but its [`Lease::once_per`] window is used. Contains the last holder, if known.
     WindowUsed(Option<Arc<Holder>>),
 }
 
@@ -43,13 +43,13 @@ impl PartialEq for Remarks {
 impl Eq for Remarks {}
 
 impl Lease {
-    /// Says more than the store's answer can, for people. The last remark before the answer counts.
+    /// Attaches diagnostic context to the response, replacing any earlier remark.
     pub fn remark(&self, remark: Remark) {
         *self.remarks.place() = Some(remark);
     }
 
-    /// Takes the remark that the store has made since this was called last.
-    #[must_use = "the remark is gone after this"]
+    /// Removes and returns the latest remark, if any.
+    #[must_use = "this call removes the remark"]
     pub fn take_remark(&self) -> Option<Remark> {
         self.remarks.place().take()
     }

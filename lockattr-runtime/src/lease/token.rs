@@ -5,17 +5,20 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A number that grows with every grant of a key: over release, expiry, restart and loss of data.
+/// A number that increases every time a key is granted.
 ///
-/// Give it to the resource that you protect, and let the resource refuse a token that is smaller than one it
-/// has seen (M. Kleppmann, "How to do distributed locking", 2016). This protects the resource even from a
-/// process that was paused and has lost its lock, which no lock can do by itself. Tokens of different stores
-/// must not be compared.
+/// Send it with each write, and have the resource reject tokens smaller than one it has seen (M. Kleppmann,
+/// "How to do distributed locking", 2016). This protects the resource from a paused process that has lost its
+/// lock, which a lock alone cannot do.
+///
+/// Tokens keep increasing across releases, expiry and restarts as long as the store retains the key's record.
+/// **After data loss, the next token comes from the wall clock**, so it is larger only if that clock, in
+/// microseconds, has passed the last token. Never compare tokens from different stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(u64);
 
 impl FencingToken {
-    /// The HTTP header that carries a token to a service which checks it, as its decimal digits.
+    /// The HTTP header for sending a token, in decimal, to a service that checks it.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -31,22 +34,22 @@ impl FencingToken {
     /// ```
     pub const HEADER: &str = "X-Fencing-Token";
 
-    /// The token with this number.
+    /// Creates a token from its numeric value.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
 
-    /// The number, for the wire. It is below 2^53 until the year 2255, so doubles carry it exactly.
+    /// Returns the numeric value. It stays below 2^53 until the year 2255, so an `f64` represents it exactly.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The number, for a `bigint` column of an SQL database, which has a sign.
+    /// Returns the value as an `i64`, for a SQL `bigint` column.
     ///
-    /// No store of this crate gives out one that does not fit. A larger one, made by [`new`](Self::new), becomes
-    /// `i64::MAX`, so that it is not smaller than any other.
+    /// Tokens from the built-in stores always fit. A larger value created with [`new`](Self::new) saturates
+    /// to `i64::MAX`.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -85,10 +88,10 @@ impl FromStr for FencingToken {
     }
 }
 
-/// A text is not a fencing token.
+/// The error returned when parsing a [`FencingToken`] fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a fencing token; a token is a whole number in decimal digits, as its `Display` writes it"
+    "invalid fencing token: expected an unsigned decimal integer"
 )]
 pub struct InvalidToken(());
 

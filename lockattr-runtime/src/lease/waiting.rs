@@ -6,47 +6,46 @@ use std::time::Duration;
 use super::{FencingToken, Lease, Owner};
 use crate::time::Moment;
 
-/// How an owner waits in the queue of a store, see [`Store::join`](crate::store::Store::join).
+/// The parameters of an entry in a store's wait queue. See [`Store::join`](crate::store::Store::join).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiting {
-    /// The [number](crate::store::Watch::number) of the watch that is told of the grant. With 0 no grant
-    /// could be told, so the owner gets no place in the queue.
+    /// The [number](crate::store::Watch::number) of the watch to notify of the grant. If it is 0, the owner
+    /// is not queued.
     pub watch: u64,
-    /// When this request is sent, by the sender's clock. It means nothing to the store, which returns it in
-    /// [`Turn::asked`].
+    /// When the request was sent, on the sender's clock. The store returns it unchanged in [`Turn::asked`].
     pub asked: Moment,
-    /// How long the place is kept if its owner does not ask again. With zero it is given up.
+    /// How long the entry lasts unless the request is repeated. Zero removes the entry.
     pub stays: Duration,
 }
 
 impl Waiting {
-    /// A place that is kept for `stays`, asked for at `asked`.
+    /// Creates the parameters of an entry that is requested at `asked` and lasts for `stays`.
     #[must_use]
     pub const fn new(watch: u64, asked: Moment, stays: Duration) -> Self {
         Self { watch, asked, stays }
     }
 }
 
-/// A grant of a key by a store's queue, to an owner that waited for it.
+/// A grant to an owner that was waiting in a store's queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Turn {
-    /// The key as the store has it.
+    /// The stored key, including the prefix.
     pub key: Arc<str>,
-    /// The owner that has the key. Its lease lasts the whole ttl that the owner last asked for, counted from
-    /// no earlier than when that request arrived.
+    /// The new owner. Its lease lasts for the full TTL of its last request, starting no earlier than that
+    /// request's arrival.
     pub owner: Owner,
     /// The first token of the block.
     pub token: FencingToken,
-    /// [`Waiting::asked`] of the last request that the store had from this owner.
+    /// The [`Waiting::asked`] value of the last request that the store received from this owner.
     pub asked: Moment,
-    /// Whether others wait behind it.
+    /// Whether other owners are still queued.
     pub others_wait: bool,
 }
 
 impl Turn {
-    /// A grant of `key` to `owner`, with nobody behind it.
+    /// Creates a grant with no other owners queued.
     #[must_use]
     pub const fn new(key: Arc<str>, owner: Owner, token: FencingToken, asked: Moment) -> Self {
         Self { key, owner, token, asked, others_wait: false }

@@ -9,13 +9,13 @@ use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
 
 impl Locker {
-    /// The store's record of `key`, or `None` if it has none.
+    /// Returns the record of `key`, or `None` if there is none.
     ///
-    /// A long key may be given in the shortened form that [`list`](Self::list) shows.
+    /// A long key may be given in the shortened form that [`list`](Self::list) returns.
     ///
     /// # Errors
     ///
-    /// [`LockError::InvalidKey`] before the store is asked, [`LockError::Store`] when it fails.
+    /// Returns [`LockError::InvalidKey`] if the key is invalid, or [`LockError::Store`] if the store fails.
     pub async fn inspect(&self, key: &str) -> Result<Option<Record>, LockError> {
         check(key)?;
         for stored in self.stored_as(key) {
@@ -27,15 +27,15 @@ impl Locker {
         Ok(None)
     }
 
-    /// Lists at most `limit` records that are held or kept and whose key begins with `prefix`, in byte order,
-    /// starting after the key `after`.
+    /// Lists up to `limit` held or reserved keys that start with `prefix`, in byte order, starting after the
+    /// key `after`.
     ///
-    /// Keys are shown as the store keeps them, without the locker's prefix. A key of more than 255 bytes is
-    /// shown in its shortened form.
+    /// Keys are returned without the locker's prefix. Keys longer than 255 bytes appear in their shortened
+    /// form.
     ///
     /// # Errors
     ///
-    /// [`LockError::Store`] when the store fails.
+    /// Returns [`LockError::Store`] if the store fails.
     pub async fn list(
         &self,
         prefix: &str,
@@ -49,17 +49,25 @@ impl Locker {
         Ok(records.into_iter().map(|record| self.without_prefix(record)).collect())
     }
 
-    /// Ends the lease of `key` that has `token`, whichever process holds it. The holder learns of the loss at
-    /// its next renewal, or without renewals when its lease is over, and may go on until then. So make sure that it is gone.
+    /// Forcibly releases the lease on `key` that has `token`, whichever process holds it.
     ///
-    /// Take the token from [`inspect`](Self::inspect) or [`list`](Self::list): it makes sure that the lease
-    /// that ends is the one you looked at. It may be larger than the holder's own token. A lease that tasks
-    /// of one process pass on has a token for each of them, and the record shows the last.
+    /// **Make sure that the holder has stopped.** It keeps running until it detects the loss at its next
+    /// renewal or, with renewal disabled, until its lease ends.
+    ///
+    /// Get `token` from [`inspect`](Self::inspect) or [`list`](Self::list); it prevents releasing a newer
+    /// lease by mistake. It may be larger than the holder's own token, because a lease reserves a block of
+    /// tokens for in-process handoff and the record shows the last.
     ///
     /// # Errors
     ///
-    /// As for [`inspect`](Self::inspect); and [`LockError::InvalidKey`] if the key has the locker's prefix in front, and is
-    /// taken without it.
+    /// Same as [`inspect`](Self::inspect). Also returns [`LockError::InvalidKey`] if `key` includes the
+    /// locker's prefix and the unprefixed key is held.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the lease may or may not have been released. Retrying with the same token is
+    /// safe.
+    #[doc(alias = "break", alias = "force_unlock")]
     pub async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, LockError> {
         check(key)?;
         let holder = self.inspect(key).await.ok().flatten().and_then(|record| match record.state {
@@ -81,7 +89,7 @@ impl Locker {
         if forced == Forced::Changed && holder.is_none() && self.taken_without_prefix(key).await?.is_some() {
             return Err(LockError::InvalidKey {
                 locked: Locked::plain(key),
-                reason: "is written as the store keeps it; leave out the locker's prefix",
+                reason: "includes the locker's prefix; omit the prefix",
             });
         }
         observe::forced(key, token, self.shared.store.name(), holder.as_deref(), forced);
@@ -109,7 +117,12 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As for [`inspect`](Self::inspect); and [`LockError::Unsupported`] if the store cannot reopen windows.
+    /// Same as [`inspect`](Self::inspect). Also returns [`LockError::Unsupported`] if the store cannot reopen
+    /// windows.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the window may or may not have been reopened.
     pub async fn reopen(&self, key: &str) -> Result<Reopened, LockError> {
         let (stored, token) = match self.inspect(key).await? {
             Some(record) => ([&*self.prefix, &*record.key].concat().into(), record.token),
@@ -129,12 +142,15 @@ impl Locker {
         }
     }
 
-    /// The record that was meant if `key` has the locker's prefix in front, as the store's own tools show it: such a key
-    /// looks free to [`inspect`](Self::inspect). `None` unless the key without the prefix is taken.
+    /// Detects a key that mistakenly includes the locker's prefix, such as one copied from the store's own
+    /// tools.
+    ///
+    /// Such a key looks free to [`inspect`](Self::inspect). This method returns the record of the unprefixed
+    /// key if that is held or reserved, and `None` otherwise.
     ///
     /// # Errors
     ///
-    /// As for [`inspect`](Self::inspect).
+    /// Same as [`inspect`](Self::inspect).
     pub async fn taken_without_prefix(&self, key: &str) -> Result<Option<Record>, LockError> {
         match key.strip_prefix(&*self.prefix) {
             Some(rest) if !self.prefix.is_empty() && !rest.is_empty() => {
@@ -191,7 +207,7 @@ mod tests {
         let locker = Locker::new(MemoryStore::new()).prefix("app:").unwrap();
         let guard = locker.lock("k").acquire().await.unwrap();
         let error = locker.force_release("app:k", guard.token()).await.unwrap_err();
-        assert!(error.to_string().contains("leave out the locker's prefix"), "{error}");
+        assert!(error.to_string().contains("omit the prefix"), "{error}");
         assert!(guard.is_held() && locker.inspect("app:k").await.unwrap().is_none());
 
         // A key may begin like that.

@@ -15,19 +15,20 @@ use super::scope::{self, Frame};
 use crate::error::{LockError, Locked};
 use crate::held::Held;
 
-/// Takes locks for code outside of async, see [`Locker::blocking`].
+/// A blocking API for synchronous code, created by [`Locker::blocking`].
+#[doc(alias = "sync")]
 #[derive(Clone, Debug)]
 pub struct Blocking {
     locker: Locker,
 }
 
 impl Locker {
-    /// The same locker for code outside of async: a thread of a program without a runtime, a callback of a
-    /// library, a command.
+    /// Returns a blocking API for synchronous code, such as a library callback or a program without an async
+    /// runtime.
     ///
-    /// Its methods block the thread until the lock is taken or given back. In an async runtime, call them
-    /// only inside `spawn_blocking`. Elsewhere they keep the worker thread from all other tasks, and perhaps
-    /// from the one that holds the lock. Dropping a [`Guard`] never blocks.
+    /// Its methods block the current thread. In an async runtime, call them only from `spawn_blocking`:
+    /// blocking a worker thread stalls its other tasks, possibly including the lock's holder. Dropping a
+    /// [`Guard`] never blocks.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -55,44 +56,45 @@ impl Locker {
 }
 
 impl Blocking {
-    /// Takes the lock that `request` describes, as [`LockBuilder::acquire`].
+    /// Acquires the lock, blocking the current thread. See [`LockBuilder::acquire`].
     ///
     /// # Errors
     ///
-    /// Those of [`LockBuilder::acquire`], and [`LockError::Setup`] where the wait could never end: on the
-    /// keeper's own thread, on which stores run their callbacks, and with a simulated locker.
+    /// Same as [`LockBuilder::acquire`]. Also returns [`LockError::Setup`] if blocking would deadlock: with a
+    /// simulated locker, or on the keeper, the background thread that renews leases and runs store callbacks.
     pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
         self.wait_for(request.locked(), request.acquire())?
     }
 
-    /// Takes the lock if it is free, as [`LockBuilder::try_acquire`]; `None` when others hold it.
+    /// Attempts to acquire the lock once, and returns `None` if it is busy. See [`LockBuilder::try_acquire`].
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Self::acquire), except those for which [`LockError::is_busy`] is true.
+    /// Same as [`acquire`](Self::acquire), except for [busy errors](LockError::is_busy).
     pub fn try_acquire(&self, request: LockBuilder) -> Result<Option<Guard>, LockError> {
         self.wait_for(request.locked(), request.try_acquire())?
     }
 
-    /// Gives a lock back and waits for the store's answer, as [`Guard::release`].
+    /// Releases the lock and blocks until the store responds. See [`Guard::release`].
     ///
     /// # Errors
     ///
-    /// Those of [`Guard::release`], and [`LockError::Setup`] as in [`acquire`](Self::acquire); the lock is
-    /// then given back in the background.
+    /// Same as [`Guard::release`]. Also returns [`LockError::Setup`] as [`acquire`](Self::acquire) does, in
+    /// which case the lock is released in the background.
+    #[doc(alias = "unlock")]
     pub fn release(&self, guard: Guard) -> Result<(), LockError> {
         self.wait_for(guard.locked().clone(), guard.release())?
     }
 
-    /// Takes the lock, runs `body` on this thread and gives the lock back, also when `body` panics.
+    /// Acquires the lock, runs `body` on the current thread, and releases the lock, even if `body` panics.
     ///
-    /// A body that is not async cannot be stopped: if the lock is lost it runs on, and only [`Held::check`]
-    /// tells it. Inside the body, a request for the same key gets [`LockError::WouldDeadlock`], as in
-    /// [`LockBuilder::run`].
+    /// Synchronous code cannot be cancelled, so `body` keeps running if the lock is lost. Call
+    /// [`Held::check`] to detect that. As with [`LockBuilder::run`], a nested request for the same key fails
+    /// with [`LockError::WouldDeadlock`].
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Self::acquire). A failed release is logged and does not change the result.
+    /// Same as [`acquire`](Self::acquire). A failed release is logged and does not affect the result.
     pub fn run<T>(&self, request: LockBuilder, body: impl FnOnce(Held) -> T) -> Result<T, LockError> {
         let guard = self.acquire(request)?;
         let held = guard.held();
@@ -102,12 +104,11 @@ impl Blocking {
         Ok(done)
     }
 
-    /// Runs `body` under the lock if that is free, as [`LockBuilder::try_run`]; `None` when others hold it.
-    /// Otherwise this is [`run`](Self::run).
+    /// Like [`run`](Self::run), but makes a single attempt and returns `None` if the lock is busy.
     ///
     /// # Errors
     ///
-    /// Those of [`run`](Self::run), except those for which [`LockError::is_busy`] is true.
+    /// Same as [`run`](Self::run), except for [busy errors](LockError::is_busy).
     pub fn try_run<T>(
         &self,
         request: LockBuilder,
@@ -134,19 +135,18 @@ impl Blocking {
             let _ = done.send(work.await);
         }));
         answer.recv().map_err(|_| LockError::Setup {
-            reason: "the keeper thread has ended, so the lock cannot be waited for".to_owned(),
+            reason: "cannot wait for the lock because the keeper thread has exited; restart the process".to_owned(),
         })
     }
 }
 
 impl LockBuilder {
-    /// Takes the lock for code that is not async, and blocks the thread until it is taken, as
-    /// [`Blocking::acquire`](crate::Blocking::acquire). In an async runtime, call it only inside
+    /// Acquires the lock, blocking the current thread. In an async runtime, call this only from
     /// `spawn_blocking`.
     ///
-    /// Dropping the guard gives the lock back in the background and never blocks.
-    /// [`Locker::blocking`](crate::Locker::blocking) has the other calls for such code, among them one that waits
-    /// until the lock is given back.
+    /// Dropping the guard releases the lock in the background without blocking. See
+    /// [`Locker::blocking`](crate::Locker::blocking) for the full blocking API, including a release that
+    /// waits for the store.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -163,7 +163,8 @@ impl LockBuilder {
     ///
     /// # Errors
     ///
-    /// Those of [`Blocking::acquire`](crate::Blocking::acquire).
+    /// Same as [`Blocking::acquire`](crate::Blocking::acquire).
+    #[doc(alias = "blocking_lock")]
     pub fn acquire_blocking(self) -> Result<Guard, LockError> {
         self.locker().blocking().acquire(self)
     }

@@ -21,16 +21,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 const FIRST: u64 = 100;
 
 impl Locker {
-    /// How long the store keeps the record of a key that nobody uses: seven days by default, and an hour in the memory store.
-    /// Set it shorter where most locks have a key of their own. Lockers remove old records about once an hour, and the
-    /// shortest time of those on one store counts.
+    /// Sets how long the records of unused keys are kept. Defaults to seven days, or one hour for the memory
+    /// store.
     ///
-    /// Redis removes old records itself, as `RedisOptions::retention` says. Set that one there: a shorter time here
-    /// makes lockers read through all keys of the database.
+    /// Lower it if most keys are used only once. Each locker deletes old records about once an hour, so the
+    /// shortest retention among a store's lockers applies.
+    ///
+    /// On Redis, set `RedisOptions::retention` instead. Redis expires records itself, and a shorter value
+    /// here makes lockers scan the entire database.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if it is shorter than an hour or than the [`lock_delay`](Self::lock_delay).
+    /// Returns [`LockError::Setup`] if `retention` is shorter than one hour or than the
+    /// [`lock_delay`](Self::lock_delay).
     pub fn retention(mut self, retention: Duration) -> Result<Self, LockError> {
         let least = EVERY.max(self.lock_delay);
         if retention < least {

@@ -22,12 +22,12 @@ use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
 
-/// Holds a lock, or several as one, until it is released or dropped.
+/// An RAII guard that holds a lock on one or more keys until it is released or dropped.
 ///
-/// The lock is renewed meanwhile. Dropping the guard gives the lock back in the background. That never
-/// blocks, and works on any thread, with or without a runtime. [`Guard::release`] waits for the store's
-/// answer. A guard may move to another task. The lock is then held until the guard ends there, whatever
-/// becomes of the task that took it:
+/// The lease is renewed in the background. Dropping the guard starts the release without blocking, on any
+/// thread, with or without a runtime. Use [`Guard::release`] to wait for the store's confirmation.
+///
+/// A guard can be moved to another task, and can outlive the task that acquired it:
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -40,12 +40,12 @@ use crate::options::{LockOptions, OnLost};
 ///     guard.release().await
 /// });
 /// assert!(locker.lock("invoice:7").try_acquire().await?.is_none());
-/// task.await.expect("it does not panic")?;
+/// task.await.expect("task panicked")?;
 /// # Ok(()) }
 /// ```
 ///
-/// A guard does not stop your code when the lock is lost: call [`Guard::check`], or wait for [`Guard::lost`].
-/// [`LockBuilder::run`](crate::LockBuilder::run) and the attribute do stop their body.
+/// Unlike [`LockBuilder::run`](crate::LockBuilder::run) and the attribute, **a guard does not cancel your
+/// code if the lock is lost**. Call [`Guard::check`] or await [`Guard::lost`] to detect that.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -58,7 +58,8 @@ use crate::options::{LockOptions, OnLost};
 /// guard.release().await?;
 /// # Ok(()) }
 /// ```
-#[must_use = "the lock is given back when its guard is dropped"]
+#[doc(alias = "MutexGuard", alias = "LockGuard")]
+#[must_use = "if unused, the lock is released immediately"]
 pub struct Guard {
     shared: Arc<Shared>,
     hold: Arc<HeldState>,
@@ -110,53 +111,57 @@ impl Guard {
         &self.hold
     }
 
-    /// A handle for the code that runs under the lock.
+    /// Returns a cloneable handle for code that runs under the lock.
     #[must_use]
     pub fn held(&self) -> Held {
         Held::of_all(Arc::clone(&self.hold), self.around.iter().map(|guard| Arc::clone(&guard.hold)))
     }
 
-    /// The fencing token, see [`Held::token`].
+    /// Returns the fencing token. See [`Held::token`].
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.held().token()
     }
 
-    /// The key, as the caller wrote it. For several keys, the first in byte order.
+    /// Returns the key, without the locker's prefix. For multiple keys, this is the first in byte order.
     #[must_use]
     pub fn key(&self) -> &str {
         self.locked().key()
     }
 
-    /// What is locked, see [`Held::locked`].
+    /// Returns the name of the lock. See [`Held::locked`].
     #[must_use]
     pub fn locked(&self) -> &Locked {
         let around = self.around.iter().map(|guard| &guard.hold);
         first(around.chain([&self.hold])).unwrap_or_else(|| self.hold.locked())
     }
 
-    /// How long the lock stays valid without a renewal, see [`Held::remaining`].
+    /// Returns how long the lease remains valid without renewal. See [`Held::remaining`].
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.held().remaining()
     }
 
-    /// Whether the lock is held, see [`Held::is_held`].
+    /// Returns `true` if the lock is still held. See [`Held::is_held`].
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.held().is_held()
     }
 
-    /// Says whether the lock is held, for use with `?`, see [`Held::check`].
+    /// Checks that the lock is still held. See [`Held::check`].
     ///
     /// # Errors
     ///
-    /// [`LockError::Lost`] once the lock is lost.
+    /// Returns [`LockError::Lost`] if the lock was lost.
     pub fn check(&self) -> Result<(), LockError> {
         self.held().check()
     }
 
     /// Waits until the lock is lost.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, so it can be a branch of `tokio::select!` in a loop.
     pub async fn lost(&self) {
         self.held().lost().await;
     }
@@ -199,14 +204,19 @@ impl Guard {
         theirs.holds().all(|lease| ours.holds().any(|our| Arc::ptr_eq(our, lease)))
     }
 
-    /// Gives the lock back and waits for the store's answer, for at most 5 seconds. After that the release
-    /// goes on in the background. Dropping the future does not stop the release.
+    /// Releases the lock and waits up to 5 seconds for the store's confirmation.
     ///
     /// # Errors
     ///
-    /// [`LockError::Lost`] if the lock was lost before: others may have held it meanwhile.
-    /// [`LockError::Store`] if the store did not confirm the release; it is tried again in the background
-    /// until the lease is over. [`LockError::Forked`] in a forked child: the lock is its parent's.
+    /// - [`LockError::Lost`] if the lock was already lost. Another holder may have run in the meantime.
+    /// - [`LockError::Store`] if the store did not confirm the release. It is retried in the background until
+    ///   the lease expires.
+    /// - [`LockError::Forked`] in a forked child, because the lock belongs to the parent.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the release continues in the background.
+    #[doc(alias = "unlock")]
     pub async fn release(mut self) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.locked().clone() });

@@ -17,16 +17,20 @@ const LONGEST_PREFIX: usize = 128;
 /// Most tasks of one process that may wait in one locker.
 const MOST_WAITERS: usize = 1_000_000;
 
-/// Takes locks in one store.
+/// A client for acquiring locks in one store.
 ///
-/// Clones are cheap and share everything. Make one locker for each process and store, and keep it.
+/// Create one locker per process and store, and reuse it. Clones are cheap and share their state.
 ///
-/// Tasks that wait for the same key stand in one line, and only the first of them asks the store. When the
-/// holder is done, its lease passes to the next task in line without a request to the store, and each task
-/// gets a larger token. If another process waits for the key too, this goes on for at most 5 ms and 16 tasks.
-/// With a store that does not tell whether others wait, it is always at most 5 ms and 64 tasks. A lease only
-/// passes between requests for one key with the same `expires`, with renewal, and without `min_hold` and
-/// `once_per`.
+/// # Fairness
+///
+/// Tasks waiting for the same key form a FIFO queue, and only the first contacts the store. On release, the
+/// lease is handed off to the next task with a larger fencing token, without a round trip.
+///
+/// While another process is waiting, handoff is limited to 5 ms and 16 tasks. If the store does not report
+/// waiters, it is always limited to 5 ms and 64 tasks. Handoff requires single-key requests with the same
+/// `expires`, renewal enabled, and neither `min_hold` nor `once_per`.
+///
+/// # Examples
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -40,6 +44,7 @@ const MOST_WAITERS: usize = 1_000_000;
 /// guard.release().await?;
 /// # Ok(()) }
 /// ```
+#[doc(alias = "Client", alias = "LockManager")]
 #[derive(Clone)]
 pub struct Locker {
     pub(crate) shared: Arc<Shared>,
@@ -53,36 +58,38 @@ pub struct Locker {
 }
 
 impl Locker {
-    /// A locker on `store`. Nothing is sent yet.
+    /// Creates a locker for `store` without sending any request.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
         Self::on(erase(store), Arc::new(Machine::new()))
     }
 
-    /// Opens the store that `url` names and reads its configuration. Settings that put a guarantee at risk
-    /// are logged as warnings.
+    /// Connects to the store at `url` and audits its configuration. Settings that weaken a guarantee are
+    /// logged as warnings.
     ///
-    /// | URL | store | Cargo feature |
+    /// | URL | Store | Cargo feature |
     /// |---|---|---|
-    /// | `memory:` | a new one in this process's memory | |
-    /// | `sqlite:locks.db`, `sqlite:///var/lib/app/locks.db` | a file for all processes of this machine | `sqlite` |
-    /// | `redis://user:password@host:6379/0`, `redis+unix:///run/redis.sock` | a Redis or Valkey server | `redis` |
-    /// | `redis+sentinel://host1,host2/mymaster`, `redis+cluster://host1,host2` | several of them | `redis` |
-    /// | `rediss://…` | the same over TLS | `redis-tls` |
-    /// | `postgres://user:password@host/database` | a table in PostgreSQL | `postgres` |
-    /// | `mysql://…`, `mariadb://…` | a table in MySQL or MariaDB | `mysql` |
-    /// | `mongodb://host/database` | a collection in MongoDB | `mongodb` |
-    /// | `etcd://host1,host2,host3` | records in etcd | `etcd` |
-    /// | `zookeeper://host1,host2,host3/root` | nodes in ZooKeeper | `zookeeper` |
-    /// | `quorum:` and at least three URLs, separated by spaces | a [`Quorum`](crate::store::Quorum) of them | |
+    /// | `memory:` | A new in-process store | |
+    /// | `sqlite:locks.db`, `sqlite:///var/lib/app/locks.db` | SQLite, for one machine | `sqlite` |
+    /// | `redis://user:password@host:6379/0`, `redis+unix:///run/redis.sock` | Redis or Valkey | `redis` |
+    /// | `redis+sentinel://host1,host2/mymaster`, `redis+cluster://host1,host2` | Redis Sentinel or Cluster | `redis` |
+    /// | `rediss://…` | Redis over TLS | `redis-tls` |
+    /// | `postgres://user:password@host/database` | PostgreSQL | `postgres` |
+    /// | `mysql://…`, `mariadb://…` | MySQL or MariaDB | `mysql` |
+    /// | `mongodb://host/database` | MongoDB | `mongodb` |
+    /// | `etcd://host1,host2,host3` | etcd | `etcd` |
+    /// | `zookeeper://host1,host2,host3/root` | ZooKeeper | `zookeeper` |
+    /// | `quorum:` and at least three URLs, separated by spaces | A [`Quorum`](crate::store::Quorum) of stores | |
     ///
-    /// The documentation of each store's `connect` lists what else its URL may contain.
+    /// See each store's `connect` for its URL parameters.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is invalid, its store is unknown, or the store's Cargo feature is off.
-    /// The error lists the URLs that are known. [`LockError::Store`] if the store cannot be opened or
-    /// reached. Neither error ever shows a password.
+    /// - [`LockError::Setup`] if the URL is invalid, its scheme is unknown, or the store's Cargo feature is
+    ///   disabled.
+    /// - [`LockError::Store`] if the store cannot be opened or reached.
+    ///
+    /// Error messages never contain the password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         let mut locker = Self::on(crate::store::connect::connect(url).await?, Arc::new(Machine::new()));
         let findings = locker.audit().await?.findings;
@@ -99,9 +106,11 @@ impl Locker {
         Ok(locker)
     }
 
-    /// Signs that this locker may not exclude the processes that it should, such as a quoted prefix or a second lock
-    /// table. They were found by [`connect`](Self::connect) and [`prefix`](Self::prefix), which also log them; this
-    /// method sends no request.
+    /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix or a second
+    /// lock table.
+    ///
+    /// [`connect`](Self::connect) and [`prefix`](Self::prefix) detect and log them. This method sends no
+    /// request.
     #[must_use]
     pub fn warnings(&self) -> Vec<Finding> {
         self.urgent
@@ -124,17 +133,19 @@ impl Locker {
         }
     }
 
-    /// Puts `prefix` before every key, instead of the store's default. It may be empty. Two programs exclude
-    /// each other only if both prefix and key are the same. A prefix with surrounding quotes or whitespace is used as
-    /// given, with a warning.
+    /// Sets the prefix for all keys, replacing the store's default. It may be empty.
+    ///
+    /// Two processes exclude each other only if they use the same prefix and key. A prefix with surrounding
+    /// quotes or whitespace is used verbatim, with a warning.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the prefix has more than 128 bytes or contains control characters.
+    /// Returns [`LockError::Setup`] if the prefix is longer than 128 bytes or contains control characters.
+    #[doc(alias = "namespace")]
     pub fn prefix(mut self, prefix: &str) -> Result<Self, LockError> {
         if prefix.len() > LONGEST_PREFIX {
             return Err(LockError::Setup {
-                reason: format!("the prefix has {} bytes; the limit is {LONGEST_PREFIX}", prefix.len()),
+                reason: format!("the prefix is {} bytes long; the limit is {LONGEST_PREFIX}", prefix.len()),
             });
         }
         if prefix.chars().any(char::is_control) {
@@ -147,24 +158,26 @@ impl Locker {
         Ok(self)
     }
 
-    /// How long another holder's lease still keeps this locker out after it has expired without a release.
-    /// Zero by default. Set it to 250 ms if a fail-over may change the store's clock. Set it longer if writes
-    /// that a dead holder has sent may still be on their way.
+    /// Sets how long this locker waits before taking over a lease that expired without being released.
+    /// Defaults to zero.
+    ///
+    /// Use 250 ms if a failover can change the store's clock, or longer if a crashed holder's writes may
+    /// still be in flight.
     #[must_use]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
         self
     }
 
-    /// How many tasks of this process may wait for locks of this locker. 1,000,000 by default. One more gets
-    /// [`LockError::QueueFull`].
+    /// Sets the maximum number of tasks that may wait for this locker's locks. Further requests fail with
+    /// [`LockError::QueueFull`]. Defaults to 1,000,000.
     #[must_use]
     pub fn max_waiters(mut self, most: usize) -> Self {
         self.max_waiters = most;
         self
     }
 
-    /// The locks that this locker holds now. None in a forked child: they are the parent's.
+    /// Returns the locks that this locker currently holds. The list is empty in a forked child.
     #[must_use]
     pub fn held(&self) -> Vec<Held> {
         if self.shared.env.is_forked() {
@@ -173,11 +186,11 @@ impl Locker {
         self.shared.leases.held().into_iter().map(Held::of).collect()
     }
 
-    /// Reads what the store's configuration guarantees.
+    /// Checks the store's configuration and returns the guarantee that it provides.
     ///
     /// # Errors
     ///
-    /// [`LockError::Store`] if the store cannot be asked.
+    /// Returns [`LockError::Store`] if the store fails.
     pub async fn audit(&self) -> Result<Audit, LockError> {
         let audit = self.shared.store.audit().await;
         let mut audit =
@@ -186,7 +199,7 @@ impl Locker {
         Ok(audit)
     }
 
-    /// Fails if the store's configuration guarantees less than `level`.
+    /// Verifies that the store's configuration provides at least `level`.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -198,8 +211,8 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`], with the reasons, if it guarantees less. [`LockError::Store`] if the store
-    /// cannot be asked.
+    /// Returns [`LockError::Setup`] with the audit's findings if the level is too low, or
+    /// [`LockError::Store`] if the store fails.
     pub async fn require(self, level: Level) -> Result<Self, LockError> {
         let audit = self.audit().await?;
         if audit.level >= level {
@@ -210,7 +223,7 @@ impl Locker {
             audit.findings.into_iter().filter(|f| f.level < level).map(|f| f.text).collect();
         Err(LockError::Setup {
             reason: format!(
-                "{level:?} is required, but the {store} store only reaches {:?}: {}",
+                "{level:?} is required, but the {store} store only provides {:?}: {}",
                 audit.level,
                 findings.join("; ")
             ),

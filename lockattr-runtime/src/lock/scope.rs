@@ -76,20 +76,21 @@ pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<HeldState>, Lock
     all().find_map(|held| held.holds().find_map(holds))
 }
 
-/// The lock of the innermost locked body that is running: one of the attribute, or of
-/// [`LockBuilder::run`](crate::LockBuilder::run). `None` outside of any locked body.
+/// Returns the lock of the innermost running body, or `None` outside a locked body.
 ///
-/// It is for code that is called under a lock and does not get the lease as an argument. It follows calls and
-/// awaits, not threads: a spawned task is not part of the body and gets `None`. A [`Guard`](crate::Guard) has
-/// no body, so its lock is not found here. In a [`unit`](crate::unit) this is the lock that the unit took
-/// last.
+/// A *body* is a function with the attribute, or a closure passed to
+/// [`LockBuilder::run`](crate::LockBuilder::run), including everything it calls or awaits. Spawned tasks are
+/// not part of it, and a lock held through a [`Guard`](crate::Guard) has no body. In a [`unit`](crate::unit),
+/// this returns the most recently acquired lock.
+///
+/// Use it to access the lock without passing a [`Held`] down the call stack.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
 /// use lockattr::{LockError, Locker, current, store::MemoryStore};
 ///
 /// async fn write() -> u64 {
-///     let held = current().expect("it is called under a lock");
+///     let held = current().expect("must be called under a lock");
 ///     held.token().get()
 /// }
 ///
@@ -104,10 +105,9 @@ pub fn current() -> Option<Held> {
     all().next()
 }
 
-/// Whether the running body, or one around it, holds the lock on `key` and has not lost it.
+/// Returns `true` if the running body, or an enclosing one, still holds the lock on `key`.
 ///
-/// `key` is the key as it was written, without a locker's prefix. If two lockers were asked for the same key,
-/// it does not matter which of them holds it. See [`current`] for which code is the body.
+/// Pass `key` without a prefix; a lock from any locker matches. See [`current`] for what counts as a body.
 #[must_use]
 pub fn holds(key: &str) -> bool {
     all().any(|held| held.token_of(key).is_some() && held.is_held())
@@ -121,18 +121,19 @@ pub(crate) fn all() -> impl Iterator<Item = Held> {
     })
 }
 
-/// Lets other tasks count as the body that holds a lock, see [`Held::scope`].
+/// Extends a locked body to other tasks. Created by [`Held::scope`].
 #[derive(Clone, Debug)]
 pub struct Scope(Held);
 
 impl Held {
-    /// The scope of this lock, for a task that works for its body. Code that runs in the scope may enter the
-    /// lock again if [`reentrant`](crate::LockBuilder::reentrant) is set, gets the lock from [`current`], and
-    /// is refused where the body would be.
+    /// Returns a scope that lets a spawned task act as part of this lock's body.
     ///
-    /// A spawned task does not inherit the scope by itself. Like a [`Held`], a scope does not keep the lock:
-    /// once the lock has been given back, code that runs in the scope takes it anew. A guard that has entered
-    /// again does keep it.
+    /// Tasks do not inherit locks automatically. Code in the scope sees the lock in [`current`], can reenter
+    /// it with [`reentrant`](crate::LockBuilder::reentrant), and gets the same deadlock detection as the
+    /// body.
+    ///
+    /// Like [`Held`], a scope does not keep the lock alive: after the release, code in the scope has to
+    /// acquire it again. A guard obtained by reentry does keep it alive.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -145,9 +146,9 @@ impl Held {
     ///     .run(async |held| {
     ///         let inside = again.clone().try_acquire();
     ///         let task = tokio::spawn(held.scope().run(inside));
-    ///         assert!(task.await.expect("it does not panic")?.is_some());
+    ///         assert!(task.await.expect("task panicked")?.is_some());
     ///         let outside = tokio::spawn(again.try_acquire());
-    ///         assert!(outside.await.expect("it does not panic")?.is_none());
+    ///         assert!(outside.await.expect("task panicked")?.is_none());
     ///         Ok::<_, LockError>(())
     ///     })
     ///     .await?
@@ -160,7 +161,11 @@ impl Held {
 }
 
 impl Scope {
-    /// Runs `work` in the scope. If another scope or body runs it, it is inside of that one too.
+    /// Runs `work` in this scope, in addition to any enclosing scope or body.
+    ///
+    /// # Cancel safety
+    ///
+    /// The returned future is cancel safe if `work` is.
     pub fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> + use<F> {
         // The first poll decides which bodies are around it. At this point the caller may still be the body
         // that spawns it.

@@ -13,9 +13,10 @@ use crate::error::LossCause;
 use crate::held::Held;
 use crate::time::Moment;
 
-/// Shuts down every locker of the process, see [`Locker::shutdown`]. Returns the locks that are still held.
+/// Gracefully shuts down every locker in the process, and returns the locks that are still held. See
+/// [`Locker::shutdown`] for details and cancel safety.
 ///
-/// Call it when the process is asked to end, before the runtime and the connection pools are dropped:
+/// Call this on a termination signal, before dropping the runtime and connection pools:
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -37,12 +38,19 @@ pub async fn shutdown(grace: Duration) -> Vec<Held> {
 }
 
 impl Locker {
-    /// Refuses new locks and waits up to `grace` until the held ones are given back.
+    /// Gracefully shuts down the locker, waiting up to `grace` for held locks to be released.
     ///
-    /// New requests and waiting ones get [`LockError::ShuttingDown`](crate::LockError::ShuttingDown). Bodies
-    /// run on. Locks that are still held after `grace` are returned. They are not renewed any more, but never
-    /// deleted: such a lock stays taken until its lease runs out, and its body is stopped before that, as for
-    /// any loss. Releases that are under way get 5 seconds more than `grace`.
+    /// New and waiting requests fail with [`LockError::ShuttingDown`](crate::LockError::ShuttingDown), while
+    /// running bodies continue. Releases in flight get an additional 5 seconds.
+    ///
+    /// Returns the locks that are still held after `grace`. They are not released, but their renewal stops,
+    /// so their bodies are cancelled before the leases expire, as for any lost lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once this future has been polled, the locker rejects requests permanently. If it is dropped during the
+    /// grace period, held locks continue to be renewed; call it again to finish the shutdown.
+    #[doc(alias = "close")]
     pub async fn shutdown(&self, grace: Duration) -> Vec<Held> {
         if self.shared.env.is_forked() {
             // The locks belong to the parent process, and no thread is left here that would end the wait.

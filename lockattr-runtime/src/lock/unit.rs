@@ -106,13 +106,11 @@ impl Drop for Ending {
     }
 }
 
-/// Runs `work` and holds every lock that [`LockBuilder::in_unit`] takes inside it until `work` has ended:
-/// with a value, an error or a panic, because it was dropped, or because one of the locks was lost. Only then
-/// are the locks given back.
+/// Runs `work` as a unit of work, which holds every lock acquired with [`LockBuilder::in_unit`] until `work`
+/// returns, panics or is cancelled.
 ///
-/// Use it for code that must lock but cannot keep a guard, such as the hooks of an ORM. A lock that
-/// `before_save` takes must be held until the surrounding transaction is committed or rolled back, and the
-/// hook does not see that moment. Begin and end the transaction inside the unit.
+/// Use it for code that cannot keep a guard, such as ORM hooks. A lock acquired in `before_save` must outlive
+/// the hook until the transaction commits or rolls back, so run the whole transaction inside the unit.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -128,7 +126,7 @@ impl Drop for Ending {
 ///     // … begin a transaction …
 ///     before_save(&locker, 7).await?;
 ///     before_save(&locker, 8).await?;
-///     before_save(&locker, 7).await?; // it is held already
+///     before_save(&locker, 7).await?; // already held
 ///     assert!(locker.lock("account:8").try_acquire().await?.is_none());
 ///     // … and commit it …
 ///     Ok::<_, LockError>(())
@@ -138,18 +136,20 @@ impl Drop for Ending {
 /// # Ok(()) }
 /// ```
 ///
-/// **If you can, lock around the work instead**, with the attribute or [`LockBuilder::run`]. Hooks lock one
-/// row after the other, so two units may wait for each other until one gives up with [`LockError::Busy`].
-/// They also wait inside an open transaction, and data that was read before a hook has locked its row may be
-/// out of date.
+/// **Prefer locking around the work**, with the attribute or [`LockBuilder::run`]. Hooks lock rows one at a
+/// time, so two units can deadlock until one times out with [`LockError::Busy`]. They also wait inside an
+/// open transaction, and data read before the hook ran may be stale.
 ///
-/// The unit is the future, not the thread: a spawned task is not part of it. Units may be nested, and a lock
-/// belongs to the innermost one.
+/// Spawned tasks are not part of the unit. Units can be nested, and a lock belongs to the innermost one.
 ///
 /// # Errors
 ///
-/// [`LockError::Lost`] if one of the locks was lost; `work` was then stopped at its next await point. The
-/// result of `work` itself is in the `Ok`. A failed release is logged and does not change the result.
+/// Returns [`LockError::Lost`] if any of the locks is lost, after cancelling `work` at its next await point.
+/// The result of `work` is returned inside `Ok`. A failed release is logged and does not affect the result.
+///
+/// # Cancel safety
+///
+/// Dropping the future drops `work`, then releases the locks in the background. Partial work is not undone.
 pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
     let outer = CURRENT.with_borrow(|outer| outer.as_ref().map(|outer| Arc::clone(&outer.kept)));
     let ending = Ending(Arc::new(Unit { kept: outer.unwrap_or_default(), ..Unit::default() }));
@@ -184,24 +184,29 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
 }
 
 impl LockBuilder {
-    /// Takes the lock for the [`unit()`] of work that is running, which holds it until it ends. Returns a
-    /// handle on the lock.
+    /// Acquires the lock for the current [`unit()`] of work, which holds it until the unit ends.
     ///
-    /// If the unit, or a body around it, already holds the same keys, the lock is entered again without
-    /// asking the store. Outside of any unit, a body around the call must hold all the keys: that body then
-    /// keeps them. If the unit holds some of several keys, also because another hook has just got them, the request waits
-    /// for the others only as [`reentrant`](Self::reentrant) says, and otherwise gets [`LockError::Busy`] at once.
+    /// If the unit or an enclosing body already holds the keys, the lock is reentered without contacting the
+    /// store. Outside a unit, an enclosing body must already hold all of the keys.
+    ///
+    /// If the unit holds only some of the keys, possibly through a concurrent hook, the ordering rule of
+    /// [`reentrant`](Self::reentrant) decides whether the request waits for the rest or fails immediately
+    /// with [`LockError::Busy`].
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Self::acquire), and [`LockError::InvalidOptions`] if there is neither a unit nor
-    /// such a body, since nothing would keep the lock.
+    /// Same as [`acquire`](Self::acquire). Also returns [`LockError::InvalidOptions`] if there is neither a
+    /// unit nor a body that holds the keys.
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`acquire`](Self::acquire).
     pub async fn in_unit(self) -> Result<Held, LockError> {
         let locked = self.locked();
         let outside = || LockError::InvalidOptions {
             locked: locked.clone(),
-            reason: "no unit of work is running that could keep the lock; begin and end the transaction \
-                     inside `lockattr::unit(async { .. })`, and not in a task that is spawned there"
+            reason: "`in_unit` was called outside a unit of work; run the whole transaction inside \
+             `lockattr::unit(async { .. })`, without spawning a task"
                 .to_owned(),
         };
         let Some(unit) = CURRENT.with_borrow(Clone::clone) else {

@@ -34,19 +34,19 @@ mod facade {
     fn describe() {
         static ONCE: Once = Once::new();
         ONCE.call_once(|| {
-            describe_counter!(ACQUIRED, "Calls that asked for a lock, by how they ended");
-            describe_histogram!(WAITED, Unit::Seconds, "How long calls waited for a lock");
-            describe_histogram!(HELD_FOR, Unit::Seconds, "How long locks were held");
+            describe_counter!(ACQUIRED, "Number of lock requests, by outcome");
+            describe_histogram!(WAITED, Unit::Seconds, "Time spent waiting for a lock");
+            describe_histogram!(HELD_FOR, Unit::Seconds, "Time for which a lock was held");
             describe_gauge!(
                 AGE,
                 Unit::Seconds,
-                "How long the oldest lock of the template has been held; 0 if there is none"
+                "Age of the oldest held lock per key template, or 0 if none is held"
             );
-            describe_counter!(RENEWED, "Renewals of locks, by how they ended");
-            describe_counter!(LOST, "Locks that were lost while they were held, by cause");
-            describe_counter!(RELEASE_ERRORS, "Attempts to release a lock that failed");
-            describe_gauge!(HELD, "Locks that this process holds");
-            describe_gauge!(WAITING, "Tasks of this process that wait for a lock");
+            describe_counter!(RENEWED, "Number of lease renewals, by outcome");
+            describe_counter!(LOST, "Number of locks lost while held, by cause");
+            describe_counter!(RELEASE_ERRORS, "Number of failed release attempts");
+            describe_gauge!(HELD, "Number of locks held by this process");
+            describe_gauge!(WAITING, "Number of tasks waiting for a lock in this process");
         });
     }
 

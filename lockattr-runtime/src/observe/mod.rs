@@ -59,7 +59,7 @@ pub(crate) fn acquired(
             ?waited,
             ?limit,
             before,
-            "lock acquired after more than half of the wait allowed"
+            "lock acquired after more than half of the wait timeout"
         );
     }
     counters::acquire(locked.series(), store, "acquired", waited);
@@ -69,18 +69,18 @@ pub(crate) fn acquired(
 pub(crate) fn waits_long(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
     let template = locked.template();
     let holder = holder.map(tracing::field::display);
-    info!(template, store, ?waited, holder, "still waiting for a lock that is taken");
+    info!(template, store, ?waited, holder, "still waiting for a held lock");
 }
 
 /// A lock was granted whose last holder, `before`, has not given it back: that was killed, or could not reach the store.
 pub(crate) fn taken_over(locked: &Locked, store: &'static str, before: &Holder) {
     let template = locked.template();
-    warn!(template, store, %before, "lock taken over: its last holder had not given it back");
+    warn!(template, store, %before, "lock taken over: the previous holder did not release it");
 }
 
 /// A body that runs under a lock entered again, without asking the store.
 pub(crate) fn entered_again(locked: &Locked, store: &'static str) {
-    debug!(template = locked.template(), store, "lock entered again");
+    debug!(template = locked.template(), store, "lock reentered");
 }
 
 /// An acquisition ended without a lock; `waits` if the caller was ready to wait for one.
@@ -94,7 +94,7 @@ pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Durat
             template,
             store,
             ?next_in,
-            "left out just before its next window begins; if it was meant for that one, set `window_offset`"
+            "skipped just before the next window; if the call was meant for that window, set `window_offset`"
         );
     }
     let outcome = match error {
@@ -115,7 +115,7 @@ pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Durat
 /// body makes it.
 pub(crate) fn left_out(error: &LockError) {
     let template = error.locked().map_or("", Locked::template);
-    warn!(template, error = %error, "left out, as if others held the lock, but the body around it does");
+    warn!(template, error = %error, "skipped because the caller already holds the lock; consider `reentrant`");
 }
 
 /// An attempt failed, and others follow: the `failures`th. A caller that waits for ever would learn nowhere else that
@@ -128,9 +128,9 @@ pub(crate) fn acquisition_failed(
 ) {
     let (template, name) = (locked.template(), store.name());
     if failures == TOLD_FAILURE && !store.reach().is_told() {
-        warn!(template, store = name, failures, error = %Causes(error), "acquiring fails, and is tried again");
+        warn!(template, store = name, failures, error = %Causes(error), "acquisition keeps failing, retrying");
     } else {
-        debug!(template, store = name, error = %Causes(error), "acquiring failed, trying again");
+        debug!(template, store = name, error = %Causes(error), "acquisition failed, retrying");
     }
 }
 
@@ -170,9 +170,9 @@ pub(crate) fn renewed(locked: &Locked, store: &'static str, now: Moment, late: b
 pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, error: Option<&StoreError>) {
     let template = locked.template();
     if let Some(error) = error {
-        debug!(template, store, error = %Causes(error), "renewal failed, trying again");
+        debug!(template, store, error = %Causes(error), "renewal failed, retrying");
     } else {
-        debug!(template, store, "renewal not answered in time, trying again");
+        debug!(template, store, "renewal timed out, retrying");
     }
     counters::renew(locked.series(), store, "failed", now);
 }
@@ -194,12 +194,12 @@ pub(crate) fn lost(
             template,
             %cause,
             lost_for,
-            "lock lost, but its job had ended or was dropped by then; others may have begun too soon"
+            "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
         );
     } else if let Some(stood_still) = stood_still.filter(|_| cause == LossCause::Expired) {
-        error!(template, %cause, ?stood_still, "lock lost: this process, or its machine, stood still");
+        error!(template, %cause, ?stood_still, "lock lost: the process or machine was paused");
     } else if let Some(store_failed_for) = store.reach().fails_for() {
-        error!(template, %cause, ?store_failed_for, "lock lost: the store fails");
+        error!(template, %cause, ?store_failed_for, "lock lost: the store is unavailable");
     } else {
         error!(template, %cause, "lock lost");
     }
@@ -216,16 +216,16 @@ pub(crate) fn forced(
 ) {
     let holder = holder.map(tracing::field::display);
     if forced == Forced::Released {
-        warn!(key, %token, store, holder, "a lock was ended by hand; its holder goes on until its next renewal");
+        warn!(key, %token, store, holder, "lock force-released; its holder continues until its next renewal");
     } else {
-        warn!(key, %token, store, holder, "nothing was released: the key is free, or has a later token");
+        warn!(key, %token, store, holder, "nothing was released: the key is free or has a newer token");
     }
 }
 
 /// A body under a lock was not polled for as long as `idle`. The keeper renews its lock all the same.
 pub(crate) fn body_not_polled(locked: &Locked, idle: Duration) {
     let template = locked.template();
-    warn!(template, ?idle, "the body under this lock is not being polled; set `max_hold` to give it up");
+    warn!(template, ?idle, "the body holding this lock is not being polled; set `max_hold` to limit the hold time");
 }
 
 /// A lock was given back after `held_for`.
@@ -242,7 +242,7 @@ pub(crate) fn released(locked: &Locked, store: &'static str, held_for: Duration,
 /// A lock passed on to the next task of this process after `held_for`, and stays held.
 pub(crate) fn passed_on(locked: &Locked, store: &'static str, held_for: Duration) {
     let template = locked.template();
-    debug!(template, store, ?held_for, "lock passed on");
+    debug!(template, store, ?held_for, "lock handed off");
     counters::hold(locked.series(), store, held_for);
 }
 
@@ -250,13 +250,13 @@ pub(crate) fn passed_on(locked: &Locked, store: &'static str, held_for: Duration
 pub(crate) fn not_taken_up(locked: &Locked, store: &'static str) {
     warn!(
         template = locked.template(),
-        store, "the next waiter is not being polled, so the lock is given back"
+        store, "the next waiter is not being polled, releasing the lock"
     );
 }
 
 /// A release failed and goes on in the background, until the lease is over by itself.
 pub(crate) fn release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
-    debug!(template = locked.template(), store, error = %Causes(error), "release failed, trying again");
+    debug!(template = locked.template(), store, error = %Causes(error), "release failed, retrying");
     counters::release_error(locked.series(), store);
 }
 

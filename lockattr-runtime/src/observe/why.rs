@@ -35,10 +35,10 @@ pub(crate) async fn tell(store: Arc<dyn ErasedStore>, locked: Locked, leases: Ve
 /// What `record` says about a lease whose last token was `last`; `None` if that may still be held.
 fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_alone: bool) -> Option<&'static str> {
     let Some(record) = record else {
-        return Some("the store has no record of it; either it lost its data, or somebody deleted the key");
+        return Some("the store has no record of it; the store lost data, or the key was deleted");
     };
     if record.token < last {
-        return Some("the store's record is older than the lock, so the store lost data, as in a fail-over");
+        return Some("the store's record is older than the lock, so the store lost data, possibly in a failover");
     }
     if mode != Mode::Exclusive {
         // Others take the key without ending this lease.
@@ -47,11 +47,11 @@ fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_alone: bool) 
     match record.token.get() - last.get() {
         // Of several leases, the others have been given back meanwhile.
         0 => is_alone
-            .then_some("its lease ran out in the store sooner than by this machine's clock; compare them"),
-        1 if record.state == RecordState::Free => Some("somebody ended it by hand, as `lockattr break` does"),
+            .then_some("its lease expired early in the store; check both machines for clock drift or jumps"),
+        1 if record.state == RecordState::Free => Some("it was force-released, for example with `lockattr break`"),
         _ => Some(
-            "others have had the key since: somebody ended the lock by hand, the store lost its data, or the lease ran \
-             out there sooner than by this machine's clock",
+            "the key has been acquired again since: the lock was force-released, the store lost data, or \
+             the lease expired early in the store",
         ),
     }
 }
@@ -78,10 +78,10 @@ mod tests {
         for (record, reason) in [
             (None, "no record"),
             (Some(record(9, held())), "older than the lock"),
-            (Some(record(10, RecordState::Free)), "by this machine's clock"),
-            (Some(record(11, RecordState::Free)), "ended it by hand"),
-            (Some(record(11, held())), "others have had the key"),
-            (Some(record(99, RecordState::Free)), "others have had the key"),
+            (Some(record(10, RecordState::Free)), "clock drift"),
+            (Some(record(11, RecordState::Free)), "it was force-released"),
+            (Some(record(11, held())), "acquired again"),
+            (Some(record(99, RecordState::Free)), "acquired again"),
         ] {
             let said = why(record.as_ref(), Mode::Exclusive, FencingToken::new(10), true);
             assert!(said.is_some_and(|said| said.contains(reason)), "{record:?}: {said:?}");

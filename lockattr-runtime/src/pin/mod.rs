@@ -53,14 +53,14 @@ fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
     for hold in held.holds() {
         let kept_in = hold.store.name();
         let reason = if kept_in == "quorum" {
-            "it is kept by a quorum of stores, and one transaction cannot pin the records of several"
+            "a transaction cannot pin a lock in a quorum of stores; use fencing tokens instead"
                 .to_owned()
         } else if kept_in != store {
             format!(
-                "it is kept in a {kept_in} store, and a transaction in a {store} database cannot pin it there"
+                "the lock is in a {kept_in} store, so a {store} transaction cannot pin it; use fencing tokens instead"
             )
         } else if hold.leases[0].mode != Mode::Exclusive {
-            "it is shared, and a pin would keep the other holders from renewing it; take it alone".to_owned()
+            "pinning a shared lock would block the other holders' renewals; use an exclusive lock".to_owned()
         } else {
             continue;
         };
@@ -88,8 +88,8 @@ async fn why_not(held: &Held, store: &'static str) -> LockError {
         }
     }
     let reason = format!(
-        "it is held, but the transaction's database has no record of that; begin the transaction after taking \
-         the lock, on the database and table of the locker's {store} store"
+        "the lock is held, but its record is not visible to the transaction; begin the transaction after \
+         acquiring the lock, on the database and table of the locker's {store} store"
     );
     LockError::NotPinned { locked: held.locked().clone(), reason }
 }

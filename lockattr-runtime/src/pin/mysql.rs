@@ -16,10 +16,10 @@ impl Transaction for MySqlTransaction<'_> {
 }
 
 impl MySqlStore {
-    /// Makes sure that `transaction` can only be committed while the lock is held. It checks the owner and
-    /// the expiry of the lock's row by the server's clock, and keeps the row locked until the transaction
-    /// ends. The lock is not granted to another holder before that, however long this process is paused. If
-    /// the lock is already lost, this returns an error.
+    /// Pins the lock to `transaction`, so that no other holder can acquire it before the transaction ends.
+    ///
+    /// This verifies the lease's owner and expiry on the server, then locks its row. See [`Held::pin`] for
+    /// lease expiry while pinned and for cancel safety.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -38,25 +38,18 @@ impl MySqlStore {
     /// # Ok(()) }
     /// ```
     ///
-    /// **Pin last**, and commit at once. Until the transaction ends, the lock cannot be renewed, which is
-    /// tried again and again, and waiters cannot get it even if it expires. Take the lock before the
-    /// transaction begins, and give it back after it has ended.
+    /// **Pin last and commit immediately**, because a pin blocks renewal.
     ///
-    /// If the lease runs out before that, [`Held::check`] says that the lock is lost, and the body still runs on: a
-    /// second after the transaction has ended it is stopped, and until then it can learn whether the commit succeeded.
+    /// The transaction may come from any pool, but must use the store's server and database, with the same
+    /// privileges on the lock table.
     ///
-    /// The transaction must be on the server and database of the locker's store. It may come from any pool,
-    /// and its user needs the same rights on the table. Its isolation level does not matter, with one
-    /// exception: on MariaDB with `innodb_snapshot_isolation`, a pin under `repeatable read` or
-    /// `serializable` fails if the lock was renewed after the transaction's first statement. MySQL 5.7 always
-    /// waits for a locked row, so there a lock that stays pinned for long keeps other locks from being
-    /// renewed. Several keys are pinned together.
+    /// Any isolation level works, except on MariaDB with `innodb_snapshot_isolation`: under `repeatable read`
+    /// or `serializable`, pinning fails if the lease was renewed after the transaction's first statement.
+    /// MySQL 5.7 always waits for locked rows, so a long pin there also delays the renewal of other locks.
     ///
     /// # Errors
     ///
-    /// After any error, roll back. [`LockError::Lost`] if the lock is not held any more.
-    /// [`LockError::NotPinned`] if the lock is in another kind of store, or its record is not in the
-    /// transaction's database. [`LockError::Store`] if the statement fails.
+    /// Same as [`Held::pin`]. Roll back after any error.
     pub async fn pin(&self, held: &Held, transaction: &mut MySqlTransaction<'_>) -> Result<(), LockError> {
         super::pin(self, held, transaction).await
     }

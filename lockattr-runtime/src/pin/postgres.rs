@@ -17,10 +17,10 @@ impl Transaction for PgTransaction<'_> {
 }
 
 impl PostgresStore {
-    /// Makes sure that `transaction` can only be committed while the lock is held. It checks the owner and
-    /// the expiry of the lock's row by the server's clock, and keeps the row locked until the transaction
-    /// ends. The lock is not granted to another holder before that, however long this process is paused. If
-    /// the lock is already lost, this returns an error.
+    /// Pins the lock to `transaction`, so that no other holder can acquire it before the transaction ends.
+    ///
+    /// This verifies the lease's owner and expiry on the server, then locks its row. See [`Held::pin`] for
+    /// lease expiry while pinned and for cancel safety.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -39,36 +39,28 @@ impl PostgresStore {
     /// # Ok(()) }
     /// ```
     ///
-    /// **Pin last**, and commit at once. Until the transaction ends, the lock cannot be renewed, which is
-    /// tried again and again, and waiters cannot get it even if it expires. Take the lock before the
-    /// transaction begins, and give it back after it has ended. Rolling back to a savepoint undoes a pin that
-    /// was made after it.
+    /// **Pin last and commit immediately**, because a pin blocks renewal. Rolling back to an earlier
+    /// savepoint undoes the pin.
     ///
-    /// If the lease runs out before that, [`Held::check`] says that the lock is lost, and the body still runs on: a
-    /// second after the transaction has ended it is stopped, and until then it can learn whether the commit succeeded.
+    /// The transaction may come from any pool, but must use the store's server and database, with the same
+    /// privileges on the lock table.
     ///
-    /// The transaction must be on the server and database of the locker's store. It may come from any pool,
-    /// and its user needs the same rights on the table. Under `repeatable read` and `serializable`, a pin
-    /// fails if the lock was renewed after the transaction's first statement, so pin first there. Several
-    /// keys are pinned together.
+    /// Under `repeatable read` or `serializable`, pin first instead: pinning fails if the lease was renewed
+    /// after the transaction's first statement.
     ///
     /// # Errors
     ///
-    /// After any error, roll back. [`LockError::Lost`] if the lock is not held any more.
-    /// [`LockError::NotPinned`] if the lock is in another kind of store, or its record is not in the
-    /// transaction's database. [`LockError::Store`] if the statement fails.
+    /// Same as [`Held::pin`]. Roll back after any error.
     pub async fn pin(&self, held: &Held, transaction: &mut PgTransaction<'_>) -> Result<(), LockError> {
         super::pin(self, held, transaction).await
     }
 
-    /// The SQL statement of [`pin`](Self::pin), for a transaction of another driver, or of an ORM that does
-    /// not show its connection. The statement fails if the lock is not held any more, and then the
-    /// transaction cannot be committed.
+    /// Returns a SQL statement equivalent to [`pin`](Self::pin), for other drivers and for ORMs that do not
+    /// expose their connection.
     ///
-    /// It returns one row if all is well. With `SeaORM`, run
-    /// `transaction.execute_unprepared(&store.pin_statement(&held)?).await?`. It is one statement without
-    /// parameters, with the keys and their tokens in its text, so it may be sent in any way. The
-    /// documentation of `pin` applies to it as well.
+    /// The statement returns one row if the lock is held. Otherwise it fails and aborts the transaction. It
+    /// is a single statement with the keys and tokens inlined, so it needs no bind parameters. With `SeaORM`,
+    /// run `transaction.execute_unprepared(&store.pin_statement(&held)?).await?`.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -84,9 +76,9 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// [`LockError::Lost`] if the lock is already known to be lost, and [`LockError::NotPinned`] if it is in
-    /// another kind of store. If the database finds that the lock is not held, the driver returns the error
-    /// 22P02.
+    /// Returns [`LockError::Lost`] if the lock is already known to be lost, or [`LockError::NotPinned`] if it
+    /// is in another kind of store. If the database finds that the lock is not held, the statement fails with
+    /// SQLSTATE 22P02.
     pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
         super::begin(self.name(), held)?;
         // The application runs the statement, so only the database knows whether it has pinned the lock.

@@ -16,10 +16,10 @@ impl Transaction for SqliteTransaction<'_> {
 }
 
 impl SqliteStore {
-    /// Makes sure that `transaction` can only be committed while the lock is held. It checks the owner and
-    /// the expiry of the lock's record, and keeps the lock file from being written until the transaction
-    /// ends. The lock is not granted to another holder before that, however long this process is paused. If
-    /// the lock is already lost, this returns an error.
+    /// Pins the lock to `transaction`, so that no other holder can acquire it before the transaction ends.
+    ///
+    /// This verifies the lease's owner and expiry, then blocks writes to the lock file. See [`Held::pin`] for
+    /// lease expiry while pinned and for cancel safety.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -45,26 +45,23 @@ impl SqliteStore {
     /// # Ok(()) }
     /// ```
     ///
-    /// The transaction is one of the application's own database, on the same machine. The first pin attaches
-    /// the lock file to its connection, and the file stays attached. If you have attached it yourself, or
-    /// keep your tables in it, that is used. The data that the lock protects must be in the connection's main
-    /// database, or in one that was attached before the lock file, since SQLite commits in that order. As
-    /// always with SQLite, begin with `begin immediate` if you read before you write.
+    /// **Commit immediately.** Until the transaction ends, no lock in the file can be acquired, renewed or
+    /// released; those operations are retried. `begin immediate` on a connection with the lock file attached
+    /// blocks them too.
     ///
-    /// **Commit at once**. Until the transaction ends, no lock in the file can be taken, renewed or given
-    /// back, which is tried again. On a connection that has the file attached, `begin immediate` keeps them
-    /// waiting too. Take the lock before the transaction begins, and give it back after it has ended. Several
-    /// keys are pinned together.
-    ///
-    /// If the lease runs out before that, [`Held::check`] says that the lock is lost, and the body still runs on: a
-    /// second after the transaction has ended it is stopped, and until then it can learn whether the commit succeeded.
+    /// The transaction may be on any database on the same machine. The first pin attaches the lock file to
+    /// the connection permanently, unless it is already attached or is the main database. SQLite commits
+    /// databases in order, so the protected data must be in the main database or in one attached before the
+    /// lock file. As usual, use `begin immediate` if you read before writing.
     ///
     /// # Errors
     ///
-    /// After any error, roll back. [`LockError::Lost`] if the lock is not held any more.
-    /// [`LockError::NotPinned`] if the lock is in another kind of store, or in another file.
-    /// [`LockError::Store`] if the lock file stays locked for longer than the connection's `busy_timeout`, or
-    /// cannot be used.
+    /// Roll back after any error.
+    ///
+    /// - [`LockError::Lost`] if the lock is no longer held.
+    /// - [`LockError::NotPinned`] if the lock is shared, or is in another file or kind of store.
+    /// - [`LockError::Store`] if the lock file is unusable or stays locked beyond the connection's
+    ///   `busy_timeout`.
     pub async fn pin(&self, held: &Held, transaction: &mut SqliteTransaction<'_>) -> Result<(), LockError> {
         super::pin(self, held, transaction).await
     }

@@ -8,7 +8,7 @@ use crate::error::LockError;
 use crate::held::Held;
 use crate::store::contract::pin::Pins;
 
-/// A transaction that can pin a lock, see [`Held::pin`]: one of sqlx, in PostgreSQL, MySQL or SQLite.
+/// A sqlx transaction on PostgreSQL, MySQL or SQLite that [`Held::pin`] accepts. This trait is sealed.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot pin a lock",
     label = "give a transaction of sqlx in PostgreSQL, MySQL or SQLite",
@@ -23,8 +23,11 @@ pub trait Transaction: Send {
 }
 
 impl Held {
-    /// Makes sure that `transaction` can only be committed while the lock is held, however long this process is
-    /// paused. Pin last, and commit at once.
+    /// Pins the lock to `transaction`, so that no other holder can acquire it before the transaction ends,
+    /// however long this process is paused.
+    ///
+    /// Acquire the lock before beginning the transaction, **pin last and commit immediately**, then release
+    /// the lock. All keys of the lock are pinned together.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -38,18 +41,26 @@ impl Held {
     /// }
     /// ```
     ///
-    /// Until the transaction ends, nobody else gets the lock, even if its lease runs out. [`Held::check`] says then that
-    /// the lock is lost, and a second after the transaction has ended the body is stopped.
+    /// A pin blocks renewal, which is retried until the transaction ends. If the lease expires first,
+    /// [`Held::check`] reports the lock as lost, but other holders remain excluded. The body is cancelled one
+    /// second after the transaction ends, so that it can see the result of the commit.
     ///
-    /// The transaction must be in the database that has the lock's record; for SQLite it may be in any database of
-    /// this machine. The store has a method that does the same, and whose documentation has the details, for example
-    /// `PostgresStore::pin`. If the locker's store is a wrapper of your own, only that method can pin.
+    /// The transaction must use the database that stores the lock or, for SQLite, any database on the same
+    /// machine. Each store has an equivalent method, such as `PostgresStore::pin`, which documents its
+    /// restrictions. Call that method if the locker uses a custom wrapper around the store.
     ///
     /// # Errors
     ///
-    /// After any error, roll back. [`LockError::Lost`] if the lock is not held any more.
-    /// [`LockError::NotPinned`] if the lock is in another kind of store, or its record is not in the
-    /// transaction's database. [`LockError::Store`] if the statement fails.
+    /// Roll back after any error.
+    ///
+    /// - [`LockError::Lost`] if the lock is no longer held.
+    /// - [`LockError::NotPinned`] if the lock is shared, or is in another database or kind of store.
+    /// - [`LockError::Store`] if the statement fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped, the lock may or may not be pinned, so roll
+    /// back.
     // The documentation of `lockattr` sees the condition of an item, and not that of its module.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub async fn pin(&self, transaction: &mut impl PinTransaction) -> Result<(), LockError> {
@@ -69,7 +80,7 @@ pub(super) async fn pin<S: Pins>(
     }
     super::begin(store, held)?;
     let reason = format!(
-        "the locker's store is a wrapper around a {store} store, and cannot pin; use the `pin` of the {store} store"
+        "the locker uses a wrapper around a {store} store; call `pin` on the {store} store itself"
     );
     Err(LockError::NotPinned { locked: held.locked().clone(), reason })
 }

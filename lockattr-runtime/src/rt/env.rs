@@ -66,7 +66,7 @@ impl Environment for Machine {
     fn spawn(&self, work: Boxed<'static, ()>) {
         match self.keeper() {
             Ok(keeper) => drop(keeper.spawn(work)),
-            Err(error) => tracing::error!(%error, "the keeper thread cannot be started"),
+            Err(error) => tracing::error!(%error, "failed to start the keeper thread"),
         }
     }
 
@@ -97,7 +97,7 @@ impl Environment for Machine {
 
     fn may_block(&self) -> Result<(), &'static str> {
         if keeper::is_this_thread() {
-            return Err("this is the keeper's own thread, which would wait for itself; use another thread");
+            return Err("blocking on the keeper thread would deadlock; use another thread");
         }
         Ok(())
     }

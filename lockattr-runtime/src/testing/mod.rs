@@ -1,4 +1,4 @@
-//! Functions for tests of locked functions.
+//! Utilities for testing code that uses locks.
 
 #[cfg(feature = "testing")]
 pub(crate) mod sim;
@@ -9,24 +9,24 @@ use crate::error::Locked;
 use crate::lease::RecordState;
 use crate::registry;
 
-/// Whether `key` is held in the installed locker.
+/// Returns `true` if `key` is held in the installed locker's store.
 ///
-/// It blocks until the store has answered, so it is for tests only.
+/// This blocks the current thread until the store responds, so use it only in tests.
 ///
 /// # Panics
 ///
-/// If no locker is installed or its store fails.
+/// Panics if no locker is installed or its store fails.
 #[must_use]
 pub fn is_held(key: &str) -> bool {
-    let locker = registry::needed(|| Locked::plain(key)).expect("a locker is installed");
+    let locker = registry::needed(|| Locked::plain(key)).expect("`is_held` requires an installed locker");
     // This needs a thread of its own, since the caller may be inside a runtime that must not block on itself.
     let record = thread::scope(|scope| {
         let asked = scope.spawn(|| {
             let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-            runtime.block_on(locker.inspect(key)).expect("the store answers")
+                tokio::runtime::Builder::new_current_thread().enable_time().build().expect("failed to build a runtime");
+            runtime.block_on(locker.inspect(key)).expect("failed to inspect the key")
         });
-        asked.join().expect("asking the store does not panic")
+        asked.join().expect("failed to query the store")
     });
     record.is_some_and(|record| matches!(record.state, RecordState::Held { .. } | RecordState::Shared { .. }))
 }

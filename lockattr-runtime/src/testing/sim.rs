@@ -26,7 +26,7 @@ use crate::store::contract::Store;
 use crate::store::contract::erased::erase;
 use crate::time::Moment;
 
-/// A machine (or process) of a simulation. Clones are the same machine.
+/// A simulated machine with its own clock, for deterministic tests. Clones refer to the same machine.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -61,11 +61,11 @@ struct State {
 }
 
 impl SimMachine {
-    /// A machine whose random numbers follow from `seed`. Its clock starts at one hour.
+    /// Creates a machine whose random number generator uses `seed`. Its clock starts at one hour.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let start = Moment::from_nanos(3_600_000_000_000);
@@ -81,13 +81,13 @@ impl SimMachine {
         }))
     }
 
-    /// This machine's clock.
+    /// Returns the current time on this machine's clock.
     #[must_use]
     pub fn now(&self) -> Moment {
         self.state().now()
     }
 
-    /// Lets the clock jump forward, as it does over a suspend.
+    /// Advances the clock instantly, as after a suspend.
     pub fn jump(&self, by: Duration) {
         {
             let mut state = self.state();
@@ -97,19 +97,19 @@ impl SimMachine {
         self.0.jumped.notify_waiters();
     }
 
-    /// Lets the clock run faster (or slower) by `ppm` parts per million from now on.
+    /// Sets the clock drift in parts per million. A negative value slows the clock down.
     pub fn drift(&self, ppm: i64) {
         let mut state = self.state();
         state.anchor = (Instant::now(), state.now());
         state.drift = ppm;
     }
 
-    /// Stops everything that runs on this machine until [`resume`](Self::resume). Its clock goes on.
+    /// Pauses all tasks on this machine until [`resume`](Self::resume). The clock keeps running.
     pub fn pause(&self) {
         self.state().paused = true;
     }
 
-    /// Lets everything on this machine go on.
+    /// Resumes all tasks on this machine.
     pub fn resume(&self) {
         let stopped = {
             let mut state = self.state();
@@ -119,12 +119,12 @@ impl SimMachine {
         stopped.into_iter().for_each(Waker::wake);
     }
 
-    /// Runs `work` on this machine: it stops while the machine is paused.
+    /// Runs `work` on this machine. It is not polled while the machine is paused.
     pub fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         OnMachine { machine: self.clone(), work: Box::pin(work) }
     }
 
-    /// The machine's next random number (splitmix64).
+    /// Returns the machine's next random number (splitmix64).
     #[must_use]
     pub fn chance(&self) -> u64 {
         random::next(&mut self.state().chance)
@@ -215,13 +215,13 @@ impl Environment for SimMachine {
     }
 
     fn may_block(&self) -> Result<(), &'static str> {
-        Err("a simulated locker has no thread to wait for; use its async methods")
+        Err("a simulated locker cannot block; use its async methods")
     }
 }
 
 impl Locker {
-    /// A locker on a simulated machine. Everything it does happens on the caller's runtime, which may be
-    /// paused (`tokio::time::pause`), and on that machine's clock. No thread is started.
+    /// Creates a locker on a simulated machine. It runs entirely on the caller's runtime, which may be
+    /// paused (`tokio::time::pause`), and uses that machine's clock. No thread is started.
     // The documentation of `lockattr` sees the condition of an item, and not that of its module.
     #[cfg(feature = "testing")]
     #[must_use]
@@ -231,7 +231,7 @@ impl Locker {
 }
 
 impl Quorum {
-    /// The same quorum on a simulated machine: it waits for its stores on the caller's runtime and that machine's
+    /// Moves the quorum to a simulated machine, so that its timeouts use the caller's runtime and that machine's
     /// clock.
     // The documentation of `lockattr` sees the condition of an item, and not that of its module.
     #[cfg(feature = "testing")]

@@ -87,7 +87,7 @@ async fn only_the_locks_own_store_pins_it_without_being_named() {
     for (locker, says) in [
         (Locker::new(MemoryStore::new()), "a memory store"),
         (Locker::new(quorum.open().unwrap()), "a quorum of stores"),
-        (Locker::new(wrapped), "is a wrapper"),
+        (Locker::new(wrapped), "uses a wrapper"),
     ] {
         let guard = lock(&locker, "k").await;
         is_elsewhere(guard.held().pin(&mut transaction).await, says);
@@ -213,13 +213,13 @@ async fn a_lock_of_another_store_is_not_pinned_and_stays() {
     for held_there in [true, false] {
         let there = if held_there { Some(lock(&others, "k").await) } else { None };
         let mut transaction = other_pool.begin().await.unwrap();
-        is_elsewhere(other.pin(&guard.held(), &mut transaction).await, "no record");
+        is_elsewhere(other.pin(&guard.held(), &mut transaction).await, "not visible");
         drop(transaction);
         drop(there);
     }
     let none = Options::new().table("pin_none").unwrap().from_pool(&pool);
     let mut transaction = pool.begin().await.unwrap();
-    is_elsewhere(none.pin(&guard.held(), &mut transaction).await, "no record");
+    is_elsewhere(none.pin(&guard.held(), &mut transaction).await, "not visible");
     transaction.rollback().await.unwrap();
     assert!(guard.is_held());
     guard.release().await.unwrap();

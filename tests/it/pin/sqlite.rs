@@ -190,7 +190,7 @@ async fn a_lock_of_another_store_is_not_pinned_and_stays() {
     let others = Locker::new(other.clone());
     for held_there in [true, false] {
         let there = if held_there { Some(lock(&others, "k").await) } else { None };
-        is_elsewhere(other.pin(&guard.held(), &mut place.begin().await).await, "no record");
+        is_elsewhere(other.pin(&guard.held(), &mut place.begin().await).await, "not visible");
         drop(there);
     }
     assert!(guard.is_held());

@@ -27,7 +27,7 @@ async fn each_broken_store_fails_its_check() {
         (Fault::GrantsTwice, "exclusion failed: a second connection acquired a held key"),
         (Fault::GrantsTwice, "race failed: 2 contenders"),
         (Fault::TokensGoBack, "tokens failed: token"),
-        (Fault::ForgetsReleases, "released key was refused"),
+        (Fault::ForgetsReleases, "released key could not be acquired"),
         (Fault::ForgetsRenewals, "renewal failed: a lease of"),
         (Fault::ForgetsRenewals, "ownership failed: the store confirmed a renewal"),
         (Fault::EndsEarly, "expiry failed: a lease of"),

@@ -9,10 +9,12 @@ use super::locker::Locker;
 use crate::error::Locked;
 use crate::options::{LockOptions, OnLost, Wait};
 
-/// A request for a lock. It does nothing until it is awaited with [`acquire`](Self::acquire),
+/// A builder for a lock request, created by [`Locker::lock`] or [`Locker::lock_many`].
+///
+/// Nothing is sent until you await a method such as [`acquire`](Self::acquire),
 /// [`try_acquire`](Self::try_acquire) or [`run`](Self::run).
 #[derive(Clone, Debug)]
-#[must_use = "a request does nothing until it is awaited with `acquire`, `try_acquire` or `run`"]
+#[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
 pub struct LockBuilder {
     locker: Locker,
     keys: Vec<Locked>,
@@ -22,16 +24,18 @@ pub struct LockBuilder {
 }
 
 impl Locker {
-    /// Starts a request for `key`, which is used unchanged: 1 byte to 64 KiB, without control characters.
-    #[must_use = "a request does nothing until it is awaited with `acquire`, `try_acquire` or `run`"]
+    /// Creates a request to lock `key`. The key is used verbatim, and must be 1 byte to 64 KiB without
+    /// control characters.
+    #[doc(alias = "mutex")]
+    #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
     #[track_caller]
     pub fn lock(&self, key: impl AsRef<str>) -> LockBuilder {
         LockBuilder::new(self.clone(), vec![Locked::plain(key.as_ref())])
     }
 
-    /// Starts one request for several keys: it takes all of them or none. There may be at most 64, in any
-    /// order, and duplicates count once.
-    #[must_use = "a request does nothing until it is awaited with `acquire`, `try_acquire` or `run`"]
+    /// Creates a request that acquires all of `keys` or none of them. It accepts up to 64 keys in any order,
+    /// and ignores duplicates.
+    #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
     #[track_caller]
     pub fn lock_many<K: AsRef<str>>(&self, keys: impl IntoIterator<Item = K>) -> LockBuilder {
         LockBuilder::new(self.clone(), keys.into_iter().map(|key| Locked::plain(key.as_ref())).collect())
@@ -44,9 +48,10 @@ impl LockBuilder {
         Self { locker, keys, options: LockOptions::default(), place: Location::caller() }
     }
 
-    /// Uses a set of options that is kept elsewhere, such as in the program's configuration. It replaces every
-    /// option of this request, also those that were set before and those that `options` leaves at their
-    /// defaults. What is set after it applies on top.
+    /// Replaces all options of this request, for example with values from your configuration.
+    ///
+    /// Options set earlier are overwritten, even where `options` has the default. Options set afterwards
+    /// apply on top.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -68,60 +73,68 @@ impl LockBuilder {
         self
     }
 
-    /// How long the store keeps the lock without a renewal: 100 ms to 24 h. 60 s by default.
+    /// Sets the lease duration (TTL), from 100 ms to 24 h. Defaults to 60 s.
     ///
-    /// After a crash, others get the lock only when this time has passed, so a shorter one is better. While
-    /// the lock is held, it is renewed each time a third of this has passed.
+    /// If the holder crashes, the lock is unavailable until the lease expires, so a shorter lease recovers
+    /// faster. While the lock is held, the lease is renewed every third of this duration.
+    #[doc(alias = "ttl", alias = "lease")]
     pub fn expires(mut self, expires: Duration) -> Self {
         self.options.expires = expires;
         self
     }
 
-    /// How long to wait while others hold it: a [`Duration`], or [`Wait::Forever`]. By default zero, which
-    /// means one attempt.
+    /// Sets how long to wait for a busy lock: a [`Duration`] or [`Wait::Forever`]. Defaults to zero, which
+    /// makes a single attempt.
+    #[doc(alias = "timeout")]
     pub fn wait(mut self, wait: impl Into<Wait>) -> Self {
         self.options.wait = wait.into();
         self
     }
 
-    /// Whether the lock is renewed while it is held. True by default. Without renewal it is lost
-    /// after nine tenths of `expires`, so that the body is gone when the next holder begins.
+    /// Sets whether the lease is renewed automatically. Defaults to `true`.
+    ///
+    /// Without renewal, the lock counts as lost after 90% of `expires`, so that the body stops before the
+    /// next holder starts.
+    #[doc(alias = "extend", alias = "heartbeat", alias = "watchdog")]
     pub fn renew(mut self, renew: bool) -> Self {
         self.options.renew = renew;
         self
     }
 
-    /// What [`run`](Self::run) does with its body when the lock is lost. [`OnLost::Cancel`] by default.
+    /// Sets what [`run`](Self::run) does with its body if the lock is lost. Defaults to [`OnLost::Cancel`].
     pub fn on_lost(mut self, on_lost: OnLost) -> Self {
         self.options.on_lost = on_lost;
         self
     }
 
-    /// Keeps the key taken until this long after the grant, even if the lock is released sooner. This does
-    /// not apply after a loss, and after a crash the key is free when the lease has run out. None by default,
-    /// at most 24 h.
+    /// Reserves the key for at least this long after it is acquired, even if it is released sooner. At most
+    /// 24 h; disabled by default.
+    ///
+    /// This does not apply to a lost lock. After a crash, the key is free when its lease expires.
+    #[doc(alias = "lockAtLeastFor")]
     pub fn min_hold(mut self, min_hold: Duration) -> Self {
         self.options.min_hold = Some(min_hold);
         self
     }
 
-    /// Gives the lock up after this long; it then counts as lost. None by default.
+    /// Limits how long the lock may be held, after which it counts as lost. Unlimited by default.
+    #[doc(alias = "lockAtMostFor")]
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.options.max_hold = Some(max_hold);
         self
     }
 
-    /// Grants the key at most once in each window of this length, by the store's wall clock, even if the work fails. A
-    /// second request in the same window waits for the next one, and fails at once if its `wait` ends before that. None by
-    /// default; 1 ms to 366 days.
+    /// Grants the key at most once per window of this length, from 1 ms to 366 days. Disabled by default.
     ///
-    /// Windows are counted from 1970 in UTC, so those of 24 hours begin at midnight UTC, unless
-    /// [`window_offset`](Self::window_offset) moves them. A holder that crashes has used up its window. This works for one
-    /// key only, and only in stores that support it: others return
-    /// [`LockError::Unsupported`](crate::LockError::Unsupported).
+    /// The window is used even if the work fails or the holder crashes. Another request in the same window
+    /// waits for the next one, or fails immediately if its `wait` is too short for that.
     ///
-    /// An acquisition that fails or is cancelled reopens its window in the background. If the process exits before the
-    /// store is reachable again, use [`Locker::reopen`](crate::Locker::reopen).
+    /// Windows follow the store's wall clock and are aligned to the Unix epoch, so a 24-hour window starts at
+    /// midnight UTC unless [`window_offset`](Self::window_offset) is set. This option requires a single key.
+    /// Stores without it return [`LockError::Unsupported`](crate::LockError::Unsupported).
+    ///
+    /// An acquisition that fails or is cancelled reopens its window in the background. If the process exits
+    /// before the store is reachable again, use [`Locker::reopen`](crate::Locker::reopen).
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -134,16 +147,18 @@ impl LockBuilder {
     /// assert!(yearly().await?.is_none());
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "cron")]
     pub fn once_per(mut self, window: Duration) -> Self {
         self.options.once_per = Some(window);
         self
     }
 
-    /// Begins the windows of [`once_per`](Self::once_per) so much later: less than a window, zero by default.
+    /// Shifts the [`once_per`](Self::once_per) windows later by `offset`, which must be less than one window.
+    /// Defaults to zero.
     ///
-    /// Set it where hosts start a job at the edge of a window. Their clocks differ, so that some come just before the edge
-    /// and some just after it: then the job runs twice, and another time not at all. For a job at midnight UTC 12 hours are
-    /// right, which put the edge at noon. All requests for the key should say the same.
+    /// Set this if a job is scheduled on a window boundary. With clock skew, hosts land on both sides of the
+    /// boundary, so the job may run twice and then be skipped. For a daily job at midnight UTC, 12 hours
+    /// moves the boundary to noon. All callers should use the same offset.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -163,8 +178,8 @@ impl LockBuilder {
         self
     }
 
-    /// Whether the key is shared with other readers, and only with those. False by default: one holder has
-    /// the key alone.
+    /// Sets whether to acquire the read side of a read-write lock. Defaults to `false`, an exclusive (write)
+    /// lock.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -177,28 +192,29 @@ impl LockBuilder {
     /// # Ok(()) }
     /// ```
     ///
-    /// Once a request waits to have the key alone, no more readers are let in, so that it does not wait for
-    /// ever. Readers that hold the key keep it. If that request is for several keys, this applies to the keys
-    /// up to the one it waits for, in byte order. If it gives up, readers may be kept out for up to 2.5
-    /// seconds more, but no longer than its [`wait`](Self::wait).
+    /// A waiting writer blocks new readers, so that it is not starved; current readers keep the lock. A
+    /// writer with multiple keys blocks readers on the keys up to the one it is waiting for, in byte order.
+    /// If it stops waiting, readers may be blocked for up to 2.5 seconds more, but not beyond its
+    /// [`wait`](Self::wait).
     ///
-    /// The record has an entry for each reader and is rewritten at every step, so this is for up to some
-    /// hundred readers at a time.
+    /// Every operation rewrites a record with one entry per reader, so this suits up to a few hundred
+    /// concurrent readers.
     ///
-    /// Stores that cannot share a key return [`LockError::Unsupported`](crate::LockError::Unsupported).
-    /// This cannot be combined with [`permits`](Self::permits) or [`once_per`](Self::once_per).
+    /// This option cannot be combined with [`permits`](Self::permits) or [`once_per`](Self::once_per). Stores
+    /// without shared locks return [`LockError::Unsupported`](crate::LockError::Unsupported).
+    #[doc(alias = "rwlock", alias = "shared")]
     pub fn read(mut self, read: bool) -> Self {
         self.options.read = read;
         self
     }
 
-    /// How many holders the key may have at once, for example because a service takes no more connections. By
-    /// default one holder has the key alone.
+    /// Makes the key a semaphore with up to `permits` concurrent holders. By default, the lock is exclusive.
     ///
-    /// Each holder has its own lease, so the place of a crashed holder is free when that lease has expired.
-    /// All requests for the key must say the same number. While the key is held, a request with another
-    /// number gets [`LockError::InvalidOptions`](crate::LockError::InvalidOptions) at once, and a
-    /// request without `permits` waits until nobody holds the key.
+    /// Each holder has its own lease, so a crashed holder's permit becomes available when that lease expires.
+    ///
+    /// All callers must use the same permit count. While the key is held, a request with a different count
+    /// fails immediately with [`LockError::InvalidOptions`](crate::LockError::InvalidOptions), and an
+    /// exclusive request waits until all permits are released.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -213,28 +229,29 @@ impl LockBuilder {
     /// # Ok(()) }
     /// ```
     ///
-    /// With [`min_hold`](Self::min_hold) it limits a rate: `permits(5)` and a minimum hold of one second
-    /// allow five calls a second. The limits of [`read`](Self::read) apply here as well.
+    /// Combine it with [`min_hold`](Self::min_hold) for rate limiting: five permits and a minimum hold of one
+    /// second allow five calls per second. The limits of [`read`](Self::read) also apply.
+    #[doc(alias = "semaphore", alias = "rate_limit")]
     pub fn permits(mut self, permits: u32) -> Self {
         self.options.permits = Some(permits);
         self
     }
 
-    /// Whether a body that already holds these keys enters the lock again, at once and with the same token.
-    /// False by default: the request then gets [`LockError::WouldDeadlock`](crate::LockError::WouldDeadlock).
+    /// Sets whether a body that already holds these keys may reenter the lock. Defaults to `false`, in which
+    /// case the request fails with [`LockError::WouldDeadlock`](crate::LockError::WouldDeadlock).
     ///
-    /// The store is not asked, and the inner lock uses the lease of the outer one, so of the inner options
-    /// only [`on_lost`](Self::on_lost) counts. If that lease is lost, both bodies are stopped. The lock is
-    /// given back when the last of its guards ends, whichever that is. A body that [reads](Self::read) the
-    /// keys and asks to have them alone is refused.
+    /// Reentry is immediate and does not contact the store. The inner lock shares the outer lock's lease and
+    /// token, so [`on_lost`](Self::on_lost) is the only inner option that applies, and a loss affects both
+    /// bodies. The lock is released with its last guard. A [read lock](Self::read) cannot be upgraded to an
+    /// exclusive one.
     ///
-    /// The holder is the body that [`run`](Self::run) or the attribute polls, and everything that it awaits.
-    /// Other code on its thread does not count, and neither does a task that the body spawns, unless that
-    /// runs in [`Held::scope`](crate::Held::scope).
+    /// The holder is the body passed to [`run`](Self::run) or annotated with the attribute, including
+    /// everything it awaits. Other code on the same thread is not, nor is a spawned task unless it runs in
+    /// [`Held::scope`](crate::Held::scope).
     ///
-    /// If the body holds only some of the keys, the others are taken anew. The request waits for them only if
-    /// they come after all keys that the body holds, in byte order, so that no two bodies wait for each
-    /// other. Otherwise it gets [`LockError::Busy`](crate::LockError::Busy) at once if one of them is taken.
+    /// If the body holds only some of the keys, the rest are acquired. To prevent deadlocks, the request
+    /// waits for them only if they sort after all held keys in byte order. Otherwise it fails immediately
+    /// with [`LockError::Busy`](crate::LockError::Busy) if one is unavailable.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -252,13 +269,14 @@ impl LockBuilder {
     /// assert!(same);
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "recursive")]
     pub fn reentrant(mut self, reentrant: bool) -> Self {
         self.options.reentrant = reentrant;
         self
     }
 
-    /// The holder's name in the store's record. By default the key as it was written, or the attribute's
-    /// template. Of a longer text the store gets the first 255 bytes.
+    /// Sets the label that describes this holder in the store, truncated to 255 bytes. Defaults to the key,
+    /// or the attribute's key template.
     pub fn label(mut self, label: impl Into<String>) -> Self {
         self.options.label = Some(label.into());
         self

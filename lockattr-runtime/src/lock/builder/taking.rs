@@ -11,37 +11,49 @@ use crate::lock::guard::Guard;
 use crate::lock::on_busy::unless_taken;
 
 impl LockBuilder {
-    /// Takes the lock. If the future is dropped before it is ready, nothing stays held.
+    /// Acquires the lock, waiting up to [`wait`](Self::wait), and returns a guard that releases it when
+    /// dropped.
     ///
     /// # Errors
     ///
-    /// [`LockError::Busy`] if others held the lock for the whole wait, and [`LockError::Store`] if the store
-    /// failed. [`LockError::InvalidKey`] and [`LockError::InvalidOptions`] come before the store is asked.
-    /// [`LockError`] lists the others.
+    /// - [`LockError::Busy`] if the lock is still held when the wait times out.
+    /// - [`LockError::Store`] if the store fails.
+    /// - [`LockError::InvalidKey`] or [`LockError::InvalidOptions`] if the request is invalid.
+    ///
+    /// See [`LockError`] for the less common cases.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future never leaks the lock: if the store has granted it, it is released in the
+    /// background. You do lose your position in the wait queue.
     pub async fn acquire(self) -> Result<Guard, LockError> {
         let Self { locker, keys, options, place } = self;
         locker.enter(keys, options, place).await
     }
 
-    /// Takes the lock if it is free: one attempt, whatever `wait` says. `None` if others hold it.
+    /// Attempts to acquire the lock once, ignoring `wait`. Returns `None` if it is busy.
     ///
-    /// It is `None` as well where the body around the call holds the lock, unless the request is
-    /// [`reentrant`](Self::reentrant). The call can then never get it there, so the log has a warning, once for each
-    /// place.
+    /// This also returns `None` if the enclosing body holds the lock and the request is not
+    /// [`reentrant`](Self::reentrant). Such a call can never succeed, so a warning is logged once per call
+    /// site.
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Self::acquire), except those for which [`LockError::is_busy`] is true.
+    /// Same as [`acquire`](Self::acquire), except for [busy errors](LockError::is_busy).
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`acquire`](Self::acquire).
+    #[doc(alias = "try_lock")]
     pub async fn try_acquire(self) -> Result<Option<Guard>, LockError> {
         unless_taken(self.wait(Duration::ZERO).acquire().await)
     }
 
-    /// Takes the lock and runs `body` under it. The lock is given back when the body ends or panics, or when
-    /// this future is dropped. If the lock is lost, the body is dropped at its next await point, unless
-    /// [`on_lost`](Self::on_lost) says otherwise.
+    /// Acquires the lock, runs `body`, and releases the lock when `body` returns or panics.
     ///
-    /// Inside the body, another request for the same key gets [`LockError::WouldDeadlock`] at once, unless
-    /// that request is [`reentrant`](Self::reentrant).
+    /// If the lock is lost, `body` is cancelled at its next await point; see [`on_lost`](Self::on_lost). A
+    /// nested request for the same key fails immediately with [`LockError::WouldDeadlock`] unless it is
+    /// [`reentrant`](Self::reentrant).
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -55,8 +67,14 @@ impl LockBuilder {
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Self::acquire), and [`LockError::Lost`] if the body was stopped. The result of
-    /// the body itself is in the `Ok`. A failed release is logged and does not change the result.
+    /// Same as [`acquire`](Self::acquire), plus [`LockError::Lost`] if a loss cancelled the body. The body's
+    /// own result is returned inside `Ok`. A failed release is logged and does not affect the result.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `body` first, then releases the lock in the background. Partial work is not
+    /// undone, so this method is only as cancel safe as `body`.
+    #[doc(alias = "with_lock")]
     pub async fn run<T>(self, body: impl AsyncFnOnce(Held) -> T) -> Result<T, LockError> {
         let mut guard = self.acquire().await?;
         let done = {
@@ -68,8 +86,8 @@ impl LockBuilder {
         done
     }
 
-    /// Runs `body` under the lock if that is free: one attempt, whatever `wait` says. `None` if others hold it,
-    /// and `body` is then dropped unused. Otherwise this is [`run`](Self::run).
+    /// Like [`run`](Self::run), but makes a single attempt, ignoring `wait`. Returns `None` without calling
+    /// `body` if the lock is busy.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -87,7 +105,11 @@ impl LockBuilder {
     ///
     /// # Errors
     ///
-    /// Those of [`run`](Self::run), except those for which [`LockError::is_busy`] is true.
+    /// Same as [`run`](Self::run), except for [busy errors](LockError::is_busy).
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`run`](Self::run).
     pub async fn try_run<T>(self, body: impl AsyncFnOnce(Held) -> T) -> Result<Option<T>, LockError> {
         unless_taken(self.wait(Duration::ZERO).run(body).await)
     }

@@ -9,7 +9,7 @@ use crate::rt::future::Boxed;
 pub(super) type Run = for<'a> fn(&'a Probe<'a>) -> Boxed<'a, Result<(), Stop>>;
 
 pub(super) const ALL: [(&str, &str, Run); 6] = [
-    ("exclusion", "a held key is refused", |probe| Box::pin(exclusion(probe))),
+    ("exclusion", "a held key cannot be acquired", |probe| Box::pin(exclusion(probe))),
     ("race", "a race has one winner", |probe| Box::pin(race(probe))),
     ("ownership", "a wrong owner can neither renew nor release", |probe| Box::pin(ownership(probe))),
     ("renewal", "a renewal extends the lease", |probe| Box::pin(renewal(probe))),
@@ -107,7 +107,7 @@ async fn acquire_free(probe: &Probe<'_>, side: usize, ttl: Duration) -> Result<G
         Some(grant) => Ok(grant),
         // A slow node of a quorum may still count an earlier attempt.
         None if probe.allows_ties() => Err(Stop::Inconclusive),
-        None => Err(Stop::violation("a new or released key was refused")),
+        None => Err(Stop::violation("a new or released key could not be acquired")),
     }
 }
 

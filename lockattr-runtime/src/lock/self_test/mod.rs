@@ -48,7 +48,7 @@ pub struct Check {
     pub name: &'static str,
     /// What the check verifies.
     pub description: &'static str,
-    /// What it found.
+    /// The result of the check.
     pub outcome: CheckOutcome,
 }
 
@@ -77,7 +77,7 @@ impl Locker {
     /// Tests that locks work on this store, with `other` acting as a second process. `lockattr doctor` runs the same
     /// test.
     ///
-    /// It checks that a held key is refused, a race has one winner, a wrong owner can neither renew nor release, a
+    /// It checks that a held key is exclusive, a race has one winner, a wrong owner can neither renew nor release, a
     /// renewal extends the lease, an abandoned lease expires and not early, and fencing tokens increase. It does not
     /// cover crashes or failover; [`audit`](Self::audit) checks the settings for those.
     ///

@@ -75,9 +75,9 @@ async fn spans_and_events_carry_the_template_and_never_the_key_or_the_owner() {
         "message=lock not acquired template=\"user:{email}\" store=\"memory\" waited=0ns outcome=\"busy\"",
         "outcome=\"timeout\"",
         "message=acquisition cancelled",
-        "event DEBUG in [] message=renewal failed, trying again template=\"user:{email}\"",
-        "event ERROR in [] message=lock lost: the store fails template=\"user:{email}\" cause=its lease expired",
-        "event DEBUG in [lock.release] message=release failed, trying again",
+        "event DEBUG in [] message=renewal failed, retrying template=\"user:{email}\"",
+        "event ERROR in [] message=lock lost: the store is unavailable template=\"user:{email}\" cause=its lease expired",
+        "event DEBUG in [lock.release] message=release failed, retrying",
         "event INFO in [lock.hold] message=the body's own",
         "event DEBUG in [lock.release] message=lock released",
     ] {
@@ -108,7 +108,7 @@ async fn an_outage_of_the_store_is_told_in_two_lines_and_each_lost_lock_in_one()
         text.lines().filter(|line| line.contains("event WARN") || line.contains("event ERROR")).collect();
     assert_eq!(loud.len(), 5, "{loud:#?}");
     assert!(loud[0].contains("the store fails; requests are tried again"), "{}", loud[0]);
-    assert!(loud[1..4].iter().all(|line| line.contains("lock lost: the store fails")), "{loud:#?}");
+    assert!(loud[1..4].iter().all(|line| line.contains("lock lost: the store is unavailable")), "{loud:#?}");
     assert!(loud[4].contains("the store works again") && loud[4].contains("lost=3"), "{}", loud[4]);
 }
 
@@ -123,7 +123,7 @@ async fn a_store_that_is_silent_fails_however_short_the_lease_is() {
         let guard = locker.lock("k").expires(seconds * SECOND).acquire().await.expect("it is free");
         guard.lost().await;
         assert!(
-            log.text().contains("event ERROR in [] message=lock lost: the store fails"),
+            log.text().contains("event ERROR in [] message=lock lost: the store is unavailable"),
             "{}",
             log.text()
         );
@@ -162,12 +162,12 @@ async fn a_machine_that_stood_still_is_the_reason_for_the_loss() {
     let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
     machine.jump(60 * SECOND);
     assert!(!guard.is_held());
-    assert!(log.text().contains("this process, or its machine, stood still"), "{}", log.text());
+    assert!(log.text().contains("the process or machine was paused"), "{}", log.text());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_the_store_no_longer_has_is_explained() {
-    for (is_forced, why) in [(false, "the store has no record of it"), (true, "somebody ended it by hand")] {
+    for (is_forced, why) in [(false, "the store has no record of it"), (true, "it was force-released")] {
         let log = Log::default();
         let _default = tracing::subscriber::set_default(log.clone());
         let (locker, store) = faulty();
@@ -204,7 +204,7 @@ async fn a_loss_before_the_end_of_a_job_that_has_its_result_is_no_error() {
     forced.await.expect("the job's own result").expect("it was held");
     let text = log.text();
     assert!(!text.contains("event ERROR"), "{text}");
-    assert_eq!(text.matches("its job had ended").count(), 2, "{text}");
+    assert_eq!(text.matches("its job had already finished").count(), 2, "{text}");
     assert!(text.contains("lost_for=5"), "{text}");
 }
 
@@ -218,7 +218,7 @@ async fn a_loss_that_only_the_release_shows_is_told_for_dropped_guards_too() {
     drop(guard);
     tokio::time::sleep(SECOND).await;
     let text = log.text();
-    assert_eq!(text.matches("its job had ended").count(), 1, "{text}");
+    assert_eq!(text.matches("its job had already finished").count(), 1, "{text}");
     assert!(!text.contains("lock released"), "{text}");
 }
 
@@ -312,7 +312,7 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
     let waiting = locker.enter(user(), waits, here());
     tokio::time::timeout(90 * SECOND, waiting).await.expect_err("it is held");
     store.release(&last, None).await.expect("it is held");
-    let told = log.text().matches("still waiting for a lock that is taken").count();
+    let told = log.text().matches("still waiting for a held lock").count();
     assert_eq!(told, 1, "{}", log.text());
 }
 

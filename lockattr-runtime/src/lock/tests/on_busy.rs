@@ -39,7 +39,7 @@ async fn a_call_that_its_own_body_keeps_out_is_told_about_once_for_each_place() 
     let text = log.text();
     let told: Vec<_> = text.lines().filter(|line| line.contains("event WARN")).collect();
     assert_eq!(told.len(), 2, "{text}");
-    assert!(told.iter().all(|line| line.contains("the body around it")), "{told:?}");
+    assert!(told.iter().all(|line| line.contains("skipped because the caller already holds")), "{told:?}");
 }
 
 #[tokio::test(start_paused = true)]

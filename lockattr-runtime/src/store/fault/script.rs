@@ -7,17 +7,17 @@ use std::time::Duration;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Feature;
 
-/// A kind of request to a store, as [`Faults`] name it.
+/// A store operation that [`Faults`] can target.
+#[doc(alias = "Operation")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Verb {
-    /// `acquire`, `join` and `acquire_many`. For several keys it is one request if the store takes them in
-    /// one step, otherwise one for each key.
+    /// `acquire`, `join` and `acquire_many`. Multiple keys count as one request if the store acquires them
+    /// atomically, and as one per key otherwise.
     Acquire,
     /// `renew`.
     Renew,
-    /// `release` and `release_many`. For several keys it is one request if the store takes them in one step,
-    /// otherwise one for each key.
+    /// `release` and `release_many`. Multiple keys are counted as for [`Acquire`](Self::Acquire).
     Release,
     /// `inspect`.
     Inspect,
@@ -33,27 +33,27 @@ pub enum Verb {
     Reopen,
 }
 
-/// One way in which a request goes wrong.
+/// A failure to inject into a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// The request reaches the store only after this delay, even if its caller has gone away.
+    /// The request reaches the store after this delay, even if the caller has been cancelled.
     LateRequest(Duration),
-    /// The store acts at once, but its answer comes after this delay.
+    /// The request is applied immediately, but the response is delayed.
     LateAnswer(Duration),
-    /// The store acts and answers as usual, and acts a second time after this delay.
+    /// The request completes normally, and a duplicate is applied after this delay.
     Repeat(Duration),
-    /// The store acts, but its answer is lost: the caller gets an unknown outcome.
+    /// The request is applied, but the response is lost. The caller gets an unknown outcome.
     LoseAnswer,
     /// The request never reaches the store, and the caller gets an unknown outcome.
     LoseRequest,
-    /// The store refuses the request, and does nothing.
+    /// The request is rejected and has no effect.
     Refuse,
-    /// The request never reaches the store, and the caller never gets an answer.
+    /// The request never reaches the store, and the call never completes.
     Hang,
 }
 
-/// The script of a [`FaultStore`](super::FaultStore). Clones share it.
+/// The fault configuration of a [`FaultStore`](super::FaultStore), shared between clones.
 #[derive(Clone, Debug, Default)]
 pub struct Faults(Arc<Mutex<Script>>);
 
@@ -68,33 +68,35 @@ struct Script {
 }
 
 impl Faults {
-    /// The next request of this verb that has no fault yet gets this one.
+    /// Queues `fault` for one `verb` request, after any faults already queued.
     pub fn once(&self, verb: Verb, fault: Fault) {
         self.times(verb, 1, fault);
     }
 
-    /// The next `count` requests of this verb that have no fault yet get this one.
+    /// Queues `fault` for `count` `verb` requests, after any faults already queued.
     pub fn times(&self, verb: Verb, count: usize, fault: Fault) {
         self.script().next.entry(verb).or_default().extend(std::iter::repeat_n(fault, count));
     }
 
-    /// Every request of this verb gets this fault, after those of [`once`](Self::once) and
-    /// [`times`](Self::times), until [`heal`](Self::heal).
+    /// Injects `fault` into every `verb` request until [`heal`](Self::heal). Faults queued with
+    /// [`once`](Self::once) and [`times`](Self::times) come first.
     pub fn always(&self, verb: Verb, fault: Fault) {
         self.script().always.insert(verb, fault);
     }
 
-    /// Every request is lost, whatever else the script says, until [`heal`](Self::heal).
+    /// Simulates a network partition: every request is lost until [`heal`](Self::heal). Overrides all other
+    /// faults.
+    #[doc(alias = "partition")]
     pub fn cut(&self) {
         self.cut_with(Fault::LoseRequest);
     }
 
-    /// Every request gets this fault, whatever else the script says, until [`heal`](Self::heal).
+    /// Injects `fault` into every request until [`heal`](Self::heal). Overrides all other faults.
     pub fn cut_with(&self, fault: Fault) {
         self.script().cut = Some(fault);
     }
 
-    /// Forgets every fault. Requests that already hang or are late stay so.
+    /// Clears all faults. Requests that are already hanging or delayed are unaffected.
     pub fn heal(&self) {
         let mut script = self.script();
         script.cut = None;
@@ -107,7 +109,7 @@ impl Faults {
         self.script().hidden.insert(feature);
     }
 
-    /// How many requests of this verb have been made.
+    /// Returns the number of `verb` requests made so far.
     #[must_use]
     pub fn calls(&self, verb: Verb) -> usize {
         self.script().calls.get(&verb).copied().unwrap_or_default()

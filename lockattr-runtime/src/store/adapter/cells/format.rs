@@ -70,17 +70,16 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
         (Some(NAME), Some(NUMBER)) => {}
         (Some(NAME), Some(number)) if number.parse::<u32>().is_ok() => {
             return Err(StoreError::refused(format!(
-                "the key's record has format {number}, which a later version of lockattr has written; this version reads \
-                 format {NUMBER}"
+                "the key's record has format {number}, but this version reads format {NUMBER}; upgrade lockattr"
             )));
         }
         _ => {
             return Err(StoreError::refused(
-                "the store has something under this key that lockattr did not write",
+                "the key contains data that lockattr did not write; use a different key or prefix",
             ));
         }
     }
-    words_of(text).ok_or_else(|| StoreError::refused("the key's record is damaged"))
+    words_of(text).ok_or_else(|| StoreError::refused("the key's record is corrupt; delete it once no process holds the lock"))
 }
 
 fn words_of(text: &str) -> Option<Written> {

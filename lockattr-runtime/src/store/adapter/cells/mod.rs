@@ -20,31 +20,37 @@ pub use self::store::CellStore;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, TtlRange, Watch};
 
-/// A place that keeps bytes under keys. [`CellStore`] makes a [`Store`](crate::store::Store) of it, with all kinds of locks
-/// except a queue of waiters and several keys in one step.
+/// A key-value store with compare-and-swap, which [`CellStore`] turns into a [`Store`](crate::store::Store).
 ///
-/// The guide has a whole store of this kind. A store that can do more, or has to do it faster, implements
-/// [`Store`](crate::store::Store) itself.
+/// This is the simplest way to write a custom store, and the guide has a complete example. It supports every
+/// lock type. For a server-side wait queue, atomic multi-key acquisition or fewer round trips, implement
+/// [`Store`](crate::store::Store) directly.
 ///
-/// A future may be dropped at any await, and what it has sent may still arrive. It runs on the caller's runtime, renewals on
-/// another one, and must not block its thread. So open a client whose connection needs its runtime on a thread of its own:
-/// renewals have to get answers while the application's runtime is blocked.
+/// Methods must not block. They run on the caller's runtime, except for renewals, which run on a background
+/// runtime and must succeed while the application's is blocked. If your client's connection is tied to a
+/// runtime, open it on a dedicated thread.
+///
+/// # Cancel safety
+///
+/// Any returned future may be dropped at any await point. A request that it has already sent may still take
+/// effect.
+#[doc(alias = "cas", alias = "compare_and_swap")]
 pub trait Cells: Send + Sync + 'static {
-    /// By what the store knows that a key has not been written since it was read: a revision, or the bytes themselves.
-    /// A key that has no bytes has a version, too.
+    /// A value that detects writes since a read, such as a revision number or the bytes themselves. A missing
+    /// key also has a version.
     type Version: Clone + Send + Sync + 'static;
 
-    /// The store's name in errors, spans and metrics: one lower-case word.
+    /// Returns the store's name for errors, spans and metrics, as one lowercase word.
     fn name(&self) -> &'static str;
 
-    /// Reads a key. The answer must not be older than any write that has ended before the call.
+    /// Reads a key. The result must reflect every write that completed before the call.
     fn read(&self, key: &str) -> impl Future<Output = Result<Cell<Self::Version>, StoreError>> + Send;
 
-    /// In one step: if the key still has the version that was `seen`, puts the bytes of `change` there. Returns their
-    /// version, and `None` if the key has been written since.
+    /// Atomically applies `change` if the key still has the version `seen`. Returns the new version, or
+    /// `None` on a conflict.
     ///
-    /// It must not repeat a request whose answer was lost. That is an [unknown](StoreError::unknown) end, and the key is
-    /// read again.
+    /// Do not retry after a lost response. Return [`StoreError::unknown`], and the caller reads the key
+    /// again.
     fn replace(
         &self,
         key: &str,
@@ -52,8 +58,8 @@ pub trait Cells: Send + Sync + 'static {
         change: Change<'_>,
     ) -> impl Future<Output = Result<Option<Self::Version>, StoreError>> + Send;
 
-    /// Returns the keys that begin with `prefix` and have bytes, in byte order, starting after the key `after`. There
-    /// are at most `limit`, and none only at the end of the list.
+    /// Returns up to `limit` keys that start with `prefix` and have a value, in byte order, starting after
+    /// the key `after`. An empty result means that there are no more keys.
     #[allow(clippy::type_complexity, reason = "a name for the list of keys would hide what it is")]
     fn scan(
         &self,
@@ -62,28 +68,29 @@ pub trait Cells: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<(String, Cell<Self::Version>)>, StoreError>> + Send;
 
-    /// Reads the server's configuration, and says what it guarantees.
+    /// Checks the server's configuration and returns the guarantee that it provides.
     fn audit(&self) -> impl Future<Output = Result<Audit, StoreError>> + Send;
 
-    /// Returns a stream that sends [`Wake::Freed`](crate::store::Wake::Freed) with a key after each change that
-    /// [frees](Change::frees) it, and when its mark has gone; `None`, the default, if the store has no such stream.
-    /// Waiters then ask again instead, as they do when it ends: it is not opened again.
+    /// Returns a stream that yields [`Wake::Freed`](crate::store::Wake::Freed) when a change
+    /// [frees](Change::frees) a key or its liveness marker disappears. Returns `None` by default.
+    ///
+    /// Without a stream, waiters poll. A stream that ends is not reopened.
     fn watch(&self) -> Option<Watch> {
         None
     }
 
-    /// As in [`Store::default_prefix`](crate::store::Store::default_prefix).
+    /// See [`Store::default_prefix`](crate::store::Store::default_prefix).
     fn default_prefix(&self) -> &'static str {
         ""
     }
 
-    /// As in [`Store::ttl_range`](crate::store::Store::ttl_range).
+    /// See [`Store::ttl_range`](crate::store::Store::ttl_range).
     fn ttl_range(&self) -> TtlRange {
         TtlRange::default()
     }
 }
 
-/// What a store has under a key.
+/// The value and version of a key, returned by [`Cells::read`].
 #[derive(Clone)]
 pub struct Cell<V> {
     bytes: Vec<u8>,
@@ -93,31 +100,31 @@ pub struct Cell<V> {
 }
 
 impl<V> Cell<V> {
-    /// The bytes of a key, none if it has none, and their version.
+    /// Creates a cell. Pass empty `bytes` for a missing key.
     #[must_use]
     pub fn new(bytes: impl Into<Vec<u8>>, version: V) -> Self {
         Self { bytes: bytes.into(), version, age: None, is_marked: None }
     }
 
-    /// How long ago the bytes were written, for a store that has a clock: one that every write and every read of the
-    /// key uses. Rather too short than too long.
+    /// Sets the time since the value was written. All reads and writes of the key must measure it on the same
+    /// clock. If in doubt, round down.
     ///
-    /// Without it each process measures for how long it has seen the same bytes. A process that has not seen them before
-    /// then waits for a whole `expires` until the key of a crashed holder is free.
+    /// Without an age, each process measures how long it has seen the value unchanged, so a new process waits
+    /// a full `expires` before taking over from a crashed holder.
     #[must_use]
     pub fn aged(self, age: Duration) -> Self {
         Self { age: Some(age), ..self }
     }
 
-    /// Whether the [mark](Change::mark) is there, for a store that keeps marks. It must be read in one step with the
-    /// bytes. Once the mark has gone, the key is free.
+    /// Sets whether the [liveness marker](Change::mark) exists. It must be read atomically with the value.
+    /// The key is free once its marker is gone.
     #[must_use]
     pub fn marked(self, is_there: bool) -> Self {
         Self { is_marked: Some(is_there), ..self }
     }
 }
 
-/// What a store is to put under a key.
+/// A write to apply in [`Cells::replace`].
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     bytes: &'a [u8],
@@ -126,26 +133,31 @@ pub struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// The new bytes. They stay until another change replaces them: with a time to live, or where the server evicts, a key
-    /// that is held would be granted again. None: the key is not needed any more and may be removed.
+    /// Returns the new value. If it is empty, the key may be deleted.
+    ///
+    /// The value must persist until it is replaced. A TTL or eviction would allow a held lock to be granted
+    /// again.
     #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// For at least how long the server is to keep a mark beside the bytes, counted from this change, unless a later
-    /// change says otherwise; `None` for no mark. It has to stay even if this process ends: where others share the key,
-    /// it stands for their leases, too.
+    /// Returns the minimum lifetime of the key's liveness marker, measured from this change, or `None` for no
+    /// marker. A later change overrides it.
     ///
-    /// A store whose server removes something by itself, when a lease or a session has ended, keeps the mark there, and
-    /// [says](Cell::marked) whether it is still there. Then a crashed holder's key is free for a process, too, that has
-    /// not seen it before. Other stores need no marks.
+    /// Markers are optional. If the server can expire entries through leases or sessions, store the marker
+    /// that way and report it with [`Cell::marked`]. Even a new process then sees immediately that a crashed
+    /// holder's lease has expired.
+    ///
+    /// The marker must last this long even if this process exits, because it also covers the other holders of
+    /// a shared key.
     #[must_use]
     pub const fn mark(&self) -> Option<Duration> {
         self.mark
     }
 
-    /// Whether waiters may have the key after this, and a [watch](Cells::watch) has to tell them.
+    /// Returns `true` if this change may make the key available, in which case a [watch](Cells::watch) must
+    /// notify waiters.
     #[must_use]
     pub const fn frees(&self) -> bool {
         self.frees

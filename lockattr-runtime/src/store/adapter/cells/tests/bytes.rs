@@ -50,9 +50,9 @@ fn the_first_format_stays_as_it_is() {
 fn other_bytes_are_refused() {
     let first = String::from_utf8(write(&written())).unwrap();
     for (bytes, word) in [
-        (first.replacen(" 1 ", " 2 ", 1).into_bytes(), "has format 2, which a later version"),
-        (first.replacen(" 10 ", " ten ", 1).into_bytes(), "damaged"),
-        (first.lines().next().unwrap().as_bytes().to_vec(), "damaged"),
+        (first.replacen(" 1 ", " 2 ", 1).into_bytes(), "has format 2, but this version reads format 1"),
+        (first.replacen(" 10 ", " ten ", 1).into_bytes(), "corrupt"),
+        (first.lines().next().unwrap().as_bytes().to_vec(), "corrupt"),
         (b"lockattr".to_vec(), "did not write"),
         (b"{}".to_vec(), "did not write"),
         (vec![0xFF, 0], "did not write"),
