@@ -15,6 +15,7 @@ pub use lockattr_runtime::{
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("distributed_lock.md")]
+#[doc(alias = "mutex", alias = "rwlock", alias = "semaphore", alias = "synchronized")]
 pub use lockattr_macros::distributed_lock;
 pub use lockattr_runtime::Moment;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]

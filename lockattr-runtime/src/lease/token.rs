@@ -90,9 +90,7 @@ impl FromStr for FencingToken {
 
 /// The error returned when parsing a [`FencingToken`] fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid fencing token: expected an unsigned decimal integer"
-)]
+#[error("invalid fencing token: expected an unsigned decimal integer")]
 pub struct InvalidToken(());
 
 #[cfg(test)]

@@ -135,7 +135,8 @@ impl Blocking {
             let _ = done.send(work.await);
         }));
         answer.recv().map_err(|_| LockError::Setup {
-            reason: "cannot wait for the lock because the keeper thread has exited; restart the process".to_owned(),
+            reason: "cannot wait for the lock because the keeper thread has exited; restart the process"
+                .to_owned(),
         })
     }
 }

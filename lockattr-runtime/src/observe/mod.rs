@@ -225,7 +225,11 @@ pub(crate) fn forced(
 /// A body under a lock was not polled for as long as `idle`. The keeper renews its lock all the same.
 pub(crate) fn body_not_polled(locked: &Locked, idle: Duration) {
     let template = locked.template();
-    warn!(template, ?idle, "the body holding this lock is not being polled; set `max_hold` to limit the hold time");
+    warn!(
+        template,
+        ?idle,
+        "the body holding this lock is not being polled; set `max_hold` to limit the hold time"
+    );
 }
 
 /// A lock was given back after `held_for`.
@@ -248,10 +252,7 @@ pub(crate) fn passed_on(locked: &Locked, store: &'static str, held_for: Duration
 
 /// A lock was passed on to a waiter that is not polled, and is given back.
 pub(crate) fn not_taken_up(locked: &Locked, store: &'static str) {
-    warn!(
-        template = locked.template(),
-        store, "the next waiter is not being polled, releasing the lock"
-    );
+    warn!(template = locked.template(), store, "the next waiter is not being polled, releasing the lock");
 }
 
 /// A release failed and goes on in the background, until the lease is over by itself.

@@ -38,7 +38,9 @@ fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_alone: bool) 
         return Some("the store has no record of it; the store lost data, or the key was deleted");
     };
     if record.token < last {
-        return Some("the store's record is older than the lock, so the store lost data, possibly in a failover");
+        return Some(
+            "the store's record is older than the lock, so the store lost data, possibly in a failover",
+        );
     }
     if mode != Mode::Exclusive {
         // Others take the key without ending this lease.
@@ -48,7 +50,9 @@ fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_alone: bool) 
         // Of several leases, the others have been given back meanwhile.
         0 => is_alone
             .then_some("its lease expired early in the store; check both machines for clock drift or jumps"),
-        1 if record.state == RecordState::Free => Some("it was force-released, for example with `lockattr break`"),
+        1 if record.state == RecordState::Free => {
+            Some("it was force-released, for example with `lockattr break`")
+        }
         _ => Some(
             "the key has been acquired again since: the lock was force-released, the store lost data, or \
              the lease expired early in the store",

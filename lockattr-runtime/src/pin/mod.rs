@@ -53,8 +53,7 @@ fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
     for hold in held.holds() {
         let kept_in = hold.store.name();
         let reason = if kept_in == "quorum" {
-            "a transaction cannot pin a lock in a quorum of stores; use fencing tokens instead"
-                .to_owned()
+            "a transaction cannot pin a lock in a quorum of stores; use fencing tokens instead".to_owned()
         } else if kept_in != store {
             format!(
                 "the lock is in a {kept_in} store, so a {store} transaction cannot pin it; use fencing tokens instead"

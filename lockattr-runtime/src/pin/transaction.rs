@@ -79,8 +79,7 @@ pub(super) async fn pin<S: Pins>(
         return super::pin(own, held, transaction).await;
     }
     super::begin(store, held)?;
-    let reason = format!(
-        "the locker uses a wrapper around a {store} store; call `pin` on the {store} store itself"
-    );
+    let reason =
+        format!("the locker uses a wrapper around a {store} store; call `pin` on the {store} store itself");
     Err(LockError::NotPinned { locked: held.locked().clone(), reason })
 }

@@ -22,8 +22,10 @@ pub fn is_held(key: &str) -> bool {
     // This needs a thread of its own, since the caller may be inside a runtime that must not block on itself.
     let record = thread::scope(|scope| {
         let asked = scope.spawn(|| {
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_time().build().expect("failed to build a runtime");
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build()
+                .expect("failed to build a runtime");
             runtime.block_on(locker.inspect(key)).expect("failed to inspect the key")
         });
         asked.join().expect("failed to query the store")

@@ -103,7 +103,7 @@ impl Answers {
             None => {
                 let since = *self.unanswered.insert(unanswered.unwrap_or(sent));
                 let silence = tenths(shared.env.now().since(since));
-                self.failure = Some(Arc::new(StoreError::unknown(format!("no answer within {silence:?}"))));
+                self.failure = Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
                 Answer::Failed { undone: one_by_one || in_parts }
             }
         };

@@ -84,10 +84,10 @@ impl Acquisition<'_> {
             }
             Reason::Store => {
                 let failure = self.answers.failure.take();
-                failure.unwrap_or_else(|| Arc::new(StoreError::unknown("no answer in time")))
+                failure.unwrap_or_else(|| Arc::new(StoreError::unknown("timed out waiting for a response")))
             }
             Reason::TooLate => Arc::new(StoreError::unknown(
-                "its answers came too late: by then the lease had run out, or nearly; use a longer `expires`",
+                "the store responded too late, when the lease had expired or was about to; use a longer `expires`",
             )),
         };
         let is_in_doubt = source.is_unknown()

@@ -51,7 +51,7 @@ impl<'a> Request<'a> {
         let Some(first) = names.first().cloned() else {
             return Err(LockError::InvalidKey {
                 locked: Locked::plain(""),
-                reason: "is missing: the list is empty",
+                reason: "list is empty; lock at least one key, or skip the call",
             });
         };
         for name in &names {
@@ -131,7 +131,7 @@ impl<'a> Request<'a> {
         };
         let who = holder.map_or_else(|| "another holder".to_owned(), |holder| holder.to_string());
         let reason = format!(
-            "this request says {}, but {who} has the key with {}; all who share a key must say the same",
+            "this request uses {}, but {who} holds the key with {}; use the same mode and permit count for all callers",
             words(self.mode),
             words(mode)
         );
@@ -180,12 +180,12 @@ fn ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration
         }
         if !options.renew && min_hold > ttl && !locker.shared.store.supports(Feature::Keep) {
             return Err(invalid(
-                "`min_hold` is longer than `expires`, which this store cannot do without renewal".into(),
+                "`min_hold` is longer than `expires`, which requires renewal on this store; enable `renew` or increase `expires`".into(),
             ));
         }
     }
     if options.max_hold.is_some_and(|most| most.is_zero()) {
-        return Err(invalid("`max_hold` is zero, but must be more".to_owned()));
+        return Err(invalid("`max_hold` must be greater than zero".to_owned()));
     }
     if let (Some(least), Some(most)) = (options.min_hold, options.max_hold)
         && least > most
@@ -209,11 +209,11 @@ pub(crate) fn mode(locker: &Locker, name: &Locked, options: &LockOptions) -> Res
             (Mode::Permits(most), Feature::Permits, "`permits`")
         }
         (true, Some(_)) => {
-            return Err(invalid("readers and `permits` are two ways to share a key; choose one of them"));
+            return Err(invalid("`read` and `permits` cannot be combined; choose one"));
         }
     };
     if options.once_per.is_some() {
-        return Err(invalid("`once_per` is for a key that one holder has alone, but this one is shared"));
+        return Err(invalid("`once_per` requires an exclusive lock; remove `read` or `permits`"));
     }
     let store = &locker.shared.store;
     if !store.supports(needs) {
@@ -229,14 +229,14 @@ fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usi
         if offset.is_zero() {
             return Ok(());
         }
-        return Err(invalid("`window_offset` moves the windows of `once_per`, which is missing".to_owned()));
+        return Err(invalid("`window_offset` requires `once_per`; set both or neither".to_owned()));
     };
     if window < SHORTEST_WINDOW || window > LONGEST_WINDOW {
         return Err(invalid(format!("`once_per` is {window:?}, but must be 1 ms to 366 days")));
     }
     if keys > 1 {
         // A crash between two keys would use the window of only one of them.
-        return Err(invalid(format!("`once_per` is for one key, but {keys} were given")));
+        return Err(invalid(format!("`once_per` requires a single key, but {keys} were given")));
     }
     if offset >= window {
         return Err(invalid(format!(

@@ -107,9 +107,9 @@ async fn an_outage_of_the_store_is_told_in_two_lines_and_each_lost_lock_in_one()
     let loud: Vec<_> =
         text.lines().filter(|line| line.contains("event WARN") || line.contains("event ERROR")).collect();
     assert_eq!(loud.len(), 5, "{loud:#?}");
-    assert!(loud[0].contains("the store fails; requests are tried again"), "{}", loud[0]);
+    assert!(loud[0].contains("store unavailable, retrying"), "{}", loud[0]);
     assert!(loud[1..4].iter().all(|line| line.contains("lock lost: the store is unavailable")), "{loud:#?}");
-    assert!(loud[4].contains("the store works again") && loud[4].contains("lost=3"), "{}", loud[4]);
+    assert!(loud[4].contains("store recovered") && loud[4].contains("lost=3"), "{}", loud[4]);
 }
 
 /// A renewal is given up sooner the shorter the lease is.
@@ -149,7 +149,7 @@ async fn a_store_that_fails_for_one_call_fills_no_log() {
     }
     assert!(!log.text().contains("event WARN"), "{}", log.text());
     store.faults().times(Verb::Acquire, 10, Fault::Refuse);
-    let _guard = locker.lock("a").wait(60 * SECOND).acquire().await.expect("the store works again");
+    let _guard = locker.lock("a").wait(60 * SECOND).acquire().await.expect("store recovered");
     assert_eq!(log.text().matches("event WARN").count(), 2, "{}", log.text());
 }
 

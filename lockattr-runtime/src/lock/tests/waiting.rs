@@ -165,7 +165,7 @@ async fn a_silent_store_is_told_with_all_of_the_silence() {
         let asked = locker.lock("k").expires(3 * SECOND).wait(wait).acquire().await;
         let text = asked.expect_err("the store does not answer").to_string();
         assert_eq!(started.elapsed().as_secs(), seconds);
-        assert!(text.contains(&format!("no answer within {seconds}")), "{text}");
+        assert!(text.contains(&format!("no response within {seconds}")), "{text}");
     }
 }
 

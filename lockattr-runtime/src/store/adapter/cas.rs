@@ -170,7 +170,7 @@ async fn run<S: Records, R: Request>(
 }
 
 pub(crate) fn overtaken() -> StoreError {
-    StoreError::refused("other requests changed the record again and again in the meantime")
+    StoreError::refused("too many concurrent updates to the record; retry later")
 }
 
 /// Does what `request` asks for.

@@ -1,42 +1,43 @@
 //! What a store's configuration guarantees.
 
-/// How much a lock promises.
+/// The safety guarantee that a store provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Level {
-    /// Below P1: the store may forget a lease or grant one twice.
+    /// No guarantee: the store may lose a lease or grant it twice.
     None,
-    /// One grant at a time, by the store's own clock.
+    /// Exclusive grant: the store grants one lease at a time, as measured by its own clock.
     P1,
-    /// At any moment at most one guard reports that it is held; for a shared key, at most as many as may share it.
+    /// Mutual exclusion: at most one guard reports the lock as held at any time or, for a shared key, no more
+    /// than its mode allows.
     P2,
 }
 
-/// What a store's configuration guarantees.
+/// The result of checking a store's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Audit {
-    /// The level that the configuration reaches.
+    /// The guarantee that the configuration provides.
     pub level: Level,
-    /// Why the level is not higher, and what else to know.
+    /// The settings that limit the level, and other observations.
     pub findings: Vec<Finding>,
 }
 
 impl Audit {
-    /// A level and its findings.
+    /// Creates an audit result.
     #[must_use]
     pub const fn new(level: Level, findings: Vec<Finding>) -> Self {
         Self { level, findings }
     }
 }
 
-/// One thing an [`Audit`] found.
+/// A single observation from an [`Audit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
     /// The highest level that this finding allows.
     pub level: Level,
-    /// What was found, and what to do.
+    /// The problem and how to fix it.
     pub text: String,
     /// Whether two holders are possible in normal operation, without a crash or failover. Such a finding is logged
     /// as a warning whatever its level, and is one of [`Locker::warnings`](crate::Locker::warnings).
@@ -44,7 +45,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// A finding that allows at most `level`.
+    /// Creates a finding that limits the guarantee to `level`.
     #[must_use]
     pub fn new(level: Level, text: impl Into<String>) -> Self {
         Self { level, text: text.into(), is_urgent: false }

@@ -116,7 +116,7 @@ impl Health {
 
     /// A request was given up after `waited`, because the store had not answered.
     pub(crate) fn silent(&self, waited: Duration) {
-        self.failed(Duty::Answer, &format_args!("no answer within {waited:.1?}"));
+        self.failed(Duty::Answer, &format_args!("no response within {waited:.1?}"));
     }
 
     /// For how long the store has failed, if held locks may be lost by that.
@@ -154,7 +154,7 @@ impl Health {
         if lasts >= MOMENT && may_tell && !outage.is_told {
             outage.is_told = true;
             state.told = Some(now);
-            warn!(store = self.store, ?lasts, error = %why, "the store fails; requests are tried again");
+            warn!(store = self.store, ?lasts, error = %why, "store unavailable, retrying");
         }
         self.fails.store(true, Ordering::Relaxed);
     }
@@ -167,7 +167,7 @@ impl Health {
         self.fails.store(state.outages.iter().any(Option::is_some), Ordering::Relaxed);
         drop(state);
         if let Some(Outage { since, failures, lost, .. }) = ended {
-            warn!(store = self.store, after = ?since.elapsed(), failures, lost, "the store works again");
+            warn!(store = self.store, after = ?since.elapsed(), failures, lost, "store recovered");
         }
     }
 }

@@ -6,22 +6,21 @@ use std::task::{Context, Poll};
 
 use crate::lease::Turn;
 
-/// A message of a [`Watch`].
+/// A notification from a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Wake {
     /// This key may be free.
     Freed(Arc<str>),
-    /// Some messages were missed: any key may be free, or wanted.
+    /// Notifications were missed, so any key may be free or have new waiters.
     Missed,
-    /// An owner that waited in the store's queue has the key. This is not a hint: a receiver that cannot use the lease
-    /// must release it.
+    /// The key was granted to a queued owner. A receiver that cannot use the lease must release it.
     Granted(Turn),
-    /// Other callers have begun to wait in the queue for this key.
+    /// Other callers have joined the wait queue of this key.
     Wanted(Arc<str>),
 }
 
-/// A stream of messages from a store, see [`Store::watch`](crate::store::Store::watch).
+/// A stream of notifications, returned by [`Store::watch`](crate::store::Store::watch).
 pub struct Watch {
     poll: Box<PollWake>,
     number: u64,
@@ -33,26 +32,30 @@ type PollWake = dyn FnMut(&mut Context<'_>) -> Poll<Option<Wake>> + Send;
 pub(crate) type Direct = dyn Fn(Wake) -> Result<(), Wake> + Send + Sync;
 
 impl Watch {
-    /// Makes a stream from a poll function, which ends it with `None`.
+    /// Creates a stream from a poll function, which returns `None` to end it.
     #[must_use]
     pub fn new(poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Wake>> + Send + 'static) -> Self {
         Self { poll: Box::new(poll), number: 0, direct: Arc::default() }
     }
 
-    /// Sets a number that no other watch of the store has. A store with [`Feature::Queue`](crate::store::Feature::Queue) needs
-    /// it.
+    /// Sets an ID that is unique among the store's watches. Required for
+    /// [`Feature::Queue`](crate::store::Feature::Queue).
     #[must_use]
     pub fn numbered(self, number: u64) -> Self {
         Self { number, ..self }
     }
 
-    /// The number by which the store's queue addresses its grants to this watch; 0 without a queue.
+    /// Returns the ID to which the store's queue addresses grants, or 0 if there is no queue.
     #[must_use]
     pub const fn number(&self) -> u64 {
         self.number
     }
 
-    /// Waits for the next hint; `None` when the stream has ended.
+    /// Receives the next notification, or `None` if the stream has ended.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future does not lose a notification.
     pub async fn next(&mut self) -> Option<Wake> {
         std::future::poll_fn(|cx| self.poll(cx)).await
     }

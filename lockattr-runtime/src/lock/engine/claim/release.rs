@@ -40,7 +40,7 @@ impl Claim {
             let work = pin!(send(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
             self.shared.within(RELEASE_TIMEOUT, work).await
         };
-        let no_answer = || Err(StoreError::unknown(format!("no answer within {RELEASE_TIMEOUT:?}")));
+        let no_answer = || Err(StoreError::unknown(format!("no response within {RELEASE_TIMEOUT:?}")));
         let answer = answer.unwrap_or_else(no_answer);
         match &answer {
             Ok(answer) => {

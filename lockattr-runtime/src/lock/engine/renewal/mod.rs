@@ -27,7 +27,7 @@ use crate::time::Moment;
 /// Starts the task that keeps up the locker's leases, unless it runs already.
 pub(crate) fn start(shared: &Arc<Shared>) -> Result<(), LockError> {
     shared.env.start().map_err(|error| LockError::Setup {
-        reason: format!("the keeper thread cannot be started: {error}"),
+        reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
     })?;
     if !shared.kept_up.swap(true, Ordering::AcqRel) {
         shared.env.spawn(Box::pin(run(Arc::downgrade(shared))));

@@ -38,7 +38,7 @@ pub(super) async fn watch(shared: &Shared, hold: &HeldState) {
                 Some(Ok(true)) => hold.step(|term| term.pinned(sent)),
                 Some(Ok(false)) => hold.step(|term| term.not_pinned(now)),
                 Some(Err(error)) => {
-                    tracing::debug!(%error, "asking for the transaction that has pinned a lost lock failed");
+                    tracing::debug!(%error, "failed to check whether a lost lock is still pinned");
                 }
                 None => {}
             }

@@ -79,7 +79,9 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
             ));
         }
     }
-    words_of(text).ok_or_else(|| StoreError::refused("the key's record is corrupt; delete it once no process holds the lock"))
+    words_of(text).ok_or_else(|| {
+        StoreError::refused("the key's record is corrupt; delete it once no process holds the lock")
+    })
 }
 
 fn words_of(text: &str) -> Option<Written> {

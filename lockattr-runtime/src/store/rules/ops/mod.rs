@@ -175,7 +175,9 @@ pub(crate) fn tokens(record: &Entry, lease: &Lease, at: Reading) -> Result<(u64,
     let first = record.token.saturating_add(1).max(micros).max(lease.token_floor.unwrap_or_default());
     let last = last_of(first, lease);
     if last > LARGEST_TOKEN {
-        return Err(StoreError::refused("the fencing token would pass 2^53, up to which doubles are exact"));
+        return Err(StoreError::refused(
+            "the fencing token would reach the limit of 2^53; check the store's clock",
+        ));
     }
     Ok((first, last))
 }
