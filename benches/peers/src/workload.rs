@@ -127,6 +127,7 @@ const SCENE: Workload = Workload { counted: None, ..CONTENDED };
 const REALISTIC: Workload = Workload {
     measures: &[Measure::Rate, Measure::Fairness, Measure::LongestWait],
     lasts: ms(1500),
+    rounds: 1,
     delayed: true,
     counted: None,
     ..CONTENDED
@@ -199,7 +200,7 @@ pub(crate) const ALL: [Workload; 14] = [
     },
     Workload {
         name: "hand-over",
-        title: "One key, held for 5 ms by each of 8 processes, which then pause",
+        title: "One key, 8 processes, 5 ms of work, then a pause",
         text: "Each process pauses for 2.5 to 7.5 ms after a section, so that the next holder is one that waited.",
         measures: &[Measure::Gap, Measure::LongGap, Measure::Fairness, Measure::LongestWait],
         crews: &[Crew {

@@ -56,7 +56,7 @@ const HELD: Workload = Workload {
 };
 const HOLDERS: Crew =
     Crew { tasks: 256, own_keys: true, times: 1, locks: 10_000, section: ms(65_000), ..CREW };
-const PAIRED: Crew = Crew { tasks: 15, own_keys: true, times: 1, stagger: ms(37), ..CREW };
+const PAIRED: Crew = Crew { tasks: 31, own_keys: true, times: 1, stagger: ms(19), ..CREW };
 
 const WAITING: &[Store] = &[Postgres, Mariadb, Mongodb, Sqlite];
 const THROUGHPUT: &[Store] = &[Postgres, Mariadb, Mongodb, Redis];
@@ -93,7 +93,7 @@ pub(super) const ALL: [Case; 9] = [
         workload: Workload {
             name: "handoff",
             title: "Handoff after a 3 s hold",
-            text: "Each of 15 keys has a holder in one process and a waiter in another.",
+            text: "Each of 31 keys has a holder in one process and a waiter in another.",
             measures: &[Measure::Gap],
             crews: &[Crew { section: ms(3000), ..PAIRED }, Crew { from: ms(300), ..PAIRED }],
             lasts: ms(6000),
