@@ -2,6 +2,8 @@
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod audit;
+#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
+pub(crate) mod batch;
 pub(crate) mod broadcast;
 #[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) mod credentials;

@@ -3,6 +3,7 @@
 //! Invariant: no message shows a password, an owner or a key. The server's messages repeat whole requests, so
 //! only its error codes and their names are passed on.
 
+use mongodb::bson::{Bson, Document};
 use mongodb::error::{Error, ErrorKind, WriteFailure};
 
 use crate::error::StoreError;
@@ -82,11 +83,7 @@ fn is_logged_out(error: &Error) -> bool {
 
 pub(super) fn of_request(error: &Error) -> StoreError {
     if let ErrorKind::Write(WriteFailure::WriteConcernError(concern)) = &*error.kind {
-        return StoreError::unknown(format!(
-            "the primary of MongoDB wrote it, but a majority of the replica set did not confirm it in time ({}); are \
-             enough members up?",
-            name(&concern.code_name, concern.code)
-        ));
+        return unconfirmed(concern.code, &concern.code_name);
     }
     if is_logged_out(error) {
         return StoreError::refused(BadLogin::Forgotten);
@@ -121,6 +118,48 @@ pub(super) fn of_request(error: &Error) -> StoreError {
             error.kind()
         )),
         _ => StoreError::unknown("the MongoDB server's answer cannot be read"),
+    }
+}
+
+fn unconfirmed(code: i32, code_name: &str) -> StoreError {
+    StoreError::unknown(format!(
+        "the primary of MongoDB wrote it, but a majority of the replica set did not confirm it in time ({}); are \
+         enough members up?",
+        name(code_name, code)
+    ))
+}
+
+/// Fails if the outcome of an `update` command is unknown. A rejected document is not an error of the others.
+pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
+    fn code(error: &Document) -> (i32, &str) {
+        (error.get_i32("code").unwrap_or_default(), error.get_str("codeName").unwrap_or_default())
+    }
+    if let Ok((code, name)) = response.get_document("writeConcernError").map(code) {
+        return Err(if NOT_PRIMARY.contains(&code) {
+            of_server(code, name)
+        } else {
+            unconfirmed(code, name)
+        });
+    }
+    let errors = response.get_array("writeErrors").into_iter().flatten().filter_map(Bson::as_document);
+    errors
+        .map(code)
+        .map(|(code, name)| of_server(code, name))
+        .find(StoreError::is_unknown)
+        .map_or(Ok(()), Err)
+}
+
+/// A copy that is still recognised as an election, if `error` is one.
+pub(super) fn copy_of_election(error: &StoreError) -> Option<StoreError> {
+    let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0);
+    Some(if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) })
+}
+
+/// The error of a command that follows a write of the same request. An election is still retried.
+pub(super) fn after_write(error: StoreError) -> StoreError {
+    match std::error::Error::source(&error).and_then(|why| why.downcast_ref()) {
+        Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why)),
+        None => after_unknown(error),
     }
 }
 

@@ -20,11 +20,53 @@ pub(super) const LATE: i64 = 8_000;
 const LARGEST_TOKEN: i64 = (1 << 53) - 1;
 pub(super) const WHOLE: &str = "$$ROOT";
 
+/// The values of a request, as expressions.
+pub(super) struct Args {
+    key: Bson,
+    owner: Bson,
+    ttl: Bson,
+    /// How many tokens it takes after the first.
+    block: Bson,
+    holder: Bson,
+}
+
+impl Args {
+    fn new(expression: impl Fn(fn(&Lease) -> Bson) -> Bson) -> Self {
+        Self {
+            key: expression(|lease| (*lease.key).into()),
+            owner: expression(|lease| binary(lease.owner)),
+            ttl: expression(|lease| millis(lease.ttl).into()),
+            block: expression(|lease| (i64::from(lease.tokens.max(1)) - 1).into()),
+            holder: expression(
+                |Lease { holder, .. }| bson!({"host": &holder.host, "pid": i64::from(holder.pid), "label": &holder.label}),
+            ),
+        }
+    }
+}
+
+/// The pipeline for the document of `lease`.
+pub(super) fn for_one(lease: &Lease, body: fn(Args) -> Bson) -> Vec<Document> {
+    step(body(Args::new(|value| bson!({"$literal": value(lease)}))))
+}
+
+/// One pipeline for the documents of all `leases`, in which each looks up its own values.
+pub(super) fn for_each(leases: &[Lease], body: fn(Args) -> Bson) -> Vec<Document> {
+    let args = Args::new(|value| {
+        let values: Vec<_> = leases.iter().map(value).collect();
+        match &values[..] {
+            [first, rest @ ..] if rest.iter().all(|other| other == first) => bson!({"$literal": first}),
+            _ => bson!({"$arrayElemAt": [{"$literal": values}, "$$index"]}),
+        }
+    });
+    let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
+    step(
+        bson!({"$let": {"vars": {"index": {"$indexOfArray": [{"$literal": keys}, "$_id"]}}, "in": body(args)}}),
+    )
+}
+
 /// Grants a key that was given back or never used and whose last owner was another. An owner that has the key already
 /// finds the time of this step in the document.
-pub(super) fn take(lease: &Lease) -> Vec<Document> {
-    let (me, ttl) = (literal(lease.owner), millis(lease.ttl));
-    let block = i64::from(lease.tokens.max(1)) - 1;
+pub(super) fn take(Args { key, owner: me, ttl, block, holder }: Args) -> Bson {
     let token = bson!({"$add": [
         {"$max": [{"$add": [number("token"), 1_i64]}, {"$multiply": ["$$now", 1000_i64]}]}, block,
     ]});
@@ -33,44 +75,42 @@ pub(super) fn take(lease: &Lease) -> Vec<Document> {
         "owner": me.clone(),
         "last_owner": {"$ifNull": ["$last_owner", null]},
         "token": token.clone(),
-        "expires_at": date(bson!({"$add": ["$$now", ttl]})),
-        "ttl": {"$literal": ttl},
+        "expires_at": date(bson!({"$add": ["$$now", ttl.clone()]})),
+        "ttl": ttl,
         "granted_at": date("$$now".into()),
         "window_end": {"$ifNull": ["$window_end", null]},
         "changed_at": date("$$now".into()),
-        "holder": {"$literal": {
-            "host": &lease.holder.host, "pid": i64::from(lease.holder.pid), "label": &lease.holder.label,
-        }},
+        "holder": holder,
     });
     let is_plain = bson!({"$and": [
-        is_named(&lease.key),
+        is_named(&key),
         {"$or": [{"$eq": [WHOLE, {"_id": "$_id"}]}, is_ours()]},
         {"$eq": ["$$stored", 0_i64]},
         {"$ne": ["$last_owner", me.clone()]},
         {"$lte": [token, LARGEST_TOKEN]},
     ]});
-    step(bson!({"$switch": {"default": WHOLE, "branches": [
+    bson!({"$switch": {"default": WHOLE, "branches": [
         {"case": is_plain, "then": granted},
-        {"case": is_own(lease.owner), "then": changed(doc! {"expires_at": date("$$end".into())})},
-    ]}}))
+        {"case": is_own(me), "then": changed(doc! {"expires_at": date("$$end".into())})},
+    ]}})
 }
 
 /// Moves the expiry of a live lease, but never back. The owner finds the time of this step in the document, and so whether
 /// its lease has run out.
-pub(super) fn prolong(lease: &Lease) -> Vec<Document> {
-    let (ttl, moved) = (millis(lease.ttl), bson!({"$add": ["$$now", millis(lease.ttl)]}));
+pub(super) fn prolong(Args { owner, ttl, .. }: Args) -> Bson {
+    let moved = bson!({"$add": ["$$now", ttl.clone()]});
     let is_longer = bson!({"$and": [{"$gt": ["$$end", "$$now"]}, {"$gt": [moved.clone(), "$$end"]}]});
-    step(bson!({"$switch": {"default": WHOLE, "branches": [
-        {"case": {"$not": [is_own(lease.owner)]}, "then": WHOLE},
+    bson!({"$switch": {"default": WHOLE, "branches": [
+        {"case": {"$not": [is_own(owner)]}, "then": WHOLE},
         {"case": is_longer, "then": changed(doc! {"expires_at": date(moved), "ttl": ttl})},
         {"case": true, "then": changed(doc! {"expires_at": date("$$end".into())})},
-    ]}}))
+    ]}})
 }
 
 /// Ends a lease.
-pub(super) fn give_back(owner: Owner) -> Vec<Document> {
+pub(super) fn give_back(Args { owner, .. }: Args) -> Bson {
     let freed = changed(doc! {"owner": null, "last_owner": "$owner", "expires_at": null});
-    step(bson!({"$cond": [is_own(owner), freed, WHOLE]}))
+    bson!({"$cond": [is_own(owner), freed, WHOLE]})
 }
 
 /// Adds the server's time to a document that is read.
@@ -120,17 +160,16 @@ fn changed(mut fields: Document) -> Bson {
 
 /// Whether this is the very key. The filter of a request, and `$eq`, take different keys for one if the collection has a
 /// collation.
-fn is_named(key: &str) -> Bson {
-    let length = i64::try_from(key.len()).unwrap_or(i64::MAX);
+fn is_named(key: &Bson) -> Bson {
     bson!({"$and": [
-        {"$eq": [{"$strLenBytes": "$_id"}, length]},
-        {"$eq": [{"$indexOfBytes": ["$_id", {"$literal": key}]}, 0]},
+        {"$eq": [{"$strLenBytes": "$_id"}, {"$strLenBytes": key}]},
+        {"$eq": [{"$indexOfBytes": ["$_id", key]}, 0]},
     ]})
 }
 
 /// Whether this owner has the key, though its lease may have run out.
-fn is_own(owner: Owner) -> Bson {
-    bson!({"$and": [is_ours(), {"$eq": ["$owner", literal(owner)]}]})
+fn is_own(owner: Bson) -> Bson {
+    bson!({"$and": [is_ours(), {"$eq": ["$owner", owner]}]})
 }
 
 fn is_ours() -> Bson {
@@ -163,10 +202,6 @@ fn number(field: &str) -> Bson {
 // `$add` of a date and a number would do, but some servers that speak the protocol do not have it.
 pub(super) fn date(millis: Bson) -> Bson {
     bson!({"$toDate": millis})
-}
-
-fn literal(owner: Owner) -> Bson {
-    bson!({"$literal": binary(owner)})
 }
 
 pub(super) fn binary(owner: Owner) -> Bson {

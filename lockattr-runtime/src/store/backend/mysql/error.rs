@@ -76,6 +76,11 @@ pub(super) fn is_deadlock(failed: &Failed) -> bool {
     failed.database_error().is_some_and(|error| number(error) == DEADLOCK)
 }
 
+/// Whether the server cannot parse the statement.
+pub(super) fn is_syntax(failed: &Failed) -> bool {
+    failed.database_error().is_some_and(|error| number(error) == 1064)
+}
+
 /// Whether the user may not run the statement, or the server or a proxy does not implement it.
 pub(super) fn is_forbidden(failed: &Failed) -> bool {
     let number = failed.database_error().map_or(0, number);

@@ -22,7 +22,7 @@ set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBS
 session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1; \
 set session transaction read write; set session timestamp = default";
 
-const CLOCK: &str = "utc_timestamp(6)";
+pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
 
 /// Whether the statement before it has changed a record.

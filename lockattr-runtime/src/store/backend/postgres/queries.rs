@@ -18,8 +18,8 @@ pub(super) const ALONE: &str =
 pub(super) const LONGEST_WAIT_TO_ACQUIRE: Duration = Duration::from_millis(500);
 /// A renewal waits no longer than this for a transaction that pins its record. It would keep a connection from the
 /// renewals of other leases, and it is repeated anyway while the lease lasts.
-const LONGEST_WAIT_TO_RENEW: Duration = Duration::from_millis(100);
-const CLOCK: &str = "clock_timestamp()";
+pub(super) const LONGEST_WAIT_TO_RENEW: Duration = Duration::from_millis(100);
+pub(super) const CLOCK: &str = "clock_timestamp()";
 
 /// The columns of a record `l`, in the form that `Row` reads.
 pub(super) const COLUMNS: &str = "\

@@ -117,11 +117,22 @@ fn uncancellable<F: Future>(rest: F) -> impl Future<Output = F::Output> {
     CALLER.scope(None, rest)
 }
 
+/// The caller of a request, for a task that sends it on the request's behalf.
+pub(crate) struct Caller(Option<watch::Receiver<()>>);
+
+impl Caller {
+    pub(crate) fn current() -> Self {
+        Self(CALLER.try_with(Clone::clone).ok().flatten())
+    }
+
+    pub(crate) fn is_gone(&self) -> bool {
+        self.0.as_ref().is_some_and(|caller| caller.has_changed().is_err())
+    }
+}
+
 /// Whether the caller of the current request has gone.
 pub(crate) fn is_cancelled() -> bool {
-    CALLER
-        .try_with(|caller| caller.as_ref().is_some_and(|caller| caller.has_changed().is_err()))
-        .unwrap_or(false)
+    Caller::current().is_gone()
 }
 
 /// Waits for the current request's `turn`, or fails once its caller has gone.

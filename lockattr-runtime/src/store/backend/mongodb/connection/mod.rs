@@ -21,6 +21,7 @@ use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
+use crate::store::support::batch::Batcher;
 use crate::store::support::priority::{Acquisitions, Urgency};
 use crate::store::support::task::{Inherited, Pending, check_fork, unless_cancelled};
 use crate::time::Moment;
@@ -46,6 +47,7 @@ pub(super) struct Connection {
     /// The same for releases: thousands of locks may be given back at once.
     ending: Semaphore,
     pub(super) groups: Lines,
+    pub(super) batcher: Batcher,
     acquiring: Acquisitions,
     process: Process,
 }
@@ -53,6 +55,7 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects nothing yet. A client of the application may be connected already.
     pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
+        let acquiring = Acquisitions::default();
         Self {
             // Requests that hang on a former primary must leave room for those to the new one, which has its own pool.
             all: Semaphore::new(
@@ -65,7 +68,8 @@ impl Connection {
             shared: Semaphore::new(SHARED),
             ending: Semaphore::new(SHARED),
             groups: Lines::default(),
-            acquiring: Acquisitions::default(),
+            batcher: Batcher::new(SHARED, acquiring.clone()),
+            acquiring,
             process: Process::this(),
         }
     }
@@ -105,7 +109,7 @@ impl Connection {
         Ok(answer)
     }
 
-    async fn ask_once<T, W>(
+    pub(super) async fn ask_once<T, W>(
         self: &Arc<Self>,
         urgency: Urgency,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,

@@ -23,9 +23,11 @@ use self::idle::{IdleList, InUse, NotOpen};
 use super::commits::Commits;
 use super::login::{Login, Options};
 use crate::error::StoreError;
+use crate::lease::Lease;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
+use crate::store::support::batch::{Batch, Batcher, Response};
 use crate::store::support::priority::{Acquisitions, Urgency};
 use crate::store::support::task::{self, Inherited, Pending, check_fork, unless_cancelled};
 
@@ -84,6 +86,7 @@ pub(crate) struct Pool<DB: Server> {
     ending: Semaphore,
     silent: Semaphore,
     pub(crate) groups: Lines,
+    pub(crate) batcher: Batcher,
     acquiring: Acquisitions,
     pending: Pending,
     commits: Commits,
@@ -96,6 +99,7 @@ where
 {
     /// Does not connect yet.
     pub(crate) fn new(login: Login<DB>) -> Self {
+        let acquiring = Acquisitions::default();
         Self {
             login,
             idle_list: IdleList::default(),
@@ -104,7 +108,8 @@ where
             ending: Semaphore::new(SHARED),
             silent: Semaphore::new(MOST),
             groups: Lines::default(),
-            acquiring: Acquisitions::default(),
+            batcher: Batcher::new(MOST, acquiring.clone()),
+            acquiring,
             pending: Pending::default(),
             commits: Commits::default(),
             process: Process::this(),
@@ -126,6 +131,25 @@ where
         urgency: Urgency,
         text: String,
     ) -> Result<Vec<DB::Row>, Failed> {
+        self.ask_with(urgency, || Some(text)).await
+    }
+
+    /// Fills `batch` once there is a connection for it, and sends its statements unless it is empty.
+    pub(crate) async fn ask_batch(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        text: impl FnOnce(&[Lease]) -> String + Send + 'static,
+    ) -> Result<Vec<DB::Row>, Failed> {
+        let batch = Arc::clone(batch);
+        self.ask_with(batch.urgency(), move || (!batch.leases().is_empty()).then(|| text(batch.leases())))
+            .await
+    }
+
+    async fn ask_with(
+        self: &Arc<Self>,
+        urgency: Urgency,
+        text: impl FnOnce() -> Option<String> + Send + 'static,
+    ) -> Result<Vec<DB::Row>, Failed> {
         check_fork(self.is_forked(), Inherited::Store).map_err(|why| Failed::Before(why.to_owned()))?;
         let keeper = Keeper::get().map_err(|error| Failed::Before(error.to_string()))?;
         let this = Arc::clone(self);
@@ -142,7 +166,11 @@ where
         answer.await.unwrap_or(Err(Failed::Silent))
     }
 
-    async fn answer(&self, urgency: Urgency, text: String) -> Result<Vec<DB::Row>, Failed> {
+    async fn answer(
+        &self,
+        urgency: Urgency,
+        text: impl FnOnce() -> Option<String>,
+    ) -> Result<Vec<DB::Row>, Failed> {
         let in_line = match urgency {
             Urgency::First => None,
             Urgency::Release(owner) => {
@@ -175,7 +203,7 @@ where
     async fn request(
         &self,
         urgency: Urgency,
-        text: String,
+        text: impl FnOnce() -> Option<String>,
         is_sent: &AtomicBool,
     ) -> Result<Vec<DB::Row>, Failed> {
         let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
@@ -186,6 +214,7 @@ where
             if urgency != Urgency::InLine && self.commits.are_stuck::<DB>(&mut connection).await? {
                 return Ok(None);
             }
+            let Some(text) = text() else { return Ok(Some(Vec::new())) };
             (&mut *connection).fetch_all(sqlx::raw_sql(AssertSqlSafe(text))).await.map(Some)
         };
         match timeout(ANSWER_TIMEOUT, rows).await {
@@ -288,6 +317,13 @@ impl Failed {
     pub(crate) fn database_error(&self) -> Option<&dyn DatabaseError> {
         let Self::Said(error) = self else { return None };
         error.as_database_error()
+    }
+
+    /// A batch that the server has rejected skips all its requests, because one key may be the cause.
+    pub(crate) fn of_batch(self, explain: impl FnOnce(Self) -> StoreError) -> Response {
+        let is_from_server = self.database_error().is_some();
+        let error = explain(self);
+        if is_from_server && !error.is_unknown() { Ok(Vec::new()) } else { Err(error) }
     }
 
     /// Returns the server's error. If the server reported none, fails with what that means for the request.

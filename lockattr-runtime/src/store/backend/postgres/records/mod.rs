@@ -2,6 +2,8 @@
 //!
 //! Invariant: a row is recognised by its `xmin`, which every write changes, whatever program made it.
 
+mod batch;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use crate::store::adapter::cas::{Lines, ROUNDS, Records, Replaced, Seen, Taken, 
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{self, Acquire, News, Relies, Request as _};
+use crate::store::support::batch::{Route, Verb, release, route};
 use crate::store::support::sql::{Row, Table, Urgency, clock_us, micros};
 
 /// `None` if the key has no row.
@@ -166,6 +169,10 @@ impl Records for (&PostgresStore, Urgency) {
 
     async fn take(&self, lease: &Lease) -> Result<Taken<Version>, StoreError> {
         let (store, urgency) = *self;
+        let _in_progress = match route(store, Verb::Acquire, lease).await? {
+            Route::Batched(applied) => return Ok(Ok(applied.grant(lease))),
+            Route::Alone(in_progress) => in_progress,
+        };
         let rows = store.run(urgency, queries::take(&store.0.table, lease)).await?;
         let row = rows.first().ok_or_else(unexpected)?;
         if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(unreadable)? {
@@ -180,14 +187,16 @@ impl Records for (&PostgresStore, Urgency) {
 
     async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         let (store, urgency) = *self;
+        let _in_progress = match route(store, Verb::Renew, lease).await? {
+            Route::Batched(applied) => return Ok(Some(applied.remaining)),
+            Route::Alone(in_progress) => in_progress,
+        };
         let rows = store.run(urgency, queries::prolong(&store.0.table, lease)).await?;
         Ok((!rows.is_empty()).then_some(lease.ttl))
     }
 
     async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
-        let (store, urgency) = *self;
-        let text = queries::give_back(&store.0.table, lease, store.0.notifies);
-        Ok(!store.run(urgency, text).await?.is_empty())
+        release(self.0, lease).await
     }
 }
 

@@ -1,5 +1,7 @@
 //! Reads and replaces rows, for the steps of `rules::ops`.
 
+mod batch;
+
 use std::time::Duration;
 
 use super::queries::{self, DONE, EPOCH, bytes, columns, lock, make, since_1970, uuid};
@@ -9,6 +11,7 @@ use crate::lease::{Acquired, FencingToken, Lease, Owner};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::News;
+use crate::store::support::batch::{Route, Verb, release, route};
 use crate::store::support::sql::{Row, Table, Urgency, clock_us, micros};
 
 impl Records for (&MySqlStore, Urgency) {
@@ -55,6 +58,10 @@ impl Records for (&MySqlStore, Urgency) {
 
     async fn take(&self, lease: &Lease) -> Result<Taken<bool>, StoreError> {
         let (store, urgency) = *self;
+        let _in_progress = match route(store, Verb::Acquire, lease).await? {
+            Route::Batched(applied) => return Ok(Ok(applied.grant(lease))),
+            Route::Alone(in_progress) => in_progress,
+        };
         let rows = match store.ask(urgency, queries::take(&store.0.table, lease)).await {
             Ok(rows) => rows,
             // Another caller creates the same record at this moment.
@@ -74,13 +81,16 @@ impl Records for (&MySqlStore, Urgency) {
 
     async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         let (store, urgency) = *self;
+        let _in_progress = match route(store, Verb::Renew, lease).await? {
+            Route::Batched(applied) => return Ok(Some(applied.remaining)),
+            Route::Alone(in_progress) => in_progress,
+        };
         let rows = store.run(urgency, queries::prolong(&store.0.table, lease)).await?;
         Ok((done(&rows, "done")? > 0).then_some(lease.ttl))
     }
 
     async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
-        let (store, urgency) = *self;
-        Ok(done(&store.run(urgency, queries::give_back(&store.0.table, lease)).await?, "done")? > 0)
+        release(self.0, lease).await
     }
 }
 

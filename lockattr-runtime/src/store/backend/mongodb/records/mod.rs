@@ -1,19 +1,22 @@
 //! Reads and replaces documents, for the steps of `rules::ops`.
 
+mod batch;
+
 use std::time::Duration;
 
 use mongodb::bson::{Bson, DateTime, Document, bson, doc};
 use mongodb::options::{ReadConcern, ReturnDocument};
 
 use super::codec::Found;
-use super::queries::{self, WHOLE, binary, date, integer, millis_up, step};
+use super::queries::{self, Args, WHOLE, binary, date, integer, millis_up, step};
 use super::{MAX_TIME, MongoDbStore, error};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Owner};
+use crate::lease::{Lease, Owner};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::News;
+use crate::store::support::batch::{Applied, Route, Verb, release};
 use crate::store::support::priority::Urgency;
 use crate::time::Moment;
 
@@ -75,7 +78,7 @@ impl Records for (&MongoDbStore, Urgency) {
     }
 
     async fn take(&self, lease: &Lease) -> Result<Taken<()>, StoreError> {
-        let Some((last, remaining)) = own(*self, lease, queries::take).await? else {
+        let Some(applied) = own(*self, Verb::Acquire, lease, queries::take).await? else {
             // The reason for a refusal is only a hint, and may be newer than what a majority has.
             let found = self.0.look(Urgency::InLine, &lease.key, ReadConcern::local()).await?;
             let others =
@@ -83,21 +86,15 @@ impl Records for (&MongoDbStore, Urgency) {
             let seen = |found: Found| Seen { record: found.entry, version: (), at: found.at };
             return Ok(Err(found.filter(others).map(seen)));
         };
-        let first = last.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
-        Ok(Ok(Acquired::Granted { token: FencingToken::new(first), remaining }))
+        Ok(Ok(applied.grant(lease)))
     }
 
     async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        Ok(own(*self, lease, queries::prolong).await?.map(|(_, remaining)| remaining))
+        Ok(own(*self, Verb::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
     }
 
     async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
-        let (store, urgency) = *self;
-        let owner = lease.owner;
-        let pipeline = move || queries::give_back(owner);
-        let before = store.step(urgency, &lease.key, pipeline, ReturnDocument::Before).await?;
-        let Some(before) = before else { return Ok(false) };
-        Ok(Found::read(&lease.key, &before)?.entry.owner == Some(lease.owner))
+        release(self.0, lease).await
     }
 }
 
@@ -105,15 +102,21 @@ impl Records for (&MongoDbStore, Urgency) {
 /// how long the lease lasts.
 async fn own(
     (store, urgency): (&MongoDbStore, Urgency),
+    verb: Verb,
     lease: &Lease,
-    pipeline: fn(&Lease) -> Vec<Document>,
-) -> Result<Option<(u64, Duration)>, StoreError> {
+    body: fn(Args) -> Bson,
+) -> Result<Option<Applied>, StoreError> {
+    let (_in_progress, is_unknown) = match batch::route(store, verb, lease).await? {
+        (Route::Batched(applied), _) => return Ok(Some(applied)),
+        (Route::Alone(in_progress), is_unknown) => (in_progress, is_unknown),
+    };
     let owned = lease.clone();
-    let pipeline = move || pipeline(&owned);
-    let document = store.step(urgency, &lease.key, pipeline, ReturnDocument::After).await?;
+    let pipeline = move || queries::for_one(&owned, body);
+    let document = store.step(urgency, &lease.key, pipeline, ReturnDocument::After).await;
+    let document = document.map_err(|error| if is_unknown { error::after_unknown(error) } else { error })?;
     let found = document.map(|document| Found::read(&lease.key, &document)).transpose()?;
     let own = found.filter(|found| found.entry.owner == Some(lease.owner));
-    Ok(own.and_then(|found| Some((found.entry.token, found.left()?))))
+    Ok(own.and_then(|found| Some(Applied { last_token: found.entry.token, remaining: found.left()? })))
 }
 
 /// Creates a free record if there is none. The first version of the store takes a record that was granted in a window for one

@@ -1,0 +1,124 @@
+//! Acquires, renews or releases many keys in one `update`.
+//!
+//! An `update` can neither skip locked rows nor return rows. So a `select` first finds the rows that are not locked, and
+//! the `update` logs its rows in a variable: reading them back could fail after the commit, or see a later change.
+//! Variables name a key by its position in the batch, from 1.
+
+use std::sync::Arc;
+
+use sqlx::Row as _;
+
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::store::backend::mysql::queries::{self, CLOCK, EPOCH, bytes, since_1970, uuid};
+use crate::store::backend::mysql::{MySqlStore, done, error, unexpected, unreadable};
+use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::support::batch::{Applied, Backend, Batch, Batcher, MAX_SIZE, Response, Verb};
+use crate::store::support::sql::{Table, Urgency, micros};
+
+const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit the default `group_concat_max_len`");
+
+impl Backend for MySqlStore {
+    fn batcher(&self) -> &Batcher {
+        &self.0.connections.batcher
+    }
+
+    async fn send(&self, batch: Arc<Batch>) -> Response {
+        let (store, verb) = (self.clone(), batch.verb);
+        let text = move |leases: &[Lease]| statements(&store.0.table, verb, leases);
+        let rows = match self.0.connections.ask_batch(&batch, text).await {
+            Ok(rows) => rows,
+            Err(failed) => {
+                // Before MySQL 8.0 and MariaDB 10.6 there is no `skip locked`, and a pin would stall its batch.
+                if error::is_syntax(&failed) {
+                    self.batcher().disable();
+                }
+                return failed.of_batch(|failed| error::of_request(failed, &self.0.table));
+            }
+        };
+        let Some(row) = rows.last() else { return Ok(Vec::new()) };
+        let log: &str = row.try_get("applied").map_err(unreadable)?;
+        log.split_terminator(',').map(|entry| applied(entry, batch.leases()).ok_or_else(unexpected)).collect()
+    }
+
+    async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
+        let rows = self.run(Urgency::Release(lease.owner), queries::give_back(&self.0.table, lease)).await?;
+        Ok(done(&rows, "done")? > 0)
+    }
+}
+
+fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
+    let (position, token) = entry.split_once(':')?;
+    let index = position.parse::<usize>().ok()?.checked_sub(1)?;
+    let last_token = u64::try_from(token.parse::<i64>().ok()?).unwrap_or_default();
+    Some((index, Applied { last_token, remaining: leases.get(index)?.ttl }))
+}
+
+/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns `position:token,` for each changed row.
+fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
+    let keys: Vec<_> = leases.iter().map(|lease| bytes(&lease.key)).collect();
+    let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
+        keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
+    };
+    let all = keys.join(",");
+    let position = format!("field(lock_key, {all})");
+    let value = |of: fn(&Lease) -> String| {
+        let values: Vec<_> = leases.iter().map(of).collect();
+        match &values[..] {
+            [first, rest @ ..] if rest.iter().all(|other| other == first) => first.clone(),
+            _ => format!("elt({position}, {})", values.join(",")),
+        }
+    };
+    let number = |of| format!("cast({} as signed)", value(of));
+    let (owner, ttl) = (value(|lease| uuid(lease.owner)), number(|lease| micros(lease.ttl).to_string()));
+    let end = format!("{CLOCK} + interval {ttl} microsecond");
+    // The server locks every row that it reads, so a key has to be left out of the index lookup itself.
+    let rows = format!("{} force index (primary)", table.quoted());
+    let (mut prepare, mut candidates) = (String::new(), all.clone());
+    let (condition, changes) = match verb {
+        Verb::Acquire => {
+            // Rows that others hold are not even locked briefly, which would fail their renewals.
+            candidates = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_held),null,{key})"));
+            prepare = format!(
+                "select coalesce(group_concat({position}), ''), group_concat(if(expires_at is null, null, {position})) \
+                 into @lockattr_found, @lockattr_held from {rows} where lock_key in ({all}); \
+                 insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
+                 select k, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from ({asked}) `the batch` \
+                 where not find_in_set(n, @lockattr_found) on duplicate key update pid = pid; ",
+                table = table.quoted(),
+                asked = each_key(" union all ", &|n, key| format!("select {n} n,{key} k")),
+            );
+            let tokens = number(|lease| lease.tokens.max(1).to_string());
+            (
+                format!(
+                    "expires_at is null and not (last_owner <=> {owner}) and token <= {LARGEST_TOKEN} - {tokens}"
+                ),
+                format!(
+                    "token = greatest(token, {now} - 1) + {tokens}, ttl_us = {ttl}, granted_at = {CLOCK}, \
+                     host = {host}, pid = {pid}, label = {label}, expires_at = {end}, owner = {owner}",
+                    now = since_1970(CLOCK),
+                    host = value(|lease| bytes(&lease.holder.host)),
+                    pid = number(|lease| lease.holder.pid.to_string()),
+                    label = value(|lease| bytes(&lease.holder.label)),
+                ),
+            )
+        }
+        Verb::Renew => (
+            format!("owner = {owner} and expires_at > {CLOCK} and expires_at < {end}"),
+            format!("ttl_us = {ttl}, expires_at = {end}"),
+        ),
+        Verb::Release => {
+            (format!("owner = {owner}"), "last_owner = owner, expires_at = null, owner = null".to_owned())
+        }
+    };
+    format!(
+        "{prepare}select group_concat({position}), '' into @lockattr_ready, @lockattr_log from {rows} \
+         where lock_key in ({candidates}) for update skip locked; \
+         update {rows} set {changes}, \
+         idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
+           coalesce(expires_at, {CLOCK}), null) \
+         where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
+         select cast(@lockattr_log as char) as applied",
+        ready = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_ready),{key},null)")),
+    )
+}

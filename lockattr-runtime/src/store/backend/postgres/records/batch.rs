@@ -1,0 +1,123 @@
+//! Acquires, renews or releases many keys in one statement.
+//!
+//! Invariant: a batch waits only while it inserts, which it does first and in key order. Locked rows are skipped.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::store::backend::postgres::codec::{unexpected, unreadable};
+use crate::store::backend::postgres::queries::{self, CLOCK, LONGEST_WAIT_TO_RENEW};
+use crate::store::backend::postgres::{PostgresStore, error};
+use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::support::batch::{Applied, Backend, Batch, Batcher, Response, Verb};
+use crate::store::support::sql::{Table, Urgency, hexadecimal, micros};
+
+/// The statistics of a lock table are often stale, and the planner would then scan it for every batch.
+const BY_INDEX: &str = "set local enable_seqscan = off; set local enable_hashjoin = off; \
+                        set local enable_mergejoin = off; set local jit = off; ";
+
+impl Backend for PostgresStore {
+    fn batcher(&self) -> &Batcher {
+        &self.0.connections.batcher
+    }
+
+    async fn send(&self, batch: Arc<Batch>) -> Response {
+        let (store, verb) = (self.clone(), batch.verb);
+        let text = move |leases: &[Lease]| statement(&store.0.table, verb, leases, store.0.notifies);
+        match self.0.connections.ask_batch(&batch, text).await {
+            Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
+            Err(failed) => failed.of_batch(|failed| error::of_request(failed, &self.0.table)),
+        }
+    }
+
+    async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
+        let text = queries::give_back(&self.0.table, lease, self.0.notifies);
+        Ok(!self.run(Urgency::Release(lease.owner), text).await?.is_empty())
+    }
+}
+
+fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
+    let key: &str = row.try_get(0).map_err(unreadable)?;
+    let token: i64 = row.try_get(1).map_err(unreadable)?;
+    let index = leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| unexpected())?;
+    Ok((
+        index,
+        Applied { last_token: u64::try_from(token).unwrap_or_default(), remaining: leases[index].ttl },
+    ))
+}
+
+/// An array literal, which the server parses much faster than a `values` list.
+fn array<T: Display>(leases: &[Lease], of: &str, value: impl Fn(&Lease) -> T) -> String {
+    let values: Vec<_> = leases.iter().map(|lease| value(lease).to_string()).collect();
+    format!("unnest('{{\"{}\"}}'::{of}[])", values.join("\",\""))
+}
+
+fn texts(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
+    let digits = array(leases, "text", |lease| hexadecimal(text(lease).as_bytes()));
+    format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
+}
+
+/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns the key and token of each changed row.
+fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> String {
+    let table = table.quoted();
+    let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
+    let mut columns = vec![
+        texts(leases, |lease| &lease.key) + " as lock_key",
+        array(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
+        array(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
+    ];
+    let mut inserted = String::new();
+    let (condition, changes) = match verb {
+        Verb::Acquire => {
+            columns.extend([
+                array(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
+                texts(leases, |lease| &lease.holder.host) + " as host",
+                array(leases, "bigint", |lease| lease.holder.pid) + " as pid",
+                texts(leases, |lease| &lease.holder.label) + " as label",
+            ]);
+            let token = format!("(extract(epoch from {CLOCK}) * 1000000)::bigint + a.tokens - 1");
+            inserted = format!(
+                ", inserted as (insert into {table} (lock_key, owner, token, ttl_us, expires_at, granted_at, \
+                   idle_since, host, pid, label) \
+                 select a.lock_key, a.owner, {token}, a.ttl, {end}, {CLOCK}, {end}, a.host, a.pid, a.label \
+                 from \"the batch\" a where not exists (select from {table} l where l.lock_key = a.lock_key offset 0) \
+                 on conflict (lock_key) do nothing returning lock_key, token) select * from inserted union all"
+            );
+            (
+                format!(
+                    "l.expires_at is null and l.last_owner is distinct from a.owner \
+                     and l.token <= {LARGEST_TOKEN} - a.tokens"
+                ),
+                format!(
+                    "owner = a.owner, token = greatest(l.token + a.tokens, {token}), ttl_us = a.ttl, \
+                     expires_at = {end}, granted_at = {CLOCK}, idle_since = {end}, host = a.host, pid = a.pid, \
+                     label = a.label"
+                ),
+            )
+        }
+        Verb::Renew => (
+            format!("l.owner = a.owner and l.expires_at > {CLOCK} and l.expires_at <= {end}"),
+            format!("expires_at = {end}, idle_since = {end}, ttl_us = a.ttl"),
+        ),
+        Verb::Release => (
+            "l.owner = a.owner".to_owned(),
+            format!("owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}"),
+        ),
+    };
+    // The quoted names cannot shadow the user's table.
+    format!(
+        "{begin}{BY_INDEX}with \"the batch\" as (select {columns}), \
+         \"locked rows\" as (select a.* from \"the batch\" a, lateral (select from {table} l \
+           where l.lock_key = a.lock_key and {condition} for no key update skip locked) one), \
+         \"updated rows\" as (update {table} l set {changes} from \"locked rows\" a where l.lock_key = a.lock_key \
+           returning l.lock_key, l.token{told}){inserted} select * from \"updated rows\"",
+        begin = queries::alone(LONGEST_WAIT_TO_RENEW),
+        columns = columns.join(", "),
+        told = queries::told(notifies && verb == Verb::Release),
+    )
+}

@@ -1,0 +1,145 @@
+//! The queue of one verb, and the task that drains it in batches.
+//!
+//! No request waits for a batch to fill: requests gather while the previous batch is in flight.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
+
+use super::{Applied, Backend, MAX_SIZE, Verb};
+use crate::error::StoreError;
+use crate::lease::{Lease, Owner};
+use crate::rt::sync::Mutex;
+use crate::store::support::priority::Urgency;
+use crate::store::support::task::{self, Caller};
+
+/// How long a batch in flight holds back the next. Below the jitter that renewal flow control tolerates.
+const RESPONSE_PATIENCE: Duration = Duration::from_millis(20);
+/// How long a batch without a connection holds back the next, which may get another one sooner.
+const CONNECTION_PATIENCE: Duration = Duration::from_millis(250);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `None` if the batch has skipped the request.
+pub(super) type Outcome = Result<Option<Applied>, StoreError>;
+type Reply = oneshot::Sender<Outcome>;
+
+pub(super) fn interrupted() -> StoreError {
+    StoreError::unknown("the task that sent the request has ended without a response")
+}
+
+#[derive(Default)]
+pub(super) struct Lane(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    next_id: u64,
+    queue: BTreeMap<u64, (Lease, Caller, Reply)>,
+    is_draining: bool,
+}
+
+impl Lane {
+    pub(super) async fn request(self: &Arc<Self>, store: &impl Backend, verb: Verb, lease: Lease) -> Outcome {
+        let (reply, mut outcome) = oneshot::channel();
+        let (id, was_draining) = {
+            let mut state = self.0.lock();
+            let id = state.next_id;
+            state.next_id += 1;
+            state.queue.insert(id, (lease, Caller::current(), reply));
+            (id, std::mem::replace(&mut state.is_draining, true))
+        };
+        if !was_draining {
+            tokio::spawn(Arc::clone(self).drain(store.clone(), verb));
+        }
+        let why = match task::unless_cancelled(timeout(QUEUE_TIMEOUT, &mut outcome)).await {
+            Ok(Ok(outcome)) => return outcome.map_err(|_| interrupted())?,
+            Ok(Err(_)) => task::FULL,
+            Err(cancelled) => cancelled,
+        };
+        if self.0.lock().queue.remove(&id).is_some() {
+            return Err(StoreError::refused(why));
+        }
+        outcome.await.map_err(|_| interrupted())?
+    }
+
+    async fn drain(self: Arc<Self>, store: impl Backend, verb: Verb) {
+        while self.keeps_draining() {
+            let batch = Arc::new(Batch {
+                verb,
+                lane: Arc::clone(&self),
+                leases: OnceLock::new(),
+                replies: Mutex::default(),
+                filled: Notify::new(),
+            });
+            let sending = tokio::spawn(Arc::clone(&batch).send(store.clone()));
+            let is_filled = timeout(CONNECTION_PATIENCE, batch.filled.notified()).await.is_ok();
+            if is_filled && self.0.lock().queue.len() < MAX_SIZE {
+                timeout(RESPONSE_PATIENCE, sending).await.ok();
+            }
+        }
+    }
+
+    fn keeps_draining(&self) -> bool {
+        let mut state = self.0.lock();
+        state.is_draining = !state.queue.is_empty();
+        state.is_draining
+    }
+}
+
+/// Requests of one verb that are sent together.
+pub(crate) struct Batch {
+    pub(crate) verb: Verb,
+    lane: Arc<Lane>,
+    leases: OnceLock<Vec<Lease>>,
+    /// In arrival order, each with its index in `leases`. A repeated key has none, and counts as skipped.
+    replies: Mutex<Vec<(Option<usize>, Reply)>>,
+    filled: Notify,
+}
+
+impl Batch {
+    /// The priority of the whole batch. Its requests are already ordered by owner, so it has an owner of its own.
+    pub(crate) fn urgency(&self) -> Urgency {
+        self.verb.urgency(Owner::random())
+    }
+
+    /// The requests, possibly none. Keys are distinct and sorted, so that all batches lock rows in the same order.
+    ///
+    /// The first call takes them from the queue, after which they cannot be cancelled: get a connection first.
+    pub(crate) fn leases(&self) -> &[Lease] {
+        self.leases.get_or_init(|| {
+            let (mut state, mut replies) = (self.lane.0.lock(), self.replies.lock());
+            let mut by_key = BTreeMap::new();
+            while by_key.len() < MAX_SIZE
+                && let Some((_, (lease, caller, reply))) = state.queue.pop_first()
+            {
+                if caller.is_gone() {
+                    reply.send(Err(StoreError::refused(task::CANCELLED))).ok();
+                } else {
+                    by_key.entry(Arc::clone(&lease.key)).or_insert((replies.len(), lease));
+                    replies.push((None, reply));
+                }
+            }
+            for (index, (arrival, _)) in by_key.values().enumerate() {
+                replies[*arrival].0 = Some(index);
+            }
+            self.filled.notify_one();
+            by_key.into_values().map(|(_, lease)| lease).collect()
+        })
+    }
+
+    async fn send<B: Backend>(self: Arc<Self>, store: B) {
+        let response = store.send(Arc::clone(&self)).await.map(BTreeMap::from_iter);
+        // If there was no connection, the requests that waited for it get the error.
+        self.leases();
+        for (index, reply) in self.replies.lock().drain(..) {
+            let outcome = match (index, &response) {
+                (None, _) => Ok(None),
+                (Some(index), Ok(applied)) => Ok(applied.get(&index).copied()),
+                (Some(_), Err(error)) => Err(B::copy_error(error)),
+            };
+            reply.send(outcome).ok();
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Combines concurrent acquisitions, renewals and releases once a store's connections are busy.
+//!
+//! A batch handles only the usual case of its verb. Whatever it skips, such as a held key or a pinned row, is then sent
+//! alone, so refusals and errors of one key are decided in one place.
+//!
+//! Invariants: those of `task` and `priority` hold for each request in a batch.
+
+mod lane;
+
+use std::error::Error as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+pub(crate) use self::lane::Batch;
+use self::lane::Lane;
+use super::priority::{Acquisitions, Urgency};
+use super::task::Pending;
+use crate::error::StoreError;
+use crate::lease::{Acquired, FencingToken, Lease, Owner};
+use crate::rt::fork::Process;
+use crate::rt::keeper::Keeper;
+
+/// The most requests in a batch.
+pub(crate) const MAX_SIZE: usize = 256;
+/// A longer holder description is sent alone, so that a batch stays within the servers' message limits.
+const MAX_HOLDER_BYTES: usize = 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Acquire,
+    Renew,
+    Release,
+}
+
+impl Verb {
+    pub(crate) fn urgency(self, owner: Owner) -> Urgency {
+        match self {
+            Self::Acquire => Urgency::Acquire(owner),
+            Self::Renew => Urgency::First,
+            Self::Release => Urgency::Release(owner),
+        }
+    }
+}
+
+/// The result of a request that a batch has applied. A release uses neither field.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Applied {
+    pub(crate) last_token: u64,
+    pub(crate) remaining: Duration,
+}
+
+impl Applied {
+    pub(crate) fn grant(self, lease: &Lease) -> Acquired {
+        let first = self.last_token.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
+        Acquired::Granted { token: FencingToken::new(first), remaining: self.remaining }
+    }
+}
+
+/// The applied requests, by their index in [`Batch::leases`]. The others have had no effect.
+pub(crate) type Response = Result<Vec<(usize, Applied)>, StoreError>;
+
+/// What a backend provides.
+pub(crate) trait Backend: Clone + Send + Sync + 'static {
+    fn batcher(&self) -> &Batcher;
+
+    /// Sends a batch. An error goes to all its requests, so one that a single key may have caused must not be returned.
+    fn send(&self, batch: Arc<Batch>) -> impl Future<Output = Response> + Send;
+
+    /// Releases one lease, and returns whether it was this owner's.
+    fn release_alone(&self, lease: &Lease) -> impl Future<Output = Result<bool, StoreError>> + Send;
+
+    /// Copies a batch's error for one of its requests.
+    fn copy_error(error: &StoreError) -> StoreError {
+        copy_error(error)
+    }
+}
+
+pub(crate) fn copy_error(error: &StoreError) -> StoreError {
+    let why = error.source().map(ToString::to_string).unwrap_or_default();
+    let copy = if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) };
+    if error.is_lasting() { copy.lasting() } else { copy }
+}
+
+/// The batching state of one store.
+pub(crate) struct Batcher {
+    lanes: [Arc<Lane>; 3],
+    in_progress: AtomicUsize,
+    threshold: AtomicUsize,
+    acquiring: Acquisitions,
+    pending: Pending,
+    process: Process,
+}
+
+impl Batcher {
+    /// Batches a request if `threshold` others are in progress. `acquiring` is shared with the requests sent alone.
+    pub(crate) fn new(threshold: usize, acquiring: Acquisitions) -> Self {
+        Self {
+            lanes: Default::default(),
+            in_progress: AtomicUsize::new(0),
+            threshold: AtomicUsize::new(threshold),
+            acquiring,
+            pending: Pending::default(),
+            process: Process::this(),
+        }
+    }
+
+    /// Sends all further requests alone.
+    #[cfg(feature = "mysql")]
+    pub(crate) fn disable(&self) {
+        self.threshold.store(usize::MAX, Ordering::Relaxed);
+    }
+
+    /// Counts a request, and returns whether to batch it.
+    fn enter(&self, lease: &Lease) -> (InProgress<'_>, bool) {
+        let others = self.in_progress.fetch_add(1, Ordering::Relaxed);
+        let is_batched = others >= self.threshold.load(Ordering::Relaxed)
+            && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
+            && !self.process.is_forked();
+        (InProgress(&self.in_progress), is_batched)
+    }
+}
+
+/// Counts a request as in progress until it is dropped.
+pub(crate) struct InProgress<'a>(&'a AtomicUsize);
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+pub(crate) enum Route<'a> {
+    Batched(Applied),
+    /// The caller sends the request itself, and keeps the guard meanwhile.
+    Alone(InProgress<'a>),
+}
+
+/// Sends an acquisition or a renewal in a batch, if the store is busy.
+pub(crate) async fn route<'a>(
+    store: &'a impl Backend,
+    verb: Verb,
+    lease: &Lease,
+) -> Result<Route<'a>, StoreError> {
+    let (in_progress, is_batched) = store.batcher().enter(lease);
+    if !is_batched {
+        return Ok(Route::Alone(in_progress));
+    }
+    let keeper = Keeper::get().map_err(StoreError::refused)?;
+    Ok(submit(store, &keeper, verb, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
+}
+
+/// Releases a lease, in a batch if the store is busy. Returns whether it was this owner's.
+pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<bool, StoreError> {
+    let (_in_progress, is_batched) = store.batcher().enter(lease);
+    if !is_batched {
+        return store.release_alone(lease).await;
+    }
+    let keeper = Keeper::get().map_err(StoreError::refused)?;
+    Ok(submit(store, &keeper, Verb::Release, lease).await?.is_some())
+}
+
+async fn submit(store: &impl Backend, keeper: &Keeper, verb: Verb, lease: &Lease) -> lane::Outcome {
+    let (batcher, urgency) = (store.batcher(), verb.urgency(lease.owner));
+    let (store, lease, acquiring) = (store.clone(), lease.clone(), batcher.acquiring.begin(urgency));
+    let request = async move {
+        let _acquiring = acquiring;
+        let lane = &store.batcher().lanes[verb as usize];
+        if verb != Verb::Release {
+            return lane.request(&store, verb, lease).await;
+        }
+        store.batcher().acquiring.until_ended(lease.owner).await;
+        match lane.request(&store, verb, lease.clone()).await? {
+            // Not left to the caller, which may have gone.
+            None => Ok(Box::pin(store.release_alone(&lease)).await?.then(Applied::default)),
+            applied => Ok(applied),
+        }
+    };
+    let outcome = batcher.pending.spawn(keeper, urgency.kind(), request).map_err(StoreError::refused)?;
+    outcome.await.unwrap_or_else(|_| Err(lane::interrupted()))
+}

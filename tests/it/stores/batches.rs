@@ -1,0 +1,174 @@
+//! Batches on PostgreSQL, MySQL and MongoDB, through a proxy that counts messages.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, Store, StoreError, Wake};
+use mongodb::bson::doc;
+use sqlx::Executor as _;
+use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::common::{TTL, lease, take, told};
+use crate::servers::{self, postgres::PgBouncer};
+
+const KEYS: usize = 300;
+/// Part of every key. It tells requests from handshakes and heartbeats.
+const MARK: &str = "@@@@@@";
+
+#[derive(Default)]
+struct Wire {
+    requests: AtomicUsize,
+    /// Closes a connection instead of forwarding its request.
+    is_cut: AtomicBool,
+}
+
+/// Returns the proxy and its URL. It runs on the test's thread, so it forwards nothing until the test awaits.
+async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
+    let wire = Arc::new(Wire::default());
+    let shared = Arc::clone(&wire);
+    let forward = move |client: TcpStream, server: TcpStream| async move {
+        let ((mut requests, mut client), (mut responses, mut server)) =
+            (client.into_split(), server.into_split());
+        tokio::spawn(async move { io::copy(&mut responses, &mut client).await });
+        let mut buffer = vec![0; 1 << 20];
+        while let Ok(length @ 1..) = requests.read(&mut buffer).await {
+            let text = String::from_utf8_lossy(&buffer[..length]);
+            if text.contains(MARK) || text.contains(&"40".repeat(MARK.len())) {
+                shared.requests.fetch_add(1, SeqCst);
+                if shared.is_cut.load(SeqCst) {
+                    break;
+                }
+            }
+            server.write_all(&buffer[..length]).await?;
+        }
+        io::Result::Ok(())
+    };
+    let address = servers::proxy::start(server.place.address(), forward).await.unwrap();
+    (wire, server.url().replace(&server.place.address().to_string(), &address.to_string()))
+}
+
+fn leases(name: &str, count: usize) -> Vec<Lease> {
+    (0..count).map(|n| lease(&format!("{MARK}{name}{n}"))).collect()
+}
+
+/// Starts all `calls` before any can be answered.
+async fn at_once<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let mut calls: Vec<_> = calls.map(Box::pin).collect();
+    assert!(
+        calls.iter_mut().all(|call| call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending())
+    );
+    let mut outputs = Vec::new();
+    for call in calls {
+        outputs.push(call.await);
+    }
+    outputs
+}
+
+async fn granted(store: &impl Store, leases: &[Lease]) -> usize {
+    let all = at_once(leases.iter().map(|lease| store.acquire(lease))).await;
+    all.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count()
+}
+
+async fn renewed(store: &impl Store, leases: &[Lease]) -> usize {
+    let all = at_once(leases.iter().map(|lease| store.renew(lease))).await;
+    all.iter()
+        .filter(|response| matches!(response, Ok(Renewed::Renewed { remaining }) if *remaining > TTL / 2))
+        .count()
+}
+
+async fn released(store: &impl Store, leases: &[Lease]) -> usize {
+    let all = at_once(leases.iter().map(|lease| store.release(lease, None))).await;
+    all.iter().filter(|response| matches!(response, Ok(Released::Released))).count()
+}
+
+impl Wire {
+    async fn batched(&self, calls: impl Future<Output = usize>) -> usize {
+        self.requests.store(0, SeqCst);
+        let (succeeded, requests) = (calls.await, self.requests.load(SeqCst));
+        assert!((1..KEYS / 4).contains(&requests), "{requests} requests for {KEYS} keys");
+        succeeded
+    }
+}
+
+async fn requests_share_messages(store: &impl Store, wire: &Wire, bad_key: &str) {
+    for _new_then_existing in 0..2 {
+        let all = leases("key", KEYS);
+        assert_eq!(wire.batched(granted(store, &all)).await, KEYS);
+        assert_eq!(wire.batched(renewed(store, &all)).await, KEYS);
+        assert_eq!(wire.batched(released(store, &all)).await, KEYS);
+        assert_eq!(granted(store, &all[..20]).await, 0, "a late duplicate revived its lease");
+    }
+    assert_eq!(granted(store, &[leases("twice", 20), leases("twice", 20)].concat()).await, 20);
+    assert_eq!(granted(store, &[leases("a", 20), vec![lease(bad_key)], leases("b", 5)].concat()).await, 25);
+
+    let expired = leases("expired", 20);
+    for mut lease in expired.clone() {
+        lease.ttl = Duration::from_millis(50);
+        take(store, &lease).await;
+    }
+    while !store.list(&format!("{MARK}expired"), None, 1).await.unwrap().is_empty() {}
+    assert_eq!(renewed(store, &expired).await, 0);
+}
+
+async fn a_lost_response_is_unknown(store: &impl Store, wire: &Wire) {
+    wire.is_cut.store(true, SeqCst);
+    let all = at_once(leases("lost", 20).iter().map(|lease| store.acquire(lease))).await;
+    assert!(all.iter().all(|response| response.as_ref().is_err_and(StoreError::is_unknown)), "{all:?}");
+}
+
+/// A batch that waited for the row would time out, and its requests would be sent one by one.
+async fn a_pinned_row_is_skipped(store: &impl Store, wire: &Wire, pin: impl AsyncFnOnce()) {
+    let all = leases("pin", KEYS);
+    assert_eq!(granted(store, &all).await, KEYS);
+    pin().await;
+    assert_eq!(wire.batched(renewed(store, &all)).await, KEYS - 1);
+    assert_eq!(wire.batched(released(store, &all)).await, KEYS - 1);
+    assert_eq!(wire.batched(granted(store, &leases("pin", KEYS))).await, KEYS - 1);
+}
+
+#[tokio::test]
+async fn postgres_behind_pgbouncer() {
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
+    let listener = server.notifying_store().await;
+    let bouncer = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
+    let (wire, url) = proxy(&bouncer).await;
+    let store = PostgresStore::connect(&format!("{url}&lockattr_notify=true")).await.unwrap();
+    let mut transaction = server.pool().await.begin().await.unwrap();
+    let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' for share";
+    a_pinned_row_is_skipped(&store, &wire, async || _ = transaction.execute(pin).await.unwrap()).await;
+    requests_share_messages(&store, &wire, &"k".repeat(513)).await;
+
+    let (mut watch, all) = (listener.watch().unwrap(), leases("told", 20));
+    told(&mut watch, &Wake::Missed).await;
+    assert_eq!((granted(&store, &all).await, released(&store, &all).await), (20, 20));
+    told(&mut watch, &Wake::Freed(Arc::clone(&all[19].key))).await;
+    a_lost_response_is_unknown(&store, &wire).await;
+}
+
+#[tokio::test]
+async fn mysql() {
+    let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
+    let (wire, url) = proxy(&server.0).await;
+    let store = MySqlStore::connect(&format!("{url}&lockattr_migrate=true")).await.unwrap();
+    let mut transaction = server.pool().await.begin().await.unwrap();
+    let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' lock in share mode";
+    a_pinned_row_is_skipped(&store, &wire, async || _ = transaction.execute(pin).await.unwrap()).await;
+    requests_share_messages(&store, &wire, &"k".repeat(513)).await;
+    a_lost_response_is_unknown(&store, &wire).await;
+}
+
+#[tokio::test]
+async fn mongodb() {
+    let server = super::mongodb::server::Server::start();
+    let (wire, url) = proxy(&server.0).await;
+    let store = MongoDbStore::connect(&format!("{url}&lockattr_collection=locks")).await.unwrap();
+    let records = super::mongodb::server::database(&server.url()).await.collection("locks");
+    let foreign = doc! {"_id": "foreign", "token": "text"};
+    records.insert_one(foreign.clone()).await.unwrap();
+    requests_share_messages(&store, &wire, "foreign").await;
+    assert_eq!(records.find_one(doc! {"_id": "foreign"}).await.unwrap(), Some(foreign));
+}
