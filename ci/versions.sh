@@ -58,7 +58,7 @@ name = "lockattr-worker-$commit"
 edition = "2024"
 
 [dependencies]
-lockattr = { path = "..", features = [$(printf '"%s", ' "$@")] }
+lockattr = { path = "..", features = [$(printf '"%s", ' sqlite postgres mysql mongodb "$@")] }
 $drivers
 tokio = { version = "1", features = ["macros", "rt", "time"] }
 

@@ -9,7 +9,7 @@
 pub use lockattr_runtime::store::Credentials;
 pub use lockattr_runtime::store::{
     Audit, Cell, CellStore, Cells, Change, Feature, Finding, Level, MemoryStore, Quorum, QuorumOptions,
-    Store, StoreError, TtlRange, Wake, Watch,
+    Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
 };
 #[cfg(feature = "etcd")]
 pub use lockattr_runtime::store::{Etcd, EtcdOptions, EtcdStore};

@@ -63,6 +63,9 @@ fn run() -> Result<(), Failure> {
             bench::run(store, &url, &old, &new)?;
             continue;
         }
+        if ["sqlite", "postgres", "mysql", "mongodb"].contains(&store.as_str()) {
+            records::check_waitlist(store, &url, &old, &new)?;
+        }
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);
         let holds = race::exclusive(&workers, &url, "alone", Duration::from_secs(2))?;

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::IS_WORKER;
+use crate::race::exclusive;
 use crate::servers::Failure;
 
 pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
@@ -25,5 +27,18 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
         }
         println!("{store:<9} {key}: {} stored locks read the same and stay valid", read.lines().count());
     }
+    Ok(())
+}
+
+/// The older release lists no waitlist, and removes it along with its key's record. The store must be empty.
+pub(crate) fn check_waitlist(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    exclusive(&[new; 4], url, "contended", Duration::from_millis(500))?;
+    let output =
+        Command::new(old).args([url, "", &format!("sweep {store}")]).stderr(Stdio::inherit()).output()?;
+    let report = String::from_utf8(output.stdout)?;
+    if report != "0 listed, 2 removed\n" {
+        return Err(format!("{store}: of a free key and its waitlist, {report}").into());
+    }
+    print!("{store:<9} a free key and its waitlist: {report}");
     Ok(())
 }

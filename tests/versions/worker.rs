@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use lockattr::lease::{FencingToken, RecordState};
+use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, SqliteStore, Store};
 use lockattr::{LockBuilder, LockError, Locker, Moment};
 
 const EXPIRES: Duration = Duration::from_secs(10);
@@ -86,6 +87,13 @@ async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<
     Ok(())
 }
 
+/// Prints how many records are listed under the empty prefix, and how many are then removed.
+async fn sweep(store: impl Store) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let listed = store.list("", None, 100).await?.len();
+    println!("{listed} listed, {} removed", store.collect(Duration::ZERO, 100).await?);
+    Ok(())
+}
+
 /// Arguments: the store's URL, the key, and the way to ask for it. It says when it has connected, and is told when to end. Then
 /// it prints a line for each hold: when it was asked for, entered and left, its token, and how many may have it at once. Times
 /// are nanoseconds of the machine's clock.
@@ -93,6 +101,13 @@ async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<
 pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let [url, key, way] = &arguments[..] else { return Err("a URL, a key and a way".into()) };
+    match way.as_str() {
+        "sweep sqlite" => return sweep(SqliteStore::open(url.trim_start_matches("sqlite:")).await?).await,
+        "sweep postgres" => return sweep(PostgresStore::connect(url).await?).await,
+        "sweep mysql" => return sweep(MySqlStore::connect(url).await?).await,
+        "sweep mongodb" => return sweep(MongoDbStore::connect(url).await?).await,
+        _ => {}
+    }
     let locker = Locker::connect(url).await?;
     if way.ends_with(" records") {
         records(&locker, key, way == "write records").await?;

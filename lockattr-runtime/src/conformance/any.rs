@@ -10,7 +10,7 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 use crate::store::contract::erased::{ErasedStore, erase};
-use crate::store::{Audit, Feature, Store, StoreError, TtlRange, Watch};
+use crate::store::{Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 
 /// A store whose type is not known.
 #[derive(Clone)]
@@ -77,6 +77,14 @@ impl Store for AnyStore {
         let answer = self.0.join(lease, waiting).await;
         self.1.add("join", std::slice::from_ref(lease), &(), &answer);
         answer
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.0.has_waitlist()
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        self.0.waitlist(lease, request).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

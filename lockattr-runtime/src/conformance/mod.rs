@@ -47,8 +47,9 @@
 //!   [`Store::supports`](crate::store::Store::supports), so that no store passes by claiming less. Two rows
 //!   are not features. `any_executor` says that the store's futures run without a tokio runtime, and that a
 //!   handle outlives the runtime it was made on. `processes` says that other processes reach the storage.
-//! * The last row, `fresh_clients`, is optional, and its cases are ignored without it. It says that a lease expires
+//! * The row `fresh_clients` is optional, and its cases are ignored without it. It says that a lease expires
 //!   even if no client watches it. Only [`Cells`](crate::store::Cells) with neither ages nor markers lack that.
+//! * `waitlist`, also optional, may follow it. It is for wrappers that forward [`Store::waitlist`](crate::store::Store::waitlist).
 //!
 //! A case that fails says which rule the store breaks, what it found, and what the store was asked before, with its
 //! answers.
@@ -85,6 +86,7 @@ mod sharing;
 mod steps;
 mod suite;
 mod table;
+mod waitlist;
 mod watching;
 mod windows;
 
@@ -98,7 +100,7 @@ pub use table::check as check_table;
 suite! {
     ($)
     rows: shared permits atomic_many keep once_per token_blocks token_floor watch one_step queue any_executor processes;
-    optional: fresh_clients;
+    optional: fresh_clients waitlist;
 
     exclusion {
         a_free_key_is_granted;
@@ -254,6 +256,11 @@ suite! {
         a_holder_hears_that_others_wait needs queue;
         a_waiter_without_a_watch_has_no_place needs queue;
         a_turn_that_nobody_hears_of_goes_back needs queue;
+    }
+    waitlist {
+        lockers_are_served_in_arrival_order needs waitlist;
+        a_dead_waiter_is_evicted needs waitlist;
+        a_waitlist_is_not_listed_and_is_collected needs waitlist;
     }
     cancel {
         an_acquire_dropped_anywhere_leaves_nothing_held;

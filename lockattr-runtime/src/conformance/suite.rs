@@ -4,7 +4,7 @@ macro_rules! suite {
     (
         ($d:tt)
         rows: $($row:ident)*;
-        optional: $optional:ident;
+        optional: $optional:ident $last:ident;
         $($theme:ident { $($case:ident $(needs $($need:ident)+)?;)* })*
     ) => {
         /// The cases, by theme. [`conformance!`](crate::conformance!) calls them.
@@ -41,6 +41,17 @@ macro_rules! suite {
                 name: $d name:ident,
                 open: $d open:expr,
                 supports: { $($row: $d $row:tt,)* $optional: $d $optional:tt $d (,)? } $d (,)?
+            ) => {
+                $crate::conformance! {
+                    name: $d name,
+                    open: $d open,
+                    supports: { $($row: $d $row,)* $optional: $d $optional, $last: "`supports` has no row for this" }
+                }
+            };
+            (
+                name: $d name:ident,
+                open: $d open:expr,
+                supports: { $($row: $d $row:tt,)* $optional: $d $optional:tt, $last: $d $last:tt $d (,)? } $d (,)?
             ) => {
                 mod $d name {
                     #[allow(unused_imports)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::adapter::cells::format;
+use super::adapter::waitlist;
 use super::backend::etcd::EtcdOptions;
 use super::backend::mongodb::MongoDbOptions;
 use super::backend::mongodb::codec::Found;
@@ -79,6 +80,8 @@ pub fn cells_record(bytes: &[u8]) {
 
 /// A group label has a stable round trip, and is still readable after any request.
 pub fn group_label(label: &str) {
+    let places = waitlist::decode(label);
+    assert_eq!(waitlist::decode(&waitlist::encode(&places)), places);
     let Some(group) = text::read(label) else { return };
     let canonical = text::write(&group);
     let reread = text::read(&canonical).expect("a written label is readable");

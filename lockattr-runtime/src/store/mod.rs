@@ -37,7 +37,9 @@ pub use backend::redis::{RedisOptions, RedisStore};
 pub use backend::sqlite::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]
 pub use backend::zookeeper::{ZooKeeper, ZooKeeperOptions, ZooKeeperStore};
-pub use contract::{Audit, Feature, Finding, Level, Store, TtlRange, Wake, Watch};
+pub use contract::{
+    Audit, Feature, Finding, Level, Store, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
+};
 #[cfg(feature = "testing")]
 pub use fault::{Fault, FaultStore, Faults, Verb};
 #[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]

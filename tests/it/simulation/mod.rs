@@ -6,6 +6,7 @@
 mod actor;
 pub(crate) mod chance;
 mod clock;
+mod fairness;
 mod ledger;
 mod nemesis;
 mod one_by_one;

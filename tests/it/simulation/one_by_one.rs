@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
-use lockattr::store::{Audit, Feature, Store, StoreError, TtlRange, Watch};
+use lockattr::store::{Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 
 use super::wire::Wire;
 
@@ -30,6 +30,14 @@ impl Store for OneByOne {
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
         self.0.join(lease, waiting).await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.0.has_waitlist()
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        self.0.waitlist(lease, request).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

@@ -84,6 +84,8 @@ pub(super) struct Weather {
     pub(super) hints: bool,
     /// Whether waiters have a place in the store's queue. This needs `hints`.
     pub(super) queue: bool,
+    /// Whether a store without a queue has a waitlist.
+    pub(super) waitlist: bool,
     /// Every request is for one key, waits, and has a section that takes no time.
     pub(super) brief: bool,
     pub(super) sharing: Sharing,
@@ -126,6 +128,7 @@ impl Weather {
             keep: chance.percent(70),
             hints: chance.percent(70),
             queue: chance.percent(70),
+            waitlist: chance.percent(70),
             brief: false,
             sharing: Sharing::Nothing,
             flaw: None,

@@ -9,7 +9,9 @@ use std::time::Duration;
 use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting,
 };
-use lockattr::store::{Audit, Feature, Store, StoreError, TtlRange, Wake, Watch};
+use lockattr::store::{
+    Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
+};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -176,6 +178,15 @@ impl Store for Wire {
         }
         let lease = lease.clone();
         self.send(move |ledger| ledger.join(&lease, waiting)).await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.0.weather.waitlist && !self.supports(Feature::Queue)
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let lease = lease.clone();
+        self.send(move |ledger| ledger.waitlist(&lease, request)).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

@@ -6,6 +6,7 @@ mod end;
 mod line;
 pub(crate) mod reentry;
 pub(crate) mod request;
+mod turn;
 
 use std::panic::Location;
 use std::pin::pin;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use self::attempt::{Answers, send};
 use self::line::Ticket;
 use self::request::Request;
+use self::turn::Places;
 use super::engine::claim::Claim;
 use super::engine::renewal;
 use super::engine::shared::until;
@@ -22,7 +24,7 @@ use super::guard::Guard;
 use super::locker::Locker;
 use super::scope;
 use super::state::budget;
-use super::state::retry::{Answer, Next, Reason, Retry};
+use super::state::retry::{Answer, LONG_WAIT, Next, Reason, Retry};
 use super::state::table::Missed;
 use crate::error::{LockError, Locked};
 use crate::held::validity::{Standing, Validity};
@@ -32,9 +34,6 @@ use crate::observe;
 use crate::options::{LockOptions, Wait};
 use crate::store::contract::Feature;
 use crate::time::Moment;
-
-/// A longer wait is told in the log, for callers that wait for ever. What a crash left behind is usually over by then.
-const LONG_WAIT: Duration = Duration::from_mins(1);
 
 /// A request on its way to a lock: what its attempts share.
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -47,6 +46,7 @@ struct Acquisition<'a> {
     lease: Option<Claim>,
     /// The place in the line of this process, once the request stands there.
     ticket: Option<Ticket>,
+    places: Option<Box<Places>>,
     /// Whether the store's queue may grant the key. A task that has missed a grant may be polled too rarely to take
     /// the next one in time.
     takes_turns: bool,
@@ -77,6 +77,7 @@ impl Locker {
             if let Some(at) = acquisition.first_at() {
                 acquisition.pause(at, true).await?;
             }
+            acquisition.yield_to_waiters().await?;
         }
         let (lease, grant) = loop {
             let (sent, settled) = (shared.env.now(), shared.leases.settled());
@@ -114,6 +115,7 @@ impl<'a> Acquisition<'a> {
             answers: Answers::default(),
             lease: None,
             ticket: None,
+            places: None,
             takes_turns: request.keys.len() == 1,
             has_waited_for_own_release: false,
             is_long_told: false,
@@ -266,6 +268,9 @@ impl<'a> Acquisition<'a> {
         if fresh {
             self.discard_lease().await;
         }
+        if self.join_waitlist(answer) {
+            return Box::pin(self.wait_for_turn()).await;
+        }
         let is_taken = matches!(answer, Answer::Taken { .. });
         if is_taken && self.waits() && self.ticket.is_none() {
             // Boxed, so that the futures of requests that share no key stay small.
@@ -279,18 +284,25 @@ impl<'a> Acquisition<'a> {
 
     /// Logs a failed attempt, and a wait that has become long. The caller does not see them, since more attempts follow.
     fn tell_attempt(&mut self, answer: Answer) {
-        let (shared, Request { names, started, .. }) = (&self.locker.shared, &self.request);
-        let (store, answers) = (&*shared.store, &self.answers);
-        if let (Answer::Failed { .. }, Some(error)) = (answer, &answers.failure) {
-            observe::acquisition_failed(&names[0], store, error, self.retry.failures());
+        match (answer, &self.answers.failure) {
+            (Answer::Failed { .. }, Some(error)) => {
+                let store = &*self.locker.shared.store;
+                observe::acquisition_failed(&self.request.names[0], store, error, self.retry.failures());
+            }
+            (Answer::Taken { .. }, _) => self.log_long_wait(),
+            _ => {}
         }
+    }
+
+    fn log_long_wait(&mut self) {
+        let (shared, Request { names, started, .. }) = (&self.locker.shared, &self.request);
         let waited = shared.env.now().since(*started);
-        if let (Answer::Taken { .. }, Some((index, obstacle))) = (answer, &answers.taken)
+        if let Some((index, obstacle)) = &self.answers.taken
             && waited >= LONG_WAIT
             && obstacle.window.is_none()
             && !std::mem::replace(&mut self.is_long_told, true)
         {
-            observe::waits_long(&names[*index], store.name(), waited, obstacle.holder.as_deref());
+            observe::waits_long(&names[*index], shared.store.name(), waited, obstacle.holder.as_deref());
         }
     }
 }

@@ -28,6 +28,9 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
     if let Some(relay) = hold.relay {
         shared.queue.note_lasted(&lease.key, now.since(relay.since));
     }
+    if shared.store.has_waitlist() {
+        shared.polling.lock().released(&lease.key, now.since(hold.entered()), now);
+    }
     let is_too_early = hold.least.is_some_and(|least| now < hold.entered() + least);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.leave_to_keeper();

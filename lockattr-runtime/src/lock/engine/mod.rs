@@ -5,4 +5,5 @@ pub(crate) mod handoff;
 pub(crate) mod renewal;
 pub(crate) mod shared;
 pub(crate) mod throttle;
+pub(crate) mod waitlist;
 pub(crate) mod wakeups;

@@ -6,12 +6,13 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::throttle::Throttle;
 use crate::lease::Holder;
 use crate::lock::state::contention::Contention;
 use crate::lock::state::flow::Renewals;
+use crate::lock::state::polling::Budget;
 use crate::lock::state::table::LeaseTable;
 use crate::lock::state::waiters::Waiters;
 use crate::observe::Waiting;
@@ -22,6 +23,11 @@ use crate::store::contract::erased::ErasedStore;
 
 /// Longest time an attempt to give a lock back may take before it is tried again.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most waitlist places of a locker. Further callers retry without one.
+const MAX_PLACES: usize = 256;
+/// The same for requests with several keys, thousands of which may wait for one key.
+const MAX_MULTI_KEY_PLACES: usize = 8;
 
 /// All lockers of the process, for a shutdown.
 static LOCKERS: OfProcess<Mutex<Vec<Weak<Shared>>>> = OfProcess::new();
@@ -35,6 +41,9 @@ pub(crate) struct Shared {
     pub(crate) renewals: Renewals,
     pub(crate) throttle: Throttle,
     pub(crate) others: Contention,
+    pub(crate) polling: Mutex<Budget>,
+    pub(crate) places: Arc<Semaphore>,
+    pub(crate) multi_key_places: Arc<Semaphore>,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
     pub(crate) collected: AtomicU64,
@@ -59,6 +68,9 @@ impl Shared {
             renewals: Renewals::default(),
             throttle: Throttle::default(),
             others: Contention::default(),
+            polling: Mutex::default(),
+            places: Arc::new(Semaphore::new(MAX_PLACES)),
+            multi_key_places: Arc::new(Semaphore::new(MAX_MULTI_KEY_PLACES)),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             collected: AtomicU64::new(0),

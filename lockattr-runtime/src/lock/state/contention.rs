@@ -56,6 +56,10 @@ impl Contention {
         told.of_key.insert(key, now + LASTS);
     }
 
+    pub(crate) fn is_wanted(&self, key: &str, now: Moment) -> bool {
+        self.told.lock().of_key.get(key).is_some_and(|until| now < *until)
+    }
+
     /// Notes that we may have missed a message of the store.
     pub(crate) fn missed(&self, now: Moment) {
         self.told.lock().of_any = now + LASTS;

@@ -6,3 +6,8 @@
 )]
 pub(crate) mod cas;
 pub(crate) mod cells;
+#[cfg_attr(
+    not(any(feature = "mongodb", feature = "mysql", feature = "postgres")),
+    allow(dead_code, reason = "each store uses its part")
+)]
+pub(crate) mod waitlist;

@@ -15,7 +15,10 @@ use crate::lease::{
     Waiting,
 };
 use crate::rt::sync::Mutex;
-use crate::store::contract::{Audit, Feature, Finding, Level, Store, Wake, Watch};
+use crate::store::adapter::waitlist;
+use crate::store::contract::{
+    Audit, Feature, Finding, Level, Store, WaitlistRequest, WaitlistStatus, Wake, Watch,
+};
 use crate::store::rules::clock::{Clock, Reading};
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{
@@ -158,6 +161,14 @@ impl Store for MemoryStore {
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
         self.step(&lease.key, Join(lease, waiting))
+    }
+
+    /// Lockers use this store's granting queue instead, unless a wrapper claims a waitlist to simulate a database.
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let (mut records, at) = (self.records(), self.clock.read());
+        let lock = records.get(&lease.key).cloned().unwrap_or_default();
+        let list = records.entry(waitlist::key_of(&lease.key).into()).or_default();
+        Ok(waitlist::step(&lock, list, lease, request, at))
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::health::Health;
-use super::{Audit, Feature, Store, TtlRange, Watch};
+use super::{Audit, Feature, Store, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -28,6 +28,12 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn retention(&self) -> Duration;
     fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>>;
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>>;
+    fn has_waitlist(&self) -> bool;
+    fn waitlist<'a>(
+        &'a self,
+        lease: &'a Lease,
+        request: WaitlistRequest,
+    ) -> Boxed<'a, Result<WaitlistStatus, StoreError>>;
     fn renew<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Renewed, StoreError>>;
     fn release<'a>(
         &'a self,
@@ -100,6 +106,16 @@ impl<S: Store> ErasedStore for Erased<S> {
     }
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.join(lease, waiting))).await })
+    }
+    fn has_waitlist(&self) -> bool {
+        self.store.has_waitlist()
+    }
+    fn waitlist<'a>(
+        &'a self,
+        lease: &'a Lease,
+        request: WaitlistRequest,
+    ) -> Boxed<'a, Result<WaitlistStatus, StoreError>> {
+        Box::pin(self.store.waitlist(lease, request))
     }
     fn renew<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Renewed, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.renew(lease))).await })

@@ -6,8 +6,10 @@ pub(crate) mod health;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub(crate) mod pin;
 pub(crate) mod store;
+pub(crate) mod waitlist;
 pub(crate) mod watch;
 
 pub use self::audit::{Audit, Finding, Level};
 pub use self::store::{Feature, Store, TtlRange};
+pub use self::waitlist::{WaitlistRequest, WaitlistStatus};
 pub use self::watch::{Wake, Watch};

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use super::{Audit, Watch};
+use super::{Audit, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -113,6 +113,23 @@ pub trait Store: Send + Sync + 'static {
         _waiting: Waiting,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
         self.acquire(lease)
+    }
+
+    /// Whether the store implements [`waitlist`](Self::waitlist). `false` by default.
+    fn has_waitlist(&self) -> bool {
+        false
+    }
+
+    /// Reads or updates the advisory queue that orders waiting processes on the SQL stores and MongoDB. It never grants a lock.
+    ///
+    /// Only built-in stores implement it. A wrapper should forward this method and [`has_waitlist`](Self::has_waitlist);
+    /// otherwise its waiters retry in no particular order.
+    fn waitlist(
+        &self,
+        _lease: &Lease,
+        _request: WaitlistRequest,
+    ) -> impl Future<Output = Result<WaitlistStatus, StoreError>> + Send {
+        async { Err(StoreError::refused("the store has no waitlist")) }
     }
 
     /// Moves the expiry to now plus ttl if this owner holds the key and its lease has not expired. It never moves the

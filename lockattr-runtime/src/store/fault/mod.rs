@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use self::script::{Fault, Faults, Verb};
 use super::contract::store::{acquire_one_by_one, release_one_by_one};
-use super::contract::{Audit, Feature, Store, TtlRange, Watch};
+use super::contract::{Audit, Feature, Store, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -159,6 +159,19 @@ impl<S: Store> Store for FaultStore<S> {
         self.send(Verb::Acquire, move |inner| {
             let lease = lease.clone();
             async move { inner.join(&lease, waiting).await }
+        })
+        .await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        !self.faults.hides(Feature::Queue) && self.inner.has_waitlist()
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let lease = lease.clone();
+        self.send(Verb::Inspect, move |inner| {
+            let lease = lease.clone();
+            async move { inner.waitlist(&lease, request).await }
         })
         .await
     }

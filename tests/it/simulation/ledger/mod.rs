@@ -13,7 +13,7 @@ use std::time::Duration;
 use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Renewed, Waiting,
 };
-use lockattr::store::{MemoryStore, Store, StoreError, Wake, Watch};
+use lockattr::store::{MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::clock::StoreClock;
@@ -128,6 +128,16 @@ impl Ledger {
         }
         self.called(|| format!("join {} for {}: {answer:?}", lease.key, op_of(lease)));
         answer
+    }
+
+    pub(super) fn waitlist(
+        &self,
+        lease: &Lease,
+        request: WaitlistRequest,
+    ) -> Result<WaitlistStatus, StoreError> {
+        let status = now(self.store.waitlist(lease, request));
+        self.called(|| format!("waitlist of {} for {}: {status:?}", lease.key, op_of(lease)));
+        status
     }
 
     pub(super) fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

@@ -11,7 +11,9 @@ use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
     Waiting,
 };
-use lockattr::store::{Audit, Feature, MemoryStore, Store, StoreError, TtlRange, Watch};
+use lockattr::store::{
+    Audit, Feature, MemoryStore, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -108,6 +110,14 @@ impl Store for Broken {
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
         self.0.join(lease, waiting).await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.0.has_waitlist()
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        self.0.waitlist(lease, request).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

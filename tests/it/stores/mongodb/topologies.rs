@@ -32,6 +32,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
+        waitlist: yes,
     }
 }
 

@@ -22,5 +22,6 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
+        waitlist: yes,
     }
 }

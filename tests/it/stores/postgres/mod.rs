@@ -21,5 +21,6 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
+        waitlist: yes,
     }
 }

@@ -27,6 +27,8 @@ const TOLD: Duration = Duration::from_secs(1);
 const STAYS: Duration = Duration::from_secs(3);
 /// A waiter for the next window asks this often whether the current one has been reopened.
 const REOPENED: Duration = Duration::from_mins(1);
+/// A longer wait is logged, and sends at most two requests a second. What a crash left behind has usually expired by then.
+pub(crate) const LONG_WAIT: Duration = Duration::from_secs(60);
 /// From this attempt on, the pauses do not grow any more.
 const GROWN: u32 = 6;
 /// When the key has a new holder, the pauses grow again from a tenth of a second. The key was free for a
@@ -136,6 +138,10 @@ impl Retry {
         }
     }
 
+    pub(crate) fn deadline(&self) -> Moment {
+        self.deadline
+    }
+
     /// How many attempts have failed.
     pub(crate) fn failures(&self) -> u32 {
         self.failures
@@ -199,6 +205,9 @@ impl Retry {
                 let mut pause = match news {
                     News::Turn => told(random),
                     News::Freed if self.attempts >= GROWN => told(random),
+                    News::None if self.attempts >= GROWN && now.since(self.started) >= LONG_WAIT => {
+                        told(random)
+                    }
                     News::Window => remaining.min(REOPENED) + drawn(AFTER_EXPIRY, random),
                     News::Freed | News::None => full_jitter(self.attempts, random),
                 };

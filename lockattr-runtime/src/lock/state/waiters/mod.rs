@@ -313,6 +313,11 @@ impl Line {
         (state.waiters.len().saturating_sub(1), state.lasted)
     }
 
+    /// Whether the last holder has left its lease for the head.
+    pub(crate) fn has_handoff(&self) -> bool {
+        self.state().left.is_some()
+    }
+
     /// The owner of the lease that was left for the waiter with this number.
     pub(crate) fn take_left(&self, number: u64) -> Option<Owner> {
         let mut state = self.state();

@@ -26,10 +26,11 @@ use self::connection::Connection;
 pub use self::options::MongoDbOptions;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
+    Reopened,
 };
-use crate::store::adapter::cas;
-use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::adapter::{cas, waitlist};
+use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::{Force, Reopen};
 use crate::store::support::listener::Listener;
 use crate::store::support::priority::Urgency;
@@ -207,6 +208,26 @@ impl Store for MongoDbStore {
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         cas::acquire_one_by_one(self, &(self, Urgency::InLine), leases).await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        true
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let keys = [&*lease.key, &waitlist::key_of(&lease.key)];
+        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::with_now()];
+        let documents = self.read(Urgency::InLine, pipeline, keys.len(), ReadConcern::local()).await?;
+        let mut seen = Vec::new();
+        for key in keys {
+            let document =
+                documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
+            let found = document.map(|document| Found::read(key, document)).transpose()?;
+            let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
+            seen.push(cas::Seen { record, version: (), at });
+        }
+        // Only an acquisition creates a missing document. With the caller's owner, its release would wait for this request.
+        waitlist::update(&(self, Urgency::Acquire(Owner::random())), lease, request, seen).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

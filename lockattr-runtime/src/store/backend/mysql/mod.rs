@@ -23,7 +23,8 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
 use crate::store::adapter::cas::{self, Records as _};
-use crate::store::contract::{Audit, Feature, Store};
+use crate::store::adapter::waitlist;
+use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus};
 use crate::store::rules::ops::{Force, Reopen};
 use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
 
@@ -197,6 +198,17 @@ impl Store for MySqlStore {
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         cas::acquire_one_by_one(self, &(self, Urgency::InLine), leases).await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        true
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let reads = [&*lease.key, &waitlist::key_of(&lease.key)].map(|key| records::read(&self.0.table, key));
+        let rows = self.run(Urgency::InLine, reads.join("; ")).await?;
+        let seen = rows.iter().map(|row| Row::read(row).map(records::seen)).collect::<Result<_, _>>()?;
+        waitlist::update(&(self, Urgency::InLine), lease, request, seen).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

@@ -25,8 +25,8 @@ use crate::error::{LockError, Step, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas;
-use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::adapter::{cas, waitlist};
+use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::{Force, Reopen};
 use crate::store::support::listener::Listener;
 use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
@@ -196,6 +196,15 @@ impl Store for PostgresStore {
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         cas::acquire(&(self, Urgency::Acquire(lease.owner)), lease).await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        true
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let seen = self.look(Urgency::InLine, &[&lease.key, &waitlist::key_of(&lease.key)]).await?;
+        waitlist::update(&(self, Urgency::InLine), lease, request, seen).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

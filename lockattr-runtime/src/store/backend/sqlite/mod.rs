@@ -31,7 +31,8 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
 };
 use crate::rt::keeper::Keeper;
-use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::adapter::waitlist;
+use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{self, Acquire, Force, News, Release, Renew, Reopen, step};
@@ -157,6 +158,32 @@ impl Store for SqliteStore {
         .await
     }
 
+    fn has_waitlist(&self) -> bool {
+        true
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let lease = lease.clone();
+        self.on_keeper(Kind::Other, |connection| async move {
+            let _turn = connection.in_time(connection.turns.acquire()).await?.map_err(StoreError::refused)?;
+            connection.refused.note(&lease);
+            let keys = [Arc::clone(&lease.key), waitlist::key_of(&lease.key).into()];
+            // Most polls change nothing, and must not compete with the holder for the write lock.
+            let lock = connection.read(&keys[0]).await?.unwrap_or_default();
+            let before = connection.read(&keys[1]).await?.unwrap_or_default();
+            let mut list = before.clone();
+            let status = waitlist::step(&lock, &mut list, &lease, request, connection.clock.read());
+            if list == before {
+                return Ok(status);
+            }
+            let update = |lists: &mut [Entry], at| {
+                Ok((waitlist::step(&lock, &mut lists[0], &lease, request, at), None))
+            };
+            connection.step(&keys[1..], false, update).await
+        })
+        .await
+    }
+
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
         self.on_keeper(Kind::Renewal, |connection| async move {
@@ -205,12 +232,7 @@ impl Store for SqliteStore {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
         self.on_keeper(Kind::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.handle().await?;
-            let row = records::look(&mut handle.sqlite, &key).await?;
-            let entries = row.into_entries(&connection.here())?;
-            connection.put_back(&mut slot, handle)?;
-            let now = connection.clock.read().now;
-            Ok(entries.into_iter().next().map(|(key, entry)| entry.shown(key, now)))
+            Ok(connection.read(&key).await?.map(|entry| entry.shown(key, connection.clock.read().now)))
         })
         .await
     }

@@ -215,7 +215,6 @@ pub(crate) fn release(entry: &mut Entry, lease: &Lease, keep: Option<Duration>, 
     Released::Released
 }
 
-#[cfg(any(test, feature = "redis"))]
 pub(crate) fn is_group(holder: &Holder) -> bool {
     text::is_group(&holder.label)
 }

@@ -18,7 +18,6 @@ const BEGINNING: &str = "lockattr group ";
 /// Stands for a member that has left.
 const NOBODY: &str = "-";
 
-#[cfg(any(test, feature = "redis"))]
 pub(super) fn is_group(label: &str) -> bool {
     label.starts_with(BEGINNING)
 }

@@ -94,12 +94,12 @@ impl Records for (&MySqlStore, Urgency) {
     }
 }
 
-fn seen(row: Row) -> Seen<bool> {
+pub(super) fn seen(row: Row) -> Seen<bool> {
     Seen { version: row.exists(), record: row.entry, at: row.at }
 }
 
 /// The record and the server's time. If there is no record, the row has only the time.
-fn read(table: &Table, key: &str) -> String {
+pub(super) fn read(table: &Table, key: &str) -> String {
     format!(
         "select {} from (select 1) one left join {} on lock_key = {}",
         columns(),

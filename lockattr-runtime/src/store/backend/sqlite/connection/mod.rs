@@ -105,6 +105,14 @@ impl Connection {
         done.map(|(answer, _)| answer)
     }
 
+    /// Reads a record without taking the write lock.
+    pub(super) async fn read(&self, key: &str) -> Result<Option<Entry>, StoreError> {
+        let (mut slot, mut handle) = self.handle().await?;
+        let entries = records::look(&mut handle.sqlite, key).await?.into_entries(&self.here())?;
+        self.put_back(&mut slot, handle)?;
+        Ok(entries.into_values().next())
+    }
+
     /// Returns those of `keys` that were released. If a permit is enough for a key, a free permit counts too.
     ///
     /// Opens no file: a store that only listens must not create a deleted one again.

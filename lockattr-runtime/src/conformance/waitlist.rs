@@ -1,0 +1,69 @@
+//! The advisory waitlist orders processes and leaves nothing behind.
+
+use std::time::Duration;
+
+use super::bench::{Bench, PATIENCE, eventually, rival, take};
+use crate::Locker;
+use crate::lease::Lease;
+use crate::store::{Store, WaitlistRequest};
+
+/// Takes a place that nobody polls.
+async fn join(store: &impl Store, held: &Lease) {
+    store.waitlist(&rival(held), WaitlistRequest::new(1, Duration::MAX)).await.unwrap();
+}
+
+async fn until_places(store: &impl Store, held: &Lease, count: u32) {
+    eventually(&format!("{count} places"), async || {
+        let status = store.waitlist(&rival(held), WaitlistRequest::new(0, Duration::ZERO)).await.unwrap();
+        (status.ahead == count).then_some(())
+    })
+    .await;
+}
+
+pub(super) async fn lockers_are_served_in_arrival_order<S: Store>(bench: &Bench<S>) {
+    let (store, held) = (&*bench.store, bench.lease("k"));
+    let mut last = take(store, &held).await;
+    let mut waiters = Vec::new();
+    for count in 1..=5 {
+        let locker = Locker::new(bench.another().await).prefix(&bench.prefix).unwrap();
+        waiters.push(tokio::spawn(async move {
+            locker.lock("k").wait(PATIENCE).acquire().await.unwrap().token()
+        }));
+        until_places(store, &held, count).await;
+    }
+    waiters.remove(1).abort();
+    until_places(store, &held, 4).await;
+    store.release(&held, None).await.unwrap();
+    for waiter in waiters {
+        let token = waiter.await.unwrap();
+        assert!(token > last, "a later waiter was served first");
+        last = token;
+    }
+    until_places(store, &held, 0).await;
+}
+
+pub(super) async fn a_dead_waiter_is_evicted<S: Store>(bench: &Bench<S>) {
+    let (store, held) = (&*bench.store, bench.lease("k"));
+    take(store, &held).await;
+    join(store, &held).await;
+    let locker = Locker::new(bench.another().await).prefix(&bench.prefix).unwrap();
+    let waiter = tokio::spawn(locker.lock("k").wait(PATIENCE).acquire());
+    until_places(store, &held, 2).await;
+    store.release(&held, None).await.unwrap();
+    until_places(store, &held, 0).await;
+    drop(waiter.await.unwrap().unwrap());
+}
+
+pub(super) async fn a_waitlist_is_not_listed_and_is_collected<S: Store>(bench: &Bench<S>) {
+    let (store, held) = (&*bench.store, bench.lease(&"k".repeat(383 - bench.prefix.len())));
+    take(store, &held).await;
+    let listed = async || store.list("", None, 1_000).await.unwrap().len();
+    let before = listed().await;
+    join(store, &held).await;
+    until_places(store, &held, 1).await;
+    assert!(listed().await <= before, "the waitlist is listed");
+    // Lets a clock that counts milliseconds advance.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    store.collect(Duration::ZERO, 100_000).await.unwrap();
+    until_places(store, &held, 0).await;
+}

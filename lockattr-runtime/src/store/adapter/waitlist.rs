@@ -1,0 +1,181 @@
+//! The waitlist of a key: the order in which waiting processes should attempt to acquire it.
+//!
+//! It is the label of a second record that is never held, so every release omits it from `list` and removes it in `collect`.
+//!
+//! Invariant: the key's own record is only read. A lost or damaged waitlist costs order, never exclusion.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use sha2::{Digest as _, Sha256};
+
+use super::cas::{ROUNDS, Records, Replaced, Seen, overtaken};
+use crate::error::StoreError;
+use crate::lease::{Acquired, Holder, Lease, Mode};
+use crate::store::contract::waitlist::{KeyState, WaitlistRequest, WaitlistStatus};
+use crate::store::rules::clock::Reading;
+use crate::store::rules::entry::Entry;
+use crate::store::rules::group;
+use crate::store::rules::ops::{self, Acquire};
+
+/// Later waiters get a place once there is room, still in arrival order.
+const MAX_PLACES: usize = 128;
+/// A place expires after this long unless its waiter refreshes it.
+const PLACE_TTL: Duration = Duration::from_secs(60);
+
+/// The key of the waitlist's record. Lock keys have no control characters, and the longest leaves no room for a prefix.
+pub(crate) fn key_of(key: &str) -> String {
+    format!("\u{1}waitlist:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
+}
+
+/// Times are microseconds of the store's wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    arrival: u64,
+    waiter: u64,
+    expires: u64,
+    is_shared: bool,
+}
+
+/// Skips whatever is not a place.
+pub(crate) fn decode(label: &str) -> Vec<Place> {
+    let place = |text: &str| {
+        let mut fields = text.split(':');
+        let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
+        Some(Place { arrival: next()?, waiter: next()?, expires: next()?, is_shared: next()? != 0 })
+    };
+    label.split(' ').filter_map(place).take(MAX_PLACES).collect()
+}
+
+pub(crate) fn encode(places: &[Place]) -> String {
+    let text = |place: &Place| {
+        format!("{:x}:{:x}:{:x}:{}", place.arrival, place.waiter, place.expires, u8::from(place.is_shared))
+    };
+    places.iter().map(text).collect::<Vec<_>>().join(" ")
+}
+
+/// Applies `request` to the waitlist `list` of the key whose record is `lock`. Most polls leave it unchanged.
+pub(crate) fn step(
+    lock: &Entry,
+    list: &mut Entry,
+    lease: &Lease,
+    request: WaitlistRequest,
+    at: Reading,
+) -> WaitlistStatus {
+    let after = |span| u64::try_from(at.wall.saturating_add(span).as_micros()).unwrap_or(u64::MAX);
+    let now = after(Duration::ZERO);
+    let mut places = decode(&list.holder.label);
+    // A later expiry was written before the clock went back.
+    places.retain(|place| now < place.expires && place.expires <= after(PLACE_TTL * 2));
+    let before = places.clone();
+    let known =
+        places.iter().position(|place| place.waiter == request.waiter).map(|index| places.remove(index));
+    let last = places.last().map_or(now, |last| now.max(last.arrival.saturating_add(1)));
+    let ttl = request.remaining.min(PLACE_TTL);
+    let own = known.filter(|place| place.expires > after(ttl / 2)).unwrap_or(Place {
+        arrival: known.map(|place| place.arrival).or(request.arrival).unwrap_or(last),
+        waiter: request.waiter,
+        expires: after(ttl),
+        is_shared: lease.mode != Mode::Exclusive,
+    });
+
+    // Sharers do not wait for each other. After a group it is a writer's turn, because its reservation keeps sharers out.
+    let passes_sharers = own.is_shared || group::is_group(&lock.holder);
+    let is_ahead = |place: &Place| *place < own && !(place.is_shared && passes_sharers);
+    let first = |places: &[Place]| places.iter().copied().find(is_ahead).map(|place| place.waiter);
+    if request.evict == first(&places) {
+        places.retain(|place| !is_ahead(place));
+    }
+    let ahead = u32::try_from(places.iter().copied().filter(is_ahead).count()).unwrap_or(u32::MAX);
+    let (key, must_write) = dry_run(lock, lease, at);
+    let is_available = matches!(key, KeyState::Available { .. });
+    let is_next = ahead == 0 && (is_available || request.is_releasing);
+    let needs_place = !ttl.is_zero() && (known.is_some() || !is_next);
+    if needs_place {
+        places.push(own);
+        places.sort_unstable();
+        places.truncate(MAX_PLACES);
+    }
+    if places != before {
+        (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&places))), at.wall);
+    }
+    WaitlistStatus {
+        arrival: needs_place.then_some(own.arrival),
+        ahead,
+        first: first(&places),
+        should_attempt: must_write || is_available && ahead == 0,
+        key,
+    }
+}
+
+/// What an attempt would find, and whether it is needed even though it will fail: to keep new readers out, or to shorten a
+/// lease after the clock went back.
+fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
+    let mut trial = lock.clone();
+    if let Ok((Acquired::Taken { remaining, holder, .. }, _)) = ops::step(&mut trial, Acquire(lease), at) {
+        return (KeyState::Held { age: at.now.since(lock.granted), remaining, holder }, trial != *lock);
+    }
+    let idle = match lock.expires {
+        Some(expires) => at.now.since(expires + lease.lock_delay),
+        None => at.wall.saturating_sub(lock.idle_since),
+    };
+    (KeyState::Available { idle }, false)
+}
+
+/// Runs [`step`] by compare-and-swap. `seen` has the records of the key and of its waitlist, read in one request.
+pub(crate) async fn update<S: Records>(
+    records: &S,
+    lease: &Lease,
+    request: WaitlistRequest,
+    seen: Vec<Seen<S::Version>>,
+) -> Result<WaitlistStatus, StoreError> {
+    let Ok([lock, mut list]) = <[_; 2]>::try_from(seen) else {
+        return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
+    };
+    for _ in 0..ROUNDS {
+        // MongoDB reports no time for a missing record.
+        let at = if lock.at.wall.is_zero() { list.at } else { lock.at };
+        let mut after = list.record.clone();
+        let status = step(&lock.record, &mut after, lease, request, at);
+        if after == list.record {
+            return Ok(status);
+        }
+        let key = key_of(&lease.key);
+        match records.replace(&key, &list, &after, None).await? {
+            Replaced::Done => return Ok(status),
+            Replaced::Overtaken => list = records.read(&key).await?,
+            Replaced::Pinned(error) => return Err(error),
+        }
+    }
+    Err(overtaken())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::Owner;
+    use crate::time::Moment;
+
+    /// Polls a held key at this second of the wall clock, and returns the number of waiters ahead.
+    fn poll(list: &mut Entry, waiter: u64, second: u64) -> u32 {
+        let lock = Entry { expires: Some(Moment::default() + PLACE_TTL), ttl: PLACE_TTL, ..Entry::default() };
+        let at = Reading { now: Moment::default(), wall: Duration::from_secs(second) };
+        let lease = Lease::new("k", Owner::random(), PLACE_TTL);
+        step(&lock, list, &lease, WaitlistRequest::new(waiter, Duration::MAX), at).ahead
+    }
+
+    #[test]
+    fn places_are_bounded_and_expire_unless_refreshed() {
+        let mut list = Entry::default();
+        for waiter in 0..200_u32 {
+            assert_eq!(poll(&mut list, waiter.into(), 1_000), waiter.min(128));
+        }
+        let full = list.clone();
+        assert_eq!(poll(&mut list, 7, 1_020), 7);
+        assert_eq!(list, full, "a poll writes nothing");
+        assert_eq!(poll(&mut list, 7, 1_040), 7);
+        assert_eq!(poll(&mut list, 200, 1_070), 1);
+        assert_eq!(poll(&mut list, 201, 10), 0, "the clock went back");
+    }
+}

@@ -1,0 +1,156 @@
+//! Order, delays and request rates on a store with a waitlist, in simulated time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use lockattr::SimMachine;
+use lockattr::{LockBuilder, Locker, Wait};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::chance::Chance;
+use super::scene::Scene;
+use super::weather::Weather;
+use super::wire::Wire;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+struct Database {
+    scene: Arc<Scene>,
+    chance: Chance,
+}
+
+impl Database {
+    fn new() -> Self {
+        let mut chance = Chance::new(1);
+        let weather = Weather { delay: MS, hints: false, waitlist: true, ..Weather::of(&mut chance) };
+        Self { scene: Scene::new(&weather, &mut chance, false), chance }
+    }
+
+    fn process(&mut self) -> (Locker, Wire) {
+        let Scene { ledger, witness, weather, .. } = &*self.scene;
+        let wire = Wire::new(Arc::clone(ledger), Arc::clone(witness), weather.clone(), self.chance.split());
+        wire.heal();
+        let machine = SimMachine::new(self.chance.below(usize::MAX) as u64);
+        (Locker::simulated(wire.clone(), &machine), wire)
+    }
+
+    /// A request from a new process.
+    fn lock(&mut self, key: &str) -> LockBuilder {
+        self.process().0.lock(key).expires(HOUR)
+    }
+
+    /// Keeps `key` busy. Returns the most sections that have begun while one call waited.
+    fn contend(
+        &mut self,
+        key: &'static str,
+        processes: u64,
+        tasks: u64,
+        section: Duration,
+    ) -> Arc<AtomicU64> {
+        let [begun, most]: [Arc<AtomicU64>; 2] = Default::default();
+        for _ in 0..processes {
+            let (locker, _) = self.process();
+            for _ in 0..tasks {
+                let (locker, begun, most) = (locker.clone(), Arc::clone(&begun), Arc::clone(&most));
+                tokio::spawn(async move {
+                    loop {
+                        let before = begun.load(Relaxed);
+                        let guard = locker.lock(key).wait(SECOND * 5).acquire().await;
+                        most.fetch_max(begun.fetch_add(1, Relaxed) - before, Relaxed);
+                        sleep(section).await;
+                        guard.unwrap().release().await.unwrap();
+                    }
+                });
+            }
+        }
+        most
+    }
+}
+
+/// Returns when the lock was acquired.
+fn wait(request: LockBuilder) -> JoinHandle<Instant> {
+    tokio::spawn(async { request.wait(SECOND * 200).acquire().await.map(|_| Instant::now()).unwrap() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_waits_for_about_one_section_of_each_other_caller() {
+    for (processes, tasks, section) in [(8, 1, MS * 5), (8, 4, MS * 50), (2, 1, SECOND)] {
+        let most = Database::new().contend("k", processes, tasks, section);
+        sleep(SECOND * 6).await;
+        let (most, callers) = (most.load(Relaxed), processes * tasks);
+        assert!((callers / 2..=callers + 2).contains(&most), "{most} sections with {callers} callers");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_waiter_delays_the_next_by_under_a_second() {
+    for hold in [SECOND, SECOND * 70, SECOND * 70 + MS * 200, SECOND * 70 + MS * 400] {
+        let mut database = Database::new();
+        let guard = database.lock("k").acquire().await.unwrap();
+        let (dead, wire) = database.process();
+        tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
+        sleep(MS * 100).await;
+        let second = wait(database.lock("k"));
+        sleep(MS * 100).await;
+        let third = wait(database.lock("k"));
+        sleep(hold).await;
+        wire.cut(true);
+        guard.release().await.unwrap();
+        let (released, second) = (Instant::now(), second.await.unwrap());
+        assert!(second - released < SECOND, "{:?} after {hold:?}", second - released);
+        assert!(second < third.await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
+    for behind_reader in [false, true] {
+        let mut database = Database::new();
+        let guard = database.lock("k").read(behind_reader).acquire().await.unwrap();
+        let standby = wait(database.lock("k"));
+        sleep(SECOND * 60).await;
+        let before = database.scene.ledger.calls();
+        sleep(SECOND * 60).await;
+        let requests = database.scene.ledger.calls() - before;
+        assert!(requests <= 120, "{requests} requests in a minute");
+        let newcomer = wait(database.lock("k"));
+        sleep(SECOND * 5).await;
+        guard.release().await.unwrap();
+        // Behind readers, the standby spends its requests on keeping new ones out, and may miss its turn.
+        assert!(standby.await.unwrap() < newcomer.await.unwrap() || behind_reader);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn several_keys_readers_and_permits_are_not_starved() {
+    let mut database = Database::new();
+    database.contend("a", 4, 2, MS * 50);
+    database.contend("b", 4, 2, MS * 37);
+    let (locker, _) = database.process();
+    for _ in 0..3 {
+        for request in
+            [locker.lock_many(["a", "b"]), locker.lock("a").read(true), locker.lock("b").permits(2)]
+        {
+            sleep(MS * 300).await;
+            drop(request.wait(SECOND).acquire().await.unwrap());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_loop_on_one_free_key_checks_for_waiters_and_rarely() {
+    for (keys, most) in [(200, 400), (1, 415)] {
+        let mut database = Database::new();
+        let (locker, _) = database.process();
+        for n in 0..200 {
+            let guard = locker.lock(format!("k{}", n % keys)).wait(SECOND).acquire().await.unwrap();
+            guard.release().await.unwrap();
+        }
+        let requests = database.scene.ledger.calls();
+        assert!(requests <= most, "{requests} requests for {keys} keys");
+    }
+}
