@@ -73,6 +73,17 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
         });
         return Ok(found.as_ref().map_or(free, record).to_string().into());
     }
+    if let Some(left) = found.as_ref().and_then(|found| found.window_remaining) {
+        let key = typed(key);
+        return Ok(format!(
+            "{} is not held, but was already acquired in the current --once-per window, which ends in {}.\n\
+             To allow another run, use `lockattr reopen {}`.",
+            styled(BOLD, &key),
+            time(left),
+            quoted(&key)
+        )
+        .into());
+    }
     let Some(found) = found.filter(|found| found.state != RecordState::Free) else {
         let name = styled(BOLD, typed(key));
         return Ok(match locker.taken_without_prefix(key).await? {

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::servers::Server;
+use crate::servers::redis::Redis;
 use crate::support::{User, code, stop, text};
 
 fn ended(user: &User, words: &str) -> (i32, String) {
@@ -24,6 +26,23 @@ fn a_reopened_window_allows_one_more_run() {
     assert_eq!(job(), 1);
     assert_eq!(reopen(), (0, json!({ "reopened": true, "reason": null })));
     assert_eq!([job(), job()], [0, 1]);
+}
+
+#[test]
+fn show_reports_a_used_window_until_it_is_reopened() {
+    let server = Server::start(Redis::default()).unwrap();
+    for user in [User::new(), User::of(&server.url())] {
+        assert_eq!(ended(&user, "run -k plain -- true").0, 0);
+        assert!(ended(&user, "show plain").1.starts_with("plain is free."));
+
+        assert_eq!(ended(&user, "run -k k --once-per 366d -- true").0, 0);
+        let (_, shown) = ended(&user, "show k");
+        assert!(shown.contains("window, which ends in") && shown.contains("`lockattr reopen k`"), "{shown}");
+        assert_eq!(user.state("k"), "free");
+
+        assert_eq!(ended(&user, "reopen k").0, 0);
+        assert!(ended(&user, "show k").1.starts_with("k is free."));
+    }
 }
 
 #[test]

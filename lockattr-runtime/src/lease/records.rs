@@ -18,13 +18,18 @@ pub struct Record {
     pub token: FencingToken,
     /// Whether it is free, held, or kept.
     pub state: RecordState,
+    /// For a free key, the time left in the `once_per` window in which it was granted.
+    ///
+    /// `None` if that window has ended or was reopened, or if the store does not report windows. A grant that was
+    /// rolled back after a failed acquisition is still reported here, although it does not block the next call.
+    pub window_remaining: Option<Duration>,
 }
 
 impl Record {
     /// A record of `key`.
     #[must_use]
     pub const fn new(key: Arc<str>, token: FencingToken, state: RecordState) -> Self {
-        Self { key, token, state }
+        Self { key, token, state, window_remaining: None }
     }
 }
 

@@ -198,12 +198,12 @@ impl Store for MemoryStore {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let (records, now) = (self.records(), self.clock.read().now);
-        Ok(records.get_key_value(key).map(|(key, record)| record.shown(Arc::clone(key), now)))
+        let (records, at) = (self.records(), self.clock.read());
+        Ok(records.get_key_value(key).map(|(key, record)| record.shown(Arc::clone(key), at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let (records, now) = (self.records(), self.clock.read().now);
+        let (records, at) = (self.records(), self.clock.read());
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
@@ -211,7 +211,7 @@ impl Store for MemoryStore {
         Ok(records
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
-            .map(|(key, record)| record.shown(Arc::clone(key), now))
+            .map(|(key, record)| record.shown(Arc::clone(key), at))
             .filter(|record| record.state != RecordState::Free)
             .take(limit)
             .collect())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::clock::Reading;
 use super::entry::Entry;
 use super::group;
 use crate::lease::{FencingToken, Record, RecordState};
@@ -22,7 +23,12 @@ impl Entry {
     }
 
     /// The record as people see it.
-    pub(crate) fn shown(&self, key: Arc<str>, now: Moment) -> Record {
-        Record::new(key, FencingToken::new(self.token), self.state(now))
+    pub(crate) fn shown(&self, key: Arc<str>, at: Reading) -> Record {
+        let mut record = Record::new(key, FencingToken::new(self.token), self.state(at.now));
+        // Reopening clears the time of the grant, but not `window_end`.
+        if record.state == RecordState::Free && !self.granted_wall.is_zero() {
+            record.window_remaining = self.window_end.checked_sub(at.wall).filter(|left| !left.is_zero());
+        }
+        record
     }
 }

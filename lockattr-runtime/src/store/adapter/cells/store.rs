@@ -119,7 +119,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let seen = self.shared.peek(key).await?;
         // A key that was asked for and never granted has no token.
-        Ok((seen.record.token > 0).then(|| seen.record.shown(key.into(), seen.at.now)))
+        Ok((seen.record.token > 0).then(|| seen.record.shown(key.into(), seen.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -132,7 +132,7 @@ impl<C: Cells> Store for CellStore<C> {
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 match self.shared.found(&key, cell) {
-                    Ok(seen) => found.push(seen.record.shown(key.into(), seen.at.now)),
+                    Ok(seen) => found.push(seen.record.shown(key.into(), seen.at)),
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);
                         tracing::warn!(

@@ -221,7 +221,7 @@ impl Store for MySqlStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let seen = (self, Urgency::InLine).read(key).await?;
-        Ok(seen.version.then(|| seen.record.shown(key.into(), seen.at.now)))
+        Ok(seen.version.then(|| seen.record.shown(key.into(), seen.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {

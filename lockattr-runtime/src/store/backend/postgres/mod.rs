@@ -229,7 +229,7 @@ impl Store for PostgresStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let seen = self.look(Urgency::InLine, &[key]).await?.pop().ok_or_else(unexpected)?;
-        Ok(seen.version.is_some().then(|| seen.record.shown(key.into(), seen.at.now)))
+        Ok(seen.version.is_some().then(|| seen.record.shown(key.into(), seen.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {

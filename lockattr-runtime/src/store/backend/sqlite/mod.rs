@@ -232,7 +232,7 @@ impl Store for SqliteStore {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
         self.on_keeper(Kind::Other, |connection| async move {
-            Ok(connection.read(&key).await?.map(|entry| entry.shown(key, connection.clock.read().now)))
+            Ok(connection.read(&key).await?.map(|entry| entry.shown(key, connection.clock.read())))
         })
         .await
     }
@@ -252,7 +252,7 @@ impl Store for SqliteStore {
                 records.extend(
                     entries
                         .into_iter()
-                        .map(|(key, entry)| entry.shown(key, here.at.now))
+                        .map(|(key, entry)| entry.shown(key, here.at))
                         .filter(|record| record.state != RecordState::Free),
                 );
                 if was_last {

@@ -86,7 +86,7 @@ impl Row {
     }
 
     pub(crate) fn into_record(self) -> Record {
-        self.entry.shown(self.key, self.at.now)
+        self.entry.shown(self.key, self.at)
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Res
         let fill = |command: &mut Cmd, _: &Node| put_keys(command, keys.iter().map(|key| &**key));
         let (entries, at) = looked(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
         let entries = keys.iter().zip(entries);
-        records.extend(entries.filter_map(|(key, entry)| Some(entry?.shown(Arc::clone(key), at.now))));
+        records.extend(entries.filter_map(|(key, entry)| Some(entry?.shown(Arc::clone(key), at))));
     }
     Ok(records)
 }
