@@ -58,9 +58,12 @@ pub(crate) fn taken(record: &Record, key: &str) -> Option<String> {
         }
         RecordState::Shared { holders, .. } => {
             let first = holders.first().map(|first| holder(first, key)).unwrap_or_default();
+            let usage = permits(&record.state)
+                .map(|permits| format!(" ({} of {permits} permits)", holders.len()))
+                .unwrap_or_default();
             Some(match holders.len() {
-                0 | 1 => format!("held by {first}"),
-                several => format!("held by {first} and {} more", several - 1),
+                0 | 1 => format!("held by {first}{usage}"),
+                several => format!("held by {first} and {} more{usage}", several - 1),
             })
         }
         RecordState::Kept { remaining } => {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the lock is given back after all processes of the job have ended, on every way out.
 
+mod busy;
 mod child;
 pub(crate) mod exec;
 mod job;
@@ -15,9 +16,8 @@ pub(crate) mod watchdog;
 
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use lockattr::lease::{FencingToken, Holder};
+use lockattr::lease::FencingToken;
 use lockattr::{Guard, LockError, Locker, Moment};
 use rustix::process::Signal;
 
@@ -30,7 +30,7 @@ use self::wait::{Unlocked, acquire, is_settled};
 use crate::args::{Run, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::store::{open, place_of};
-use crate::text::{holder, limit, quoted, time};
+use crate::text::{quoted, time};
 
 pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     let say = Say { json, verbose: options.verbose };
@@ -79,7 +79,10 @@ async fn attempt(
     let acquired = acquire(&locker, options, &mut signals, say).await;
     let taken = Moment::now();
     facts.waited = taken.since(asked);
-    let guard = acquired.map_err(|unlocked| not_locked(unlocked, options, facts))?;
+    let guard = match acquired {
+        Ok(guard) => guard,
+        Err(unlocked) => return Err(not_locked(unlocked, &locker, options, facts).await),
+    };
     let held = guard.held();
     facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
     let place = place_of(store).unwrap_or_default();
@@ -130,22 +133,16 @@ async fn give_back(locker: &Locker, guard: Guard, options: &Run, say: Say) -> Op
     None
 }
 
-fn not_locked(unlocked: Unlocked, options: &Run, facts: &Facts) -> Ending {
+async fn not_locked(unlocked: Unlocked, locker: &Locker, options: &Run, facts: &Facts) -> Ending {
     match unlocked {
         Unlocked::Signal(signal) => Ending::interrupted(signal),
         Unlocked::Error(LockError::Busy { locked, holder: by, used_window, .. }) => {
-            let key = quoted(locked.key());
-            let who = |by: &Option<Arc<Holder>>| {
-                by.as_deref().map(|by| format!(" by {}", holder(by, locked.key())))
-            };
+            let key = locked.key();
             let text = if let Some(used) = used_window {
-                let who = who(&used.last_holder).unwrap_or_default();
-                let (length, next) = (limit(used.length), time(used.next_in));
-                format!(
-                    "{key} was taken in this window of {length} already{who}; the next one begins in {next}"
-                )
+                busy::used_window(key, &used)
             } else {
-                format!("{key} is taken{}; waited {}", who(&by).unwrap_or_default(), time(facts.waited))
+                let reason = busy::reason(locker, key, by.as_deref(), options.lock_delay).await;
+                format!("{} is {reason}; waited {}", quoted(key), time(facts.waited))
             };
             Ending { holder: by, ..Ending::new(Outcome::Busy, options.conflict_exit_code, Some(text)) }
         }

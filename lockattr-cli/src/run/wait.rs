@@ -138,6 +138,9 @@ async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
     }
     let why = match options.once_per {
         Some(window) => format!("which was taken in this window of {} already", limit(window)),
+        None if !options.lock_delay.is_zero() => {
+            format!("which is not held, but may be blocked by --lock-delay {}", limit(options.lock_delay))
+        }
         None => "which somebody else had a moment ago".to_owned(),
     };
     (&options.keys[0], why)

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::servers::redis::Redis;
 use crate::servers::{Server, free_port};
-use crate::support::{User, code, stop, text};
+use crate::support::{User, code, eventually, stop, text};
 
 #[track_caller]
 fn assert_code(mut command: Command, expected: i32, word: &str) {
@@ -149,9 +149,9 @@ fn a_store_that_is_not_there_is_not_busy() {
 fn busy_has_a_code_that_can_be_chosen() {
     let user = User::new();
     let holder = user.hold("-k k --label night", "started; exec sleep 1000");
-    assert_code(user.lockattr("run -n -k k -- true"), 1, "k is taken by process");
+    assert_code(user.lockattr("run -n -k k -- true"), 1, "k is held by process");
     assert_code(user.lockattr("run -w 0.2 -k k -- true"), 1, "(night)");
-    assert_code(user.lockattr("run -n -E 99 -k k -- true"), 99, "taken");
+    assert_code(user.lockattr("run -n -E 99 -k k -- true"), 99, "is held");
     let skipped = user.lockattr("run -n -E 0 -k k -- true").output().unwrap();
     assert_eq!((code(skipped.status), &*text(&skipped)), (0, ""));
     stop(holder);
@@ -271,18 +271,36 @@ fn a_lock_is_kept_and_shared_as_asked() {
     let user = User::new();
     assert_code(user.lockattr("run -k kept --min-hold 1h -- true"), 0, "");
     assert_eq!(user.state("kept"), "kept");
-    assert_code(user.lockattr("run -k kept -n -- true"), 1, "taken");
+    assert_code(user.lockattr("run -k kept -n -- true"), 1, "for another");
 
     assert_code(user.lockattr("run -k daily --once-per 366d -- true"), 0, "");
     for wait in ["-n", "-w 1h"] {
         let again = user.lockattr(&format!("run -k daily --once-per 366d {wait} -- true"));
-        assert_code(again, 1, "already by process");
+        assert_code(again, 1, "already acquired by process");
     }
     assert_code(user.lockattr("run -k nightly --once-per 366d --window-offset 12h -- true"), 0, "");
 
     let holder = user.hold("-k two --permits 2", "started; exec sleep 1000");
     assert_code(user.lockattr("run -k two --permits 2 -n -- true"), 0, "");
-    assert_code(user.lockattr("run -k two -n -- true"), 1, "taken");
+    assert_code(user.lockattr("run -k two -n -- true"), 1, "(1 of 2 permits)");
+    let second = user.hold("-k two --permits 2", "started; exec sleep 1000");
+    assert_code(user.lockattr("run -k two --permits 2 -n -- true"), 1, "and 1 more (2 of 2 permits)");
+    stop(second);
+    stop(holder);
+}
+
+#[test]
+fn a_rejection_names_the_lock_delay() {
+    let user = User::new();
+    let mut holder = user.hold("-k k --expires 1s --on-lost warn", "started; exec sleep 1000");
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    eventually("the lease expires", || user.state("k") == "free");
+    let delayed = || user.lockattr("run -n -k k --lock-delay 1h -- true");
+    assert_code(delayed(), 1, "k is blocked by --lock-delay 1h after a lease held by process");
+
+    let holder = user.hold("-k k", "started; exec sleep 1000");
+    assert_code(delayed(), 1, "k is held by process");
     stop(holder);
 }
 
