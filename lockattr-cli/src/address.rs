@@ -35,7 +35,7 @@ pub(crate) fn hide(given: &[OsString], arguments: &Arguments) -> Result<(), Fail
     }
     let error = again.args(rest.iter().skip(1)).args(of_command).env(VARIABLE, url).exec();
     Err(Failure::broken(format!(
-        "`--url` cannot be hidden from other users: {error}; put the URL in {VARIABLE}"
+        "failed to hide `--url` from the process list: {error}; set {VARIABLE} instead"
     )))
 }
 
@@ -57,8 +57,8 @@ pub(crate) fn this_program() -> Result<PathBuf, Failure> {
     match std::env::current_exe() {
         Ok(path) if path.exists() => Ok(path),
         _ if running.exists() => Ok(running),
-        Ok(path) => Err(Failure::broken(format!("{} is gone", path.display()))),
-        Err(error) => Err(Failure::broken(format!("the file of this program is not known: {error}"))),
+        Ok(path) => Err(Failure::broken(format!("the executable {} no longer exists", path.display()))),
+        Err(error) => Err(Failure::broken(format!("failed to locate the lockattr executable: {error}"))),
     }
 }
 

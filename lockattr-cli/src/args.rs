@@ -11,8 +11,8 @@ use lockattr::Wait;
 use lockattr::lease::FencingToken;
 
 const EXAMPLES: &str = "\
-Without a URL the locks are in a SQLite file in your state folder ($XDG_STATE_HOME or ~/.local/state): they hold \
-between your own processes on this machine, and nowhere else. For several machines name a store that they share:
+Without a URL, locks are stored in a SQLite file under $XDG_STATE_HOME or ~/.local/state, and only exclude your own \
+processes on this host. To lock across hosts, use a shared store:
 
   export LOCKATTR_URL=redis://locks.example.org
   lockattr run --key nightly-report -- ./report.sh
@@ -22,20 +22,31 @@ between your own processes on this machine, and nowhere else. For several machin
 pub(crate) const PREFIX: &str = "LOCKATTR_PREFIX";
 
 const AFTER_RUN: &str = "\
-Exit codes: the command's own, or 128 and the number of the signal that ended it; 1 when others have the lock (or what \
--E says); 75 when the lock was lost; 64 for wrong use; 69 when the store fails; 126 when the command cannot be \
-executed, and 127 when it is not found.
+TIME is a number of seconds or a duration with units, such as 500ms, 5m or '1h 30m'.
 
-The command finds LOCKATTR_KEY, LOCKATTR_TOKEN (the fencing token) and LOCKATTR_HELD in its environment.";
+Exit codes (otherwise the command's own):
+  1      The lock is busy (see -E)
+  64     Usage error
+  69     The store is unreachable or failed
+  70     Internal or operating system error
+  75     The lock was lost
+  126    The command could not be executed
+  127    The command was not found
+  128+N  Terminated by signal N
 
-/// Locks that cron jobs, deploy scripts and programs share, on one machine or many
+Environment variables set for the command:
+  LOCKATTR_KEY    The keys, one per line
+  LOCKATTR_TOKEN  Their fencing tokens, one per line
+  LOCKATTR_HELD   The locks of this run and all enclosing runs";
+
+/// Distributed locks for cron jobs, deploy scripts and services
 #[derive(Debug, Parser)]
 #[command(name = "lockattr", version, max_term_width = 100, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) store: StoreArguments,
 
-    /// Write JSON, for programs
+    /// Print machine-readable JSON
     #[arg(long, global = true, display_order = 100)]
     pub(crate) json: bool,
 
@@ -61,8 +72,8 @@ impl Arguments {
 /// The options that name a store.
 #[derive(Debug, Args)]
 pub(crate) struct StoreArguments {
-    /// The store that has the locks, as in redis://host, postgres://user@host/database or sqlite:/var/lib/locks.db.
-    /// One with a password is better set in the environment
+    /// Store URL, such as redis://host, postgres://user@host/database or sqlite:/var/lib/locks.db. Prefer the
+    /// environment variable if the URL contains a password
     #[arg(
         long,
         global = true,
@@ -73,13 +84,13 @@ pub(crate) struct StoreArguments {
     )]
     pub(crate) url: Option<String>,
 
-    /// What keys begin with in the store, if the programs that share them set `Locker::prefix`
+    /// Key prefix. Must match `Locker::prefix` in programs that share these locks
     #[arg(
         long,
         global = true,
         env = PREFIX,
         hide_env_values = true,
-        value_name = "TEXT",
+        value_name = "STRING",
         help_heading = "Store"
     )]
     pub(crate) prefix: Option<String>,
@@ -90,52 +101,52 @@ pub(crate) enum Command {
     /// Run a command while holding a lock
     #[command(after_help = AFTER_RUN)]
     Run(Box<Run>),
-    /// List the locks that are held
+    /// List held locks
     List {
-        /// Only keys that begin with this
+        /// Only include keys that start with this prefix
         #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
         beginning: String,
     },
-    /// Say who holds a lock, and for how long
+    /// Show a lock's holder, expiry and fencing token
     Show {
-        /// The key, as it was locked or as `list` shows it
+        /// Lock key, in full or as printed by `list`
         key: String,
     },
-    /// End somebody else's lock
+    /// Force-release a lock held by another process
     Break {
-        /// The key, as it was locked or as `list` shows it
+        /// Lock key, in full or as printed by `list`
         key: String,
-        /// Its token, from `list` or `show`: if somebody else has the lock by then, nothing happens
+        /// Fencing token from `list` or `show`. The lock is only released if the token still matches
         #[arg(long, value_name = "N")]
         token: FencingToken,
     },
     /// Let a --once-per job run again in the current window
     Reopen {
-        /// The key, as it was locked. It must be free
+        /// Lock key. The lock must not be held
         key: String,
     },
-    /// Show the locks that are held, as they change
+    /// Watch held locks as they change
     Watch {
-        /// Only keys that begin with this
+        /// Only include keys that start with this prefix
         #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
         beginning: String,
     },
-    /// Check the store: whether it answers, how fast, and what its locks are worth
+    /// Check the store's connectivity, latency and safety settings
     Doctor,
-    /// Make the table that a PostgreSQL or MySQL store needs
+    /// Create the lock table in PostgreSQL or MySQL
     Migrate {
-        /// Only print the statement, for a migration of your own
+        /// Print the SQL statement instead of running it
         #[arg(long)]
         print: bool,
     },
-    /// Print the completions for a shell
+    /// Generate shell completions
     Completions {
-        /// Which shell
+        /// Shell to generate completions for
         shell: Shell,
     },
-    /// Print the manual page, for `man -l -`
+    /// Generate a man page (view it with `man -l -`)
     Man {
-        /// Of this command, such as `run`
+        /// Subcommand to document, such as `run`
         command: Option<String>,
     },
 }
@@ -151,69 +162,70 @@ pub(crate) enum Inner {
 
 #[derive(Debug, Args)]
 pub(crate) struct Run {
-    /// What to lock. Given several times, all keys are taken or none
+    /// Key to lock. Repeat to acquire several keys, all or none
     #[arg(short, long = "key", value_name = "KEY", required = true)]
     pub(crate) keys: Vec<String>,
 
-    /// Do not wait while others have the lock
+    /// Fail immediately if the lock is busy
     #[arg(short, long, conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
-    /// How long to wait while others have the lock: 90, 500ms, 1m 30s, or forever
+    /// Maximum time to wait for the lock, or `forever`
     #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = wait)]
     pub(crate) wait: Wait,
 
-    /// After a crash others get the lock when this has passed. It is renewed as long as the command runs
+    /// Lease duration (TTL), renewed while the command runs. After a crash, the lock expires within this time
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     pub(crate) expires: Duration,
 
-    /// How long a lock that has expired without being given back, as after a crash, still keeps this run out. `doctor`
-    /// says where the store needs that
+    /// Extra delay before acquiring a lock that expired without being released. `doctor` reports whether the store
+    /// needs one
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
     pub(crate) lock_delay: Duration,
 
-    /// Keep the lock at least this long, even when the command ends sooner
+    /// Hold the lock for at least this long, even if the command exits earlier
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) min_hold: Option<Duration>,
 
-    /// Run at most once in each window of this length, such as 1d, on all machines. Days begin at midnight UTC.
-    /// After a failed run, `lockattr reopen KEY` allows another
+    /// Run at most once per time window, across all hosts. A 1d window starts at midnight UTC. Use `lockattr reopen
+    /// KEY` to retry a failed run
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) once_per: Option<Duration>,
 
-    /// Begin those windows later, such as 12h for days from noon to noon UTC. For jobs that start where a window ends
+    /// Shift the --once-per windows, for jobs scheduled on a window boundary. With 12h, a 1d window starts at noon
+    /// UTC
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per")]
     pub(crate) window_offset: Option<Duration>,
 
-    /// How many may hold the lock at the same time; all must say the same number
+    /// Use the key as a semaphore with N permits. All callers must use the same count
     #[arg(long, value_name = "N")]
     pub(crate) permits: Option<u32>,
 
-    /// What `show` and `list --json` call this holder
-    #[arg(long, value_name = "TEXT")]
+    /// Holder label, printed by `show` and `list --json`
+    #[arg(long, value_name = "LABEL")]
     pub(crate) label: Option<String>,
 
-    /// What happens to the command when the lock is lost
-    #[arg(long, value_name = "WHAT", default_value = "kill")]
+    /// Action to take if the lock is lost
+    #[arg(long, value_name = "ACTION", default_value = "kill")]
     pub(crate) on_lost: OnLost,
 
-    /// How long the command has to end, between SIGTERM and SIGKILL; at most a third of --expires
+    /// Grace period between SIGTERM and SIGKILL, capped at a third of --expires
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) kill_after: Duration,
 
-    /// Exit with this code when others have the lock; 0 to skip the run without a word
+    /// Exit code if the lock is busy; use 0 to skip silently
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = crate::exit::BUSY)]
     pub(crate) conflict_exit_code: u8,
 
-    /// Say what happens to the lock
+    /// Report when the lock is acquired and released
     #[arg(short, long)]
     pub(crate) verbose: bool,
 
-    /// Run this text with sh
-    #[arg(short = 'c', value_name = "TEXT", conflicts_with = "command", allow_hyphen_values = true)]
+    /// Run a script with `sh -c`
+    #[arg(short = 'c', value_name = "SCRIPT", conflicts_with = "command", allow_hyphen_values = true)]
     pub(crate) shell: Option<OsString>,
 
-    /// The command and its arguments
+    /// Command to run, and its arguments
     // Only behind `--`. Otherwise the rest of a mistyped option, as in `--wait 5 minutes`, would be run.
     #[arg(last = true, required_unless_present = "shell")]
     pub(crate) command: Vec<OsString>,
@@ -221,9 +233,9 @@ pub(crate) struct Run {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnLost {
-    /// It is stopped before others can have the lock
+    /// Terminate the command
     Kill,
-    /// It runs on, and a line says so
+    /// Print a warning and let the command continue
     Warn,
 }
 
@@ -249,7 +261,7 @@ fn duration(text: &str) -> Result<Duration, String> {
         Err(_) => humantime::parse_duration(text).ok(),
     };
     read.ok_or_else(|| {
-        "a time is a number of seconds, or has units, as in `500ms`, `90s` or `1h 30m`".to_owned()
+        "expected a number of seconds, or a duration such as `500ms`, `90s` or `1h 30m`".to_owned()
     })
 }
 

@@ -68,8 +68,8 @@ impl From<LockError> for Failure {
             _ => BROKEN,
         };
         let mut text = error.to_string();
-        if text.contains("there is no table") {
-            text.push_str("\n`lockattr migrate` makes it as well.");
+        if code == UNAVAILABLE && text.contains("lockattr_migrate=true") {
+            text.push_str("\nRun `lockattr migrate` to create the table.");
         }
         Self { code, text }
     }
@@ -105,7 +105,7 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = anstream::stdout();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::broken(format!("the output cannot be written: {error}")))
+            Err(Failure::broken(format!("failed to write to stdout: {error}")))
         }
         _ => Ok(()),
     }

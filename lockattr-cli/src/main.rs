@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 #[cfg(not(unix))]
-compile_error!("lockattr-cli needs process groups and signals, which only Unix systems have");
+compile_error!("lockattr-cli only supports Unix, because it requires process groups and signals");
 
 mod address;
 mod admin;
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::broken(format!("the runtime does not start: {error}")).tell(),
+        Err(error) => return Failure::broken(format!("failed to start the async runtime: {error}")).tell(),
     };
     let code = runtime.block_on(serve(arguments));
     // Dropping the runtime would wait for the look-up of a host name, even after a signal.

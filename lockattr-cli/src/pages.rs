@@ -23,7 +23,7 @@ pub(crate) fn manual(of: Option<&str>) -> Result<String, Failure> {
         Some(name) => {
             let command = whole.find_subcommand(name).cloned();
             command.ok_or_else(|| {
-                Failure::usage(format!("there is no command `{name}`; see `lockattr --help`"))
+                Failure::usage(format!("unrecognized subcommand `{name}`; see `lockattr --help`"))
             })?
         }
     };

@@ -75,7 +75,7 @@ pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Fail
     let is_missing = |url: &&str| file(url).is_some_and(|file| matches!(file.try_exists(), Ok(false)));
     if let Some(missing) = urls.into_iter().find(is_missing) {
         return Err(Failure::usage(format!(
-            "there is no file at {}; check its path, and for a relative one the current directory",
+            "database file not found: {}; check the path, and the working directory if the path is relative",
             place(missing)
         )));
     }
@@ -92,9 +92,10 @@ pub(crate) async fn connect(url: &str) -> Result<Locker, Failure> {
     check(url)?;
     match tokio::time::timeout(PATIENCE, Box::pin(Locker::connect(url))).await {
         Ok(locker) => Ok(locker?),
-        Err(_) => {
-            Err(Failure::unavailable(format!("the store does not answer within {} s", PATIENCE.as_secs())))
-        }
+        Err(_) => Err(Failure::unavailable(format!(
+            "timed out after {}s connecting to the store; check the URL and that the server is reachable",
+            PATIENCE.as_secs()
+        ))),
     }
 }
 
@@ -135,13 +136,13 @@ pub(crate) fn own_file() -> Result<PathBuf, Failure> {
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = || std::env::home_dir().filter(|home| home.is_absolute());
     let state = state.or_else(|| Some(home()?.join(".local/state"))).ok_or_else(|| {
-        Failure::usage("this user has no home directory for a file of locks; name a store with `--url`")
+        Failure::usage("no home directory for the default lock database; specify a store with `--url`")
     })?;
     let folder = state.join("lockattr");
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
     made.map_err(|error| {
         Failure::unavailable(format!(
-            "{} cannot be made: {error}; name a store with `--url`",
+            "failed to create {}: {error}; specify a store with `--url`",
             folder.display()
         ))
     })?;

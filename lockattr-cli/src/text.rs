@@ -67,7 +67,7 @@ pub(crate) fn taken(record: &Record, key: &str) -> Option<String> {
             })
         }
         RecordState::Kept { remaining } => {
-            Some(format!("kept for another {} after its last use", time(*remaining)))
+            Some(format!("reserved by a minimum hold for another {}", time(*remaining)))
         }
         _ => None,
     }

@@ -20,11 +20,11 @@ const TRIES: usize = 15;
 const KEY: &str = "lockattr doctor";
 
 const PROMISES: [(Level, &str); 2] = [
-    (Level::P1, "P1: one holder at a time, by the store's clock"),
-    (Level::P2, "P2: no two processes believe at the same time that they hold a lock"),
+    (Level::P1, "P1 exclusive grant: one holder at a time, by the store's clock"),
+    (Level::P2, "P2 mutual exclusion: no two processes consider the lock valid at once"),
 ];
 /// This one is up to the receiver of the writes, not to the store.
-const FENCING: &str = "P3: stale writes are refused, if what gets them checks LOCKATTR_TOKEN";
+const FENCING: &str = "P3 fencing: stale writes are rejected if the resource checks LOCKATTR_TOKEN";
 
 pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer, Failure> {
     let not_run = |failure: Failure| Failure {
@@ -71,7 +71,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         })
         .to_string()
     } else {
-        let place = if store.url.is_some() { place } else { format!("{place}, since no URL is given") };
+        let place = if store.url.is_some() { place } else { format!("{place} (default; no URL is set)") };
         page(&place, connected, &round_trips, &cycles, &report, &audit)
     };
     Ok(Answer { text, code })
@@ -99,7 +99,7 @@ fn checks(report: &SelfTest) -> String {
         return beside([row(
             "?",
             Color::Yellow,
-            format!("the self-test did not run, as it could not write: {reason}"),
+            format!("the self-test did not run because a write failed: {reason}"),
         )]);
     }
     beside(report.checks.iter().map(|check| match check.outcome {
@@ -148,7 +148,7 @@ fn page(
     audit: &Audit,
 ) -> String {
     let fast = |times: &[Duration]| {
-        format!("{}, at worst {}", short(median(times)), short(times.last().copied().unwrap_or_default()))
+        format!("median {}, max {}", short(median(times)), short(times.last().copied().unwrap_or_default()))
     };
     let facts = [
         ("store", place.to_owned()),

@@ -8,14 +8,12 @@ use crate::store::{check, connect, warn};
 /// Makes the table of the store, or of each store of a quorum.
 pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answer, Failure> {
     let Some(url) = store.url.as_deref() else {
-        return Ok("The file in your state folder needs no table: it is made with the first lock."
-            .to_owned()
-            .into());
+        return Ok("The default SQLite store needs no migration.".to_owned().into());
     };
     let mut lines = Vec::new();
     for url in stores(url).1 {
         let Some(statement) = statement(url)? else {
-            lines.push(format!("{}{} needs no table.", if print { "-- " } else { "" }, place(url)));
+            lines.push(format!("{}{} needs no migration.", if print { "-- " } else { "" }, place(url)));
             continue;
         };
         if print {
@@ -24,7 +22,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answe
         }
         let separator = if url.contains('?') { '&' } else { '?' };
         warn(&connect(&format!("{url}{separator}lockattr_migrate=true")).await?);
-        lines.push(format!("The table is there in {}.", place(url)));
+        lines.push(format!("The lock table is ready in {}.", place(url)));
     }
     Ok(lines.join("\n").into())
 }

@@ -31,9 +31,9 @@ pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Re
     if records.is_empty() && !json {
         let place = place_of(store)?;
         return Ok(match prefix {
-            "" => format!("Nothing is locked in {place}."),
+            "" => format!("No locks are held in {place}."),
             // What was typed may be a URL.
-            _ => format!("Nothing that begins like that is locked in {place}."),
+            _ => format!("No locks with that prefix are held in {place}."),
         }
         .into());
     }
@@ -44,7 +44,7 @@ fn listed(records: &[Record], json: bool) -> String {
     if json {
         records.iter().map(record).collect::<Value>().to_string()
     } else if records.is_empty() {
-        "Nothing is locked.".to_owned()
+        "No locks are held.".to_owned()
     } else {
         table::of(records)
     }
@@ -87,10 +87,9 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
     let Some(found) = found.filter(|found| found.state != RecordState::Free) else {
         let name = styled(BOLD, typed(key));
         return Ok(match locker.taken_without_prefix(key).await? {
-            Some(other) => format!(
-                "{name} is free. But {} is taken: leave out the locker's prefix.",
-                styled(BOLD, other.key)
-            ),
+            Some(other) => {
+                format!("{name} is free, but {} is held; omit the locker's prefix.", styled(BOLD, other.key))
+            }
             None => format!("{name} is free."),
         }
         .into());
@@ -101,7 +100,7 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
 fn details(found: &Record) -> String {
     let name = styled(BOLD, &found.key);
     let mut text = match &found.state {
-        RecordState::Kept { .. } => format!("{name} is kept by the minimum hold of its last holder.\n"),
+        RecordState::Kept { .. } => format!("{name} was released, but is reserved by a minimum hold.\n"),
         _ => format!("{name} is held.\n"),
     };
     let mut line = |name: &str, value: &str| {
@@ -109,24 +108,24 @@ fn details(found: &Record) -> String {
         let _ = writeln!(text, "  {} {value}", styled(DIM, format!("{name:<8}")));
     };
     for by in holders(&found.state) {
-        line("by", &holder(by, &by.label));
+        line("holder", &holder(by, &by.label));
         if !by.label.is_empty() && *by.label != *found.key {
             line("label", &shown(&by.label));
         }
     }
     if let Some(age) = crate::text::age(&found.state) {
-        line("since", &format!("{} ago", time(age)));
+        line("acquired", &format!("{} ago", time(age)));
     }
     if let Some(permits) = crate::text::permits(&found.state) {
         line("permits", &permits.to_string());
     }
     match (&found.state, left(&found.state)) {
         (RecordState::Kept { .. }, Some(left)) => line("free", &format!("in {}", time(left))),
-        (_, Some(left)) => line("expires", &format!("in {}, if it is not renewed", time(left))),
+        (_, Some(left)) => line("expires", &format!("in {} unless renewed", time(left))),
         _ => {}
     }
     line("token", &found.token.to_string());
-    line("to end", &format!("lockattr break {} --token {}", quoted(&found.key), found.token));
+    line("to break", &format!("lockattr break {} --token {}", quoted(&found.key), found.token));
     text
 }
 
@@ -150,7 +149,8 @@ pub(crate) async fn end(
         json!({ "ended": is_ended, "holders": people, "may_run_ms": milliseconds(may_run) }).to_string()
     } else if !is_ended {
         format!(
-            "Nothing was ended: {} is not held in {} with token {token}.\nSee `lockattr show {}`.",
+            "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \
+             token.",
             styled(BOLD, typed(key)),
             place_of(store)?,
             quoted(&typed(key))
@@ -160,8 +160,8 @@ pub(crate) async fn end(
     } else {
         let people: Vec<_> = by.into_iter().map(|by| holder(by, key)).collect();
         format!(
-            "{} is free. It was held by {}.\nA holder learns of this within {}, and may run on even then: end its \
-             process before you go on, if two must not run at the same time.",
+            "{} is free. It was held by {}.\nThe holder will detect the loss within {}, but may keep running. Stop \
+             that process first if the work must not overlap.",
             styled(BOLD, key),
             people.join(" and "),
             time(left)
@@ -176,7 +176,7 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
     let key = typed(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {
-        Reopened::Reopened => (None, format!("The window of {name} is open: its job can run once more.")),
+        Reopened::Reopened => (None, format!("Reopened the window of {name}; its job can run once more.")),
         Reopened::NotUsed => (
             Some("not_used"),
             format!("Nothing was reopened: {name} has no used window in {}.", place_of(store)?),
@@ -184,8 +184,8 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
         _ => (
             Some("taken"),
             format!(
-                "Nothing was reopened: {name} is taken.\nWait until it is free, or see `lockattr show {}` for how to end \
-                 the lock.",
+                "Nothing was reopened: {name} is held.\nWait until it is free, or run `lockattr show {}` to see how \
+                 to break the lock.",
                 quoted(&key)
             ),
         ),

@@ -149,11 +149,11 @@ fn draw(text: &str) -> std::io::Result<()> {
     }
     let hidden = text.lines().count().saturating_sub(room);
     let more = if hidden > 0 { format!("{hidden} more lines · ") } else { String::new() };
-    write!(screen, "\n{}", styled(DIM, format!("{more}Ctrl-C ends this")))?;
+    write!(screen, "\n{}", styled(DIM, format!("{more}Press Ctrl-C to quit")))?;
     screen.flush()?;
     execute!(stdout(), EndSynchronizedUpdate)
 }
 
 fn unusable(error: impl Display) -> Failure {
-    Failure::broken(format!("the terminal cannot be used: {error}"))
+    Failure::broken(format!("terminal error: {error}"))
 }

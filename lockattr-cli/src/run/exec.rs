@@ -23,7 +23,7 @@ pub(crate) fn become_command(child: &ChildArguments) -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
     {
-        complain(&format!("the command could outlive this, and is not started: {error}"));
+        complain(&format!("the command was not started: failed to set its parent-death signal: {error}"));
         return ExitCode::from(NOT_EXECUTABLE);
     }
     // That signal does not come for a parent that is dead already.

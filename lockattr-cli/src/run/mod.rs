@@ -87,7 +87,7 @@ async fn attempt(
     facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
     let place = place_of(store).unwrap_or_default();
     say.detail(&format!(
-        "took {} in {place} after {}, token {}",
+        "acquired {} in {place} after {}, token {}",
         names(options),
         time(facts.waited),
         held.token()
@@ -97,17 +97,16 @@ async fn attempt(
     let lost = give_back(&locker, guard, options, say).await;
     facts.held = Some(Moment::now().since(taken));
     let Ended { status, lost: known, is_stopped } = ended.map_err(|error| {
-        Ending::from(Failure {
-            code: NOT_EXECUTABLE,
-            text: format!("the command cannot be started: {error}"),
-        })
+        Ending::from(Failure { code: NOT_EXECUTABLE, text: format!("failed to start the command: {error}") })
     })?;
     let mut ending = Ending::of_command(status);
     ending.is_told = known.is_some();
     if let Some(why) = known.or(lost) {
         ending.outcome = Outcome::Lost;
-        ending.message =
-            Some(format!("{} was lost, since {why}; others may have run meanwhile", names(options)));
+        ending.message = Some(format!(
+            "lost the lock on {}: {why}; another holder may have run concurrently",
+            names(options)
+        ));
         if is_stopped || ending.code == 0 {
             ending.code = LOST;
         }
@@ -119,13 +118,13 @@ async fn attempt(
 async fn give_back(locker: &Locker, guard: Guard, options: &Run, say: Say) -> Option<String> {
     let left = guard.remaining();
     match guard.release().await {
-        Ok(()) => say.detail(&format!("gave {} back", names(options))),
+        Ok(()) => say.detail(&format!("released {}", names(options))),
         Err(LockError::Lost { cause, .. }) => return Some(cause.to_string()),
         // The library goes on trying, for as long as this process is there.
         Err(_) if is_settled(locker).await => {}
         Err(error) => {
             say.line(&format!(
-                "{error}\nIf the store did not hear of it, the lock is free within {}.",
+                "{error}\nIf the release did not reach the store, the lock expires within {}.",
                 time(left)
             ));
         }

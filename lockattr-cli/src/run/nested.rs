@@ -44,8 +44,8 @@ pub(super) fn refuse_long(keys: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::usage(format!(
-        "the keys have more than {} KiB together, with those of the `lockattr run` around this one; a command cannot be told \
-         of so many",
+        "the keys of this run and its enclosing runs total more than {} KiB, the limit for an environment variable; \
+         use fewer or shorter keys",
         LONGEST / 1024
     )))
 }
@@ -63,8 +63,8 @@ pub(super) async fn refuse(locker: &Locker, keys: &[String]) -> Result<(), Failu
         let Some(record) = locker.inspect(key).await? else { continue };
         if holders(&record.state).iter().any(|holder| holder.host == host && holder.pid.to_string() == pid) {
             return Err(Failure::usage(format!(
-                "this runs inside of `lockattr run --key {}` (process {pid}), which holds that lock until this has \
-                 ended: do not take it again here",
+                "deadlock: the enclosing `lockattr run --key {}` (process {pid}) already holds this lock; remove \
+                 the nested `lockattr run`, or use another key",
                 quoted(key)
             )));
         }

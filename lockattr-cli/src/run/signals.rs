@@ -24,7 +24,8 @@ pub(crate) struct Signals {
 
 impl Signals {
     pub(crate) fn listen() -> Result<Self, Failure> {
-        Self::listen_to_all().map_err(|error| Failure::broken(format!("signals cannot be heard: {error}")))
+        Self::listen_to_all()
+            .map_err(|error| Failure::broken(format!("failed to install signal handlers: {error}")))
     }
 
     fn listen_to_all() -> io::Result<Self> {

@@ -169,7 +169,7 @@ impl Running<'_> {
         let kills = self.options.on_lost == OnLost::Kill;
         let (why, time_left) = match self.held.check() {
             Ok(()) if kills && left <= grace => {
-                (format!("it could not be renewed, and ends in {}", time(left)), left)
+                (format!("the lease could not be renewed and expires in {}", time(left)), left)
             }
             Ok(()) => {
                 // The lease lasts a tenth longer than this process relies on the lock. The watchdog gets half of that.
@@ -185,8 +185,8 @@ impl Running<'_> {
         if kills {
             self.ask_to_end(time_left);
         }
-        let next = if kills { "stopping the command" } else { "the command runs on without it" };
-        self.say.line(&format!("{} is lost, since {why}; {next}", names(self.options)));
+        let next = if kills { "stopping the command" } else { "the command continues without the lock" };
+        self.say.line(&format!("lost the lock on {}: {why}; {next}", names(self.options)));
         self.lost = Some(why);
     }
 
@@ -211,8 +211,8 @@ impl Running<'_> {
             End::Left(at) if at <= now => {
                 self.ask_to_end(self.grace());
                 self.say.line(
-                    "the command has ended and left processes behind, which end now, since the lock does; start what is \
-                     to stay with `setsid`",
+                    "terminating background processes left by the command; start them with `setsid` if they should \
+                     outlive the lock",
                 );
             }
             End::Asked(at) if at <= now => {
@@ -268,7 +268,7 @@ impl Running<'_> {
 
     fn deliver(&mut self, signal: Signal, send: fn(&mut Job, Signal) -> io::Result<()>) {
         if let Err(error) = send(&mut self.job, signal) {
-            self.say.line(&format!("the command does not get signal {}: {error}", signal.as_raw()));
+            self.say.line(&format!("failed to send signal {} to the command: {error}", signal.as_raw()));
         }
         if TERMINATING.contains(&signal) {
             // A stopped process would not handle it.
@@ -308,7 +308,9 @@ impl Running<'_> {
     /// Ends a command that would wait for the terminal for ever, as the kernel ends a stopped job that has lost its shell.
     fn hang_up(&mut self) {
         if self.end == End::Open {
-            self.say.line("the command asks for the terminal, which no shell can give it; stopping it");
+            self.say.line(
+                "the command needs the terminal, but no shell can bring it to the foreground; stopping it",
+            );
             self.send(Signal::HUP);
             self.ask_to_end(self.grace());
         } else {

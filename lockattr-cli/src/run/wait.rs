@@ -61,8 +61,8 @@ pub(super) async fn acquire(
     // The store may have granted the last request. Its release is on the way.
     if !is_settled(locker).await && options.once_per.is_some() && matches!(unlocked, Unlocked::Signal(_)) {
         say.line(&format!(
-            "the store did not respond, so the window may be used although the command did not start; \
-             `lockattr reopen {}` reopens it",
+            "the store did not respond, so the window may be used although the command did not start; run `lockattr \
+             reopen {}` to reopen it",
             quoted(&options.keys[0])
         ));
     }
@@ -114,7 +114,7 @@ async fn narrate(locker: &Locker, options: &Run, wait: Wait, say: Say) -> Infall
         } else if !is_told {
             let (key, why) = obstacle(locker, options).await;
             let most =
-                most.as_ref().map_or_else(|| "without a limit".to_owned(), |most| format!("up to {most}"));
+                most.as_ref().map_or_else(|| "indefinitely".to_owned(), |most| format!("up to {most}"));
             say.line(&format!("waiting {most} for {}, {why}", quoted(key)));
             is_told = true;
         }
@@ -132,16 +132,16 @@ async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
                 }
             }
             Err(error) => {
-                return (key, format!("while the store fails: {}", error.to_string().replace('\n', " ")));
+                return (key, format!("but the store is failing: {}", error.to_string().replace('\n', " ")));
             }
         }
     }
     let why = match options.once_per {
-        Some(window) => format!("which was taken in this window of {} already", limit(window)),
+        Some(window) => format!("which was already acquired in this {} window", limit(window)),
         None if !options.lock_delay.is_zero() => {
             format!("which is not held, but may be blocked by --lock-delay {}", limit(options.lock_delay))
         }
-        None => "which somebody else had a moment ago".to_owned(),
+        None => "which was held a moment ago".to_owned(),
     };
     (&options.keys[0], why)
 }

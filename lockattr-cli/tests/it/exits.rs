@@ -208,15 +208,19 @@ fn the_command_knows_its_lock() {
 fn the_same_key_again_inside_is_refused_at_once() {
     let user = User::new();
     let again = "lockattr run -w forever -k k -- echo never";
-    assert_code(user.shell("-k k", again), 64, "inside of `lockattr run --key k`");
+    assert_code(user.shell("-k k", again), 64, "the enclosing `lockattr run --key k`");
     // Also with another lock in between, and for one of several.
-    assert_code(user.shell("-k k", &format!("lockattr run -k other -c '{again} -k more'")), 64, "inside of");
+    assert_code(
+        user.shell("-k k", &format!("lockattr run -k other -c '{again} -k more'")),
+        64,
+        "the enclosing",
+    );
     assert_code(
         user.shell("-k k --permits 2", "lockattr run -k k --permits 2 -- echo never"),
         64,
-        "inside of",
+        "the enclosing",
     );
-    assert_code(user.shell("--prefix app: -k k", again), 64, "inside of");
+    assert_code(user.shell("--prefix app: -k k", again), 64, "the enclosing");
     assert_code(user.shell("-k k", "lockattr run -k other -- echo fine"), 0, "fine");
     // The same key in another store is another lock.
     assert_code(user.shell("-k k", "XDG_STATE_HOME=$PWD/else lockattr run -k k -- echo fine"), 0, "fine");
@@ -233,7 +237,7 @@ fn the_command_has_the_same_locks_in_every_directory() {
         fs::create_dir_all(directory.join("below")).unwrap();
         let mut run = user.shell(&format!("{words} -k k"), again);
         run.current_dir(directory);
-        assert_code(run, 64, "inside of");
+        assert_code(run, 64, "the enclosing");
     }
 }
 
@@ -346,5 +350,5 @@ fn without_a_url_the_locks_are_in_a_folder_of_this_user() {
     let folder = fs::metadata(user.file("lockattr")).unwrap();
     assert_eq!(folder.permissions().mode() & 0o777, 0o700);
     assert!(user.file("lockattr/locks.db").is_file());
-    assert_code(user.lockattr("--help"), 0, "and nowhere else");
+    assert_code(user.lockattr("--help"), 0, "To lock across hosts");
 }

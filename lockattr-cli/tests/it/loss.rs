@@ -37,10 +37,10 @@ fn a_broken_lock_stops_its_command() {
     );
     let pid = running.id();
     let said = break_it(&user, "");
-    assert!(said.contains(&format!("process {pid} on ")) && said.contains("may run on even then"), "{said}");
+    assert!(said.contains(&format!("process {pid} on ")) && said.contains("may keep running"), "{said}");
     let (code, said) = end(running);
     assert_eq!(code, 75, "{said}");
-    assert!(said.contains("k is lost, since the store "), "{said}");
+    assert!(said.contains("lost the lock on k: the store "), "{said}");
     assert!(user.file("told").exists());
 }
 
@@ -74,7 +74,7 @@ fn with_warn_the_command_runs_on_and_is_no_success() {
         fs::write(user.file("go"), "").unwrap();
         let (code, said) = end(running);
         assert_eq!(code, expected, "{said}");
-        assert!(said.contains("the command runs on without it"), "{said}");
+        assert!(said.contains("the command continues without the lock"), "{said}");
         fs::remove_file(user.file("go")).unwrap();
     }
 }
@@ -95,7 +95,7 @@ fn a_run_that_oversleeps_finds_its_command_dead() {
     send_to(&running, Signal::CONT);
     let (code, said) = end(running);
     assert_eq!(code, 75, "{said}");
-    assert!(said.contains("is lost"), "{said}");
+    assert!(said.contains("lost the lock"), "{said}");
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn object(user: &User, words: &str) -> Value {
 fn a_lock_is_listed_and_shown() {
     let user = User::new();
     let nothing = said(&user, "list");
-    assert!(nothing.starts_with("Nothing is locked in /") && nothing.ends_with("/locks.db.\n"), "{nothing}");
+    assert!(nothing.starts_with("No locks are held in /") && nothing.ends_with("/locks.db.\n"), "{nothing}");
     assert_eq!(object(&user, "list --json"), json!([]));
     assert_eq!(said(&user, "show k"), "k is free.\n");
 
@@ -59,7 +59,7 @@ fn a_mistyped_file_is_noticed_and_not_made() {
         for words in ["list", "show k", "break k --token 1", "watch"] {
             let output = user.lockattr(words).output().unwrap();
             assert_eq!(code(output.status), 64, "{words}: {}", text(&output));
-            assert!(text(&output).contains("there is no file at sqlite:x.db"), "{}", text(&output));
+            assert!(text(&output).contains("database file not found: sqlite:x.db"), "{}", text(&output));
             assert!(!user.file("x.db").exists(), "{words}");
         }
         assert!(user.lockattr("run -k k -- true").status().unwrap().success());
@@ -88,7 +88,7 @@ fn a_taken_key_with_its_prefix_is_not_called_free() {
     for (words, ended) in [("show app:k", 0), ("break app:k --token 1", 64)] {
         let output = user.lockattr(&format!("{words} --prefix app:")).output().unwrap();
         assert_eq!(code(output.status), ended, "{words}: {}", text(&output));
-        assert!(text(&output).contains("leave out the locker's prefix"), "{}", text(&output));
+        assert!(text(&output).contains("the locker's prefix"), "{}", text(&output));
     }
     assert_eq!(said(&user, "show app:k --prefix app:x"), "app:k is free.\n");
     stop(holder);
@@ -97,7 +97,7 @@ fn a_taken_key_with_its_prefix_is_not_called_free() {
     let server = Server::start(Redis::default()).unwrap();
     for (user, expected) in [
         (user, "lockattr:k is free.\n"),
-        (User::of(&server.url()), "lockattr:k is free. But k is taken: leave out the locker's prefix.\n"),
+        (User::of(&server.url()), "lockattr:k is free, but k is held; omit the locker's prefix.\n"),
     ] {
         let holder = user.hold("-k k", "started; exec sleep 1000");
         assert_eq!(said(&user, "show lockattr:k"), expected);
@@ -129,7 +129,7 @@ fn watching_ends_with_its_reader_and_says_if_the_output_is_full() {
     for words in ["list --json", "watch --json"] {
         let full = File::options().write(true).open("/dev/full").unwrap();
         let ended = user.lockattr(words).stdout(full).output().unwrap();
-        assert!(code(ended.status) == 70 && text(&ended).contains("cannot be written"), "{words}: {ended:?}");
+        assert!(code(ended.status) == 70 && text(&ended).contains("failed to write"), "{words}: {ended:?}");
     }
 }
 
@@ -221,7 +221,7 @@ fn pages_and_statements_are_printed() {
     assert!(page.contains("kill\\-after"));
     let synopsis = page.lines().skip_while(|line| *line != ".SH SYNOPSIS").nth(1).unwrap();
     assert_eq!(synopsis, r"\fBlockattr run\fR [OPTIONS] \-\-key <KEY> [\-\- <COMMAND>...]");
-    assert!(said(&user, "migrate").contains("needs no table"));
+    assert!(said(&user, "migrate").contains("needs no migration"));
     assert!(said(&user, "--version").starts_with("lockattr "));
     for (url, table) in [
         #[cfg(feature = "postgres")]
@@ -245,9 +245,9 @@ fn a_missing_table_is_made_on_request() {
     let run = || user.lockattr("run -k k -- true").output().unwrap();
     let refused = run();
     assert_eq!(code(refused.status), 69, "{}", text(&refused));
-    assert!(text(&refused).contains("`lockattr migrate` makes it"), "{}", text(&refused));
+    assert!(text(&refused).contains("Run `lockattr migrate`"), "{}", text(&refused));
     for _ in 0..2 {
-        assert!(said(&user, "migrate").starts_with("The table is there in postgres"));
+        assert!(said(&user, "migrate").starts_with("The lock table is ready in postgres"));
     }
     let done = run();
     assert_eq!(code(done.status), 0, "{}", text(&done));

@@ -133,7 +133,7 @@ fn a_command_that_asks_for_it_and_can_never_have_it_ends() {
         eventually("the command starts", || user.file("pid").exists());
         eventually("the lock is given back", || user.state("k") == "free");
         assert!(!runs(user.number("pid")));
-        typist.sees("asks for the terminal", 1);
+        typist.sees("needs the terminal", 1);
         typist.types("exit\r");
         typist.end();
     }
@@ -241,7 +241,7 @@ fn a_lock_that_runs_out_while_suspended_is_lost() {
     eventually("the command is killed", || !runs(user.number("pid")));
     assert!(user.lockattr("run -k k -w 60 -- true").status().unwrap().success());
     typist.types("fg\r");
-    typist.sees("is lost", 1);
+    typist.sees("lost the lock", 1);
     typist.types("echo code-$?\r");
     typist.sees("code-75", 1);
     typist.types("exit\r");
@@ -305,7 +305,7 @@ fn the_view_of_locks_is_suspended_and_resumed() {
     let user = User::new();
     let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
     typist.types("lockattr watch\r");
-    typist.sees("Ctrl-C ends this", 1);
+    typist.sees("Ctrl-C to quit", 1);
     typist.types(CTRL_Z);
     typist.sees("Stopped", 1);
     typist.types("bg\r");
@@ -320,7 +320,7 @@ fn the_view_of_locks_is_suspended_and_resumed() {
 
     // Where no shell could resume it, as with `ssh -t`, it goes on.
     let mut typist = Typist::start(&user, "exec lockattr watch");
-    typist.sees("Ctrl-C ends this", 1);
+    typist.sees("Ctrl-C to quit", 1);
     typist.types(CTRL_Z);
     typist.sees(ENTERED, 2);
     typist.types(CTRL_C);
