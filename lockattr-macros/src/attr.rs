@@ -46,32 +46,32 @@ macro_rules! arguments {
     };
 }
 
-const DURATION: &str = "seconds such as `60`, text with a unit such as `\"500ms\"`, or an expression";
-const NAME: &str = "a name for the body to use, such as `lock`";
-const FLAG: &str = "`true` or `false`; the name alone means `true`";
+const DURATION: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
+const NAME: &str = "a variable name such as `lock`";
+const FLAG: &str = "`true` or `false`";
 const FLAGS: [&str; 2] = ["renew", "reentrant"];
 
 arguments! {
     key = "key": "a template such as `\"account:{id}\"`, or an expression",
-    keys = "keys": "a list such as `[\"account:{from}\", \"account:{to}\"]`, or an expression that iterates",
+    keys = "keys": "a list such as `[\"account:{from}\", \"account:{to}\"]`, or an iterable expression",
     expires = "expires": DURATION,
-    wait = "wait": "seconds such as `5`, text such as `\"500ms\"` or `\"forever\"`, or an expression",
+    wait = "wait": "seconds such as `5`, a string such as `\"500ms\"` or `\"forever\"`, or an expression",
     renew = "renew": FLAG,
-    on_busy = "on_busy": "`error`, `skip` or `value(..)` with the value to return",
+    on_busy = "on_busy": "`error`, `skip` or `value(<expr>)`",
     on_lost = "on_lost": "`cancel` or `continue`",
-    on_error = "on_error": "`return`, `panic` or `map(..)` with a function that makes your error of a `LockError`",
+    on_error = "on_error": "`return`, `panic` or `map(<function>)`",
     release = "release": "`awaited` or `detached`",
     min_hold = "min_hold": DURATION,
     max_hold = "max_hold": DURATION,
     once_per = "once_per": DURATION,
     window_offset = "window_offset": DURATION,
     mode = "mode": "`read` or `write`",
-    permits = "permits": "a number such as `5`, or an expression",
+    permits = "permits": "an integer such as `5`, or an expression",
     reentrant = "reentrant": FLAG,
     lease = "lease": NAME,
     held = "held": NAME,
-    locker = "locker": "an expression that gives a `Locker`, such as `self.locks`",
-    krate = "crate": "the path of lockattr, such as `my_facade::lockattr`",
+    locker = "locker": "a `Locker` expression such as `self.locks`",
+    krate = "crate": "a path to lockattr, such as `my_facade::lockattr`",
 }
 
 /// The values that the argument `name` takes, for messages.
@@ -102,7 +102,7 @@ impl Args {
 
     fn argument(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
         if !input.peek(Ident::peek_any) {
-            return Err(input.error("expected an argument, such as `key = \"account:{id}\"`"));
+            return Err(input.error("expected an option such as `key = \"account:{id}\"`"));
         }
         let name = input.call(Ident::parse_any)?;
         let text = name.unraw().to_string();
@@ -115,7 +115,7 @@ impl Args {
             Some(slot) => {
                 let value = value(&name, &text, input, errors);
                 if slot.is_some() {
-                    errors.on(&name, format!("`{text}` is given twice; leave one out"));
+                    errors.on(&name, format!("duplicate option `{text}`; remove one"));
                 } else {
                     *slot = Some(Given { name, value });
                 }
@@ -155,7 +155,7 @@ fn expression(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<E
     if ends(input) || input.peek(token::Paren) {
         return Err(syn::Error::new_spanned(
             name,
-            format!("`{text}` needs `=` and a value: {}", takes(text)),
+            format!("missing `= <value>` after `{text}`; expected {}", takes(text)),
         ));
     }
     if !input.peek(Token![=]) || input.peek(Token![==]) {
@@ -164,7 +164,10 @@ fn expression(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<E
     let equals: Token![=] = input.parse()?;
     // An argument that is being written in a line above another one has no comma yet.
     if ends(input) || starts_argument(input) {
-        return Err(syn::Error::new_spanned(equals, format!("`{text} =` needs a value: {}", takes(text))));
+        return Err(syn::Error::new_spanned(
+            equals,
+            format!("missing value for `{text}`; expected {}", takes(text)),
+        ));
     }
     input.parse()
 }

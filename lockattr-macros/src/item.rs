@@ -65,13 +65,13 @@ impl Item {
         let mut attrs = input.call(Attribute::parse_outer)?;
         let vis: Visibility = input.parse()?;
         if !starts_function(input) {
-            return Err(input.error("`#[distributed_lock]` goes on an `async fn`"));
+            return Err(input.error("`#[distributed_lock]` can only be applied to an `async fn`"));
         }
         let sig: Signature = input.parse()?;
         if let Ok(semicolon) = input.parse::<Token![;]>() {
             return Err(syn::Error::new_spanned(
                 semicolon,
-                "`#[distributed_lock]` needs a body to lock; put it on the function in the `impl`",
+                "`#[distributed_lock]` requires a function body; move it to the method in the `impl` block",
             ));
         }
         let body = body(input.parse()?)?;
@@ -123,10 +123,10 @@ fn body(tree: TokenTree) -> syn::Result<Group> {
             let mut trees = group.stream().into_iter();
             match (trees.next(), trees.next()) {
                 (Some(tree), None) => body(tree),
-                _ => Err(syn::Error::new_spanned(group, "expected a function's body")),
+                _ => Err(syn::Error::new_spanned(group, "expected a function body")),
             }
         }
-        other => Err(syn::Error::new_spanned(other, "expected a function's body")),
+        other => Err(syn::Error::new_spanned(other, "expected a function body")),
     }
 }
 
@@ -164,15 +164,15 @@ fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
     let Some(output) = boxed_output(&sig.output) else {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
-            "`#[distributed_lock]` needs an `async fn`; if an attribute such as `#[tokio::main]` or `#[tokio::test]` \
-             has made this one plain, put `#[distributed_lock]` above it",
+            "`#[distributed_lock]` requires an `async fn`; add `async`, or move the attribute above \
+             `#[tokio::main]`, `#[tokio::test]` or any other macro that removes it",
         ));
     };
     let Some((pin, future)) = boxed_body(body) else {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
-            "`#[distributed_lock]` cannot lock a boxed future with code around it; make the body one `Box::pin(..)`, \
-             or write an `async fn`",
+            "`#[distributed_lock]` does not support code outside the boxed future; make the body a single \
+             `Box::pin(..)`, or use an `async fn`",
         ));
     };
     Ok(Form::Boxed { pin, future, output })

@@ -65,7 +65,7 @@ fn template(name: &str, input: TokenStream) -> Result<Template, TokenStream> {
 fn read(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
     let private = input.parse()?;
     input.parse::<Token![;]>()?;
-    let says = format!("`{name}!` takes one template: `{name}!(\"account:{{id}}\")`");
+    let says = format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`");
     if input.is_empty() {
         return Err(input.error(says));
     }
@@ -80,7 +80,7 @@ fn read(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
 fn resolved(name: &str, expr: &Expr, errors: &mut Errors) -> Option<(LitStr, Rendered)> {
     let literal = text(expr);
     if literal.is_none() {
-        errors.on(expr, format!("`{name}!` takes one template: `{name}!(\"account:{{id}}\")`"));
+        errors.on(expr, format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`"));
     }
     let literal = literal?;
     Some((literal.clone(), free(literal, errors)?))

@@ -1,4 +1,4 @@
-//! The attribute of lockattr. Use the `lockattr` crate, which re-exports it.
+//! Procedural macros for lockattr. Depend on the `lockattr` crate, which re-exports them.
 
 mod attr;
 mod diag;
@@ -21,7 +21,7 @@ use crate::diag::Errors;
 use crate::item::Item;
 use crate::plan::Plan;
 
-/// Runs an `async fn` under a distributed lock. The `lockattr` crate documents the arguments.
+/// Use this attribute through the `lockattr` crate, which its expansion depends on.
 #[proc_macro_attribute]
 pub fn distributed_lock(arguments: TokenStream, item: TokenStream) -> TokenStream {
     attribute(arguments.into(), item.into()).into()

@@ -42,7 +42,8 @@ impl<'a> Names<'a> {
     ) -> Option<(String, Ident)> {
         let found = match root {
             Root::SelfValue => self.own().ok_or_else(|| {
-                "the key uses `self`, but the function has no `self`; name an argument".to_owned()
+                "the key uses `self`, but this function has no `self` parameter; use one of its arguments"
+                    .to_owned()
             }),
             Root::Name(name) => self.get(name).ok_or_else(|| self.unknown(name)),
             Root::Position(position) => self.at(*position),
@@ -71,15 +72,15 @@ impl<'a> Names<'a> {
         } else if name == "this" && self.own().is_some() {
             "did you mean `self`?".to_owned()
         } else if all.is_empty() {
-            "the function has none; use an expression".to_owned()
+            "this function has no named arguments, so use an expression".to_owned()
         } else {
-            format!("write {}, or use an expression", one_of(&all))
+            format!("use {}, or an expression", one_of(&all))
         };
         let boxed = match self.item.form {
             Form::Async => "",
-            Form::Boxed { .. } => " (under `#[async_trait]` an argument with a pattern has no name here)",
+            Form::Boxed { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
         };
-        format!("`{name}` in the key is not an argument; {advice}{boxed}")
+        format!("unknown argument `{name}` in key template; {advice}{boxed}")
     }
 
     fn at(&self, position: usize) -> Result<&'a Ident, String> {
@@ -91,11 +92,12 @@ impl<'a> Names<'a> {
         match arguments.nth(position).map(|argument| &*argument.pat) {
             Some(Pat::Ident(pattern)) => Ok(&pattern.ident),
             Some(pattern) => Err(format!(
-                "`{{{position}}}` in the key is a pattern: `{}`; write one of its names",
+                "`{{{position}}}` refers to the pattern `{}`; use a name that the pattern binds",
                 pattern.to_token_stream()
             )),
             None => Err(format!(
-                "`{{{position}}}` in the key: the function has {count} arguments, counted from 0 and without `self`"
+                "positional argument `{{{position}}}` is out of range (argument count: {count}); positions start at \
+                 0 and exclude `self`"
             )),
         }
     }

@@ -9,89 +9,88 @@ use crate::diag::nearest;
 const ELSEWHERE: &[(&[&str], &str)] = &[
     (
         &["timeout", "time", "seconds", "lock_timeout"],
-        "`wait = 5` is how long to wait while others hold the lock, `expires = 60` how long the store keeps it without \
-         a renewal",
+        "use `wait = 5` for the acquisition timeout, or `expires = 60` for the lease duration",
     ),
     (
         &[
             "ttl", "expire", "expiry", "expiration", "expires_in", "expire_after", "lease_time",
             "lease_duration", "lock_ttl", "lock_at_most_for", "duration", "validity", "auto_release_time",
         ],
-        "`expires = 60` is how long the store keeps the lock without a renewal",
+        "use `expires = 60` to set the lease duration (TTL)",
     ),
     (
         &[
             "wait_time", "wait_timeout", "wait_for", "max_wait", "acquire_timeout", "blocking_timeout",
             "deadline",
         ],
-        "`wait = 5` is how long to wait while others hold the lock",
+        "use `wait = 5` to set the acquisition timeout",
     ),
     (
         &["blocking", "block", "nowait", "try_lock"],
-        "a call tries once, `wait = \"forever\"` waits until the lock is free, and `wait = 5` for at most 5 seconds",
+        "calls do not wait by default; use `wait = 5` or `wait = \"forever\"`",
     ),
     (
         &[
             "retry", "retries", "retry_count", "max_retries", "attempts", "retry_delay", "retry_interval",
             "interval", "sleep", "backoff",
         ],
-        "`wait = 5` tries for up to 5 seconds, and chooses the intervals itself",
+        "use `wait = 5` to retry for up to 5 seconds with automatic backoff",
     ),
     (
         &["name", "id", "lock", "lock_name", "lock_key", "resource", "mutex", "template"],
-        "`key = \"account:{id}\"` names what is locked",
+        "use `key = \"account:{id}\"` to name the lock",
     ),
     (
         &["names", "ids", "resources"],
-        "`keys = [\"account:{from}\", \"account:{to}\"]` locks several keys at once",
+        "use `keys = [\"account:{from}\", \"account:{to}\"]` to lock multiple keys",
     ),
     (
         &[
             "auto_renew", "auto_renewal", "auto_extend", "extend", "renewal", "heartbeat", "keep_alive",
             "watchdog",
         ],
-        "a lock is renewed while its body runs, and `renew = false` turns that off",
+        "leases are renewed automatically; use `renew = false` to disable renewal",
     ),
     (
         &["skip", "skip_if_locked", "on_locked", "if_locked", "on_conflict", "fail_fast"],
-        "`on_busy = skip` leaves the body out while others hold the lock",
+        "use `on_busy = skip` to skip the call if the lock is busy",
     ),
     (
         &["on_failure", "on_fail", "map_err", "error", "map_error"],
-        "`on_error = map(..)` takes a function that makes your error of a `LockError`",
+        "use `on_error = map(..)` to convert a `LockError` into your error type",
     ),
     (
         &["at_least", "lock_at_least_for", "min_interval", "cooldown", "throttle", "debounce"],
-        "`min_hold = 5` keeps the key taken until 5 seconds after the grant",
+        "use `min_hold = 5` to hold the lock for at least 5 seconds",
     ),
-    (&["at_most", "max_duration", "max_time"], "`max_hold = 60` gives the lock up after 60 seconds"),
-    (
-        &["hold", "hold_for"],
-        "`min_hold = 5` keeps the key taken for at least 5 seconds, `max_hold = 60` gives the lock up after 60",
-    ),
+    (&["at_most", "max_duration", "max_time"], "use `max_hold = 60` to limit the hold time to 60 seconds"),
+    (&["hold", "hold_for"], "use `min_hold = 5` for a minimum hold time, or `max_hold = 60` for a maximum"),
     (
         &["every", "window", "period", "once", "cron", "schedule"],
-        "`once_per = \"15m\"` lets one call run in each quarter of an hour",
+        "use `once_per = \"15m\"` to run at most once per 15-minute window",
     ),
     (
         &["offset", "once_per_offset", "window_start", "starts_at", "start", "timezone"],
-        "`once_per = \"1d\", window_offset = \"12h\"` begins the days at noon UTC",
+        "use `once_per = \"1d\", window_offset = \"12h\"` to start each window at noon UTC",
     ),
     (
         &["shared", "read", "write", "exclusive", "read_only", "kind", "lock_type"],
-        "`mode = read` shares the key with others that read",
+        "use `mode = read` or `mode = write` for a read-write lock",
     ),
     (
         &["limit", "slots", "concurrency", "max_concurrent", "max_concurrency", "count", "semaphore"],
-        "`permits = 5` lets 5 calls have the key at once",
+        "use `permits = 5` for a semaphore with 5 permits",
     ),
-    (&["recursive", "reentrancy", "nested"], "`reentrant` lets a body enter a lock again that it holds"),
-    (&["guard", "handle", "token", "fencing_token"], "`held = lock` shows the lock to the body as `lock`"),
+    (&["recursive", "reentrancy", "nested"], "use `reentrant` to re-enter a lock that the caller holds"),
+    (
+        &["guard", "handle", "token", "fencing_token"],
+        "use `held = lock` to access the lock and its fencing token as `lock`",
+    ),
     (
         &["store", "backend", "client", "pool", "connection", "redis", "url", "provider", "manager"],
-        "`locker = ..` takes a `Locker`; without it the installed one is used",
+        "use `locker = ..` to override the installed `Locker`",
     ),
-    (&["prefix", "namespace"], "`Locker::prefix` puts a text before all keys of a locker"),
+    (&["prefix", "namespace"], "use `Locker::prefix` to prefix all keys"),
 ];
 
 /// Ends of names that say the unit of a duration.
@@ -108,7 +107,7 @@ pub(crate) fn unknown(name: &str) -> String {
     } else if let Some(ours) = nearest(name, names()) {
         format!("did you mean `{ours}`?")
     } else {
-        format!("the options are {}", names().collect::<Vec<_>>().join(", "))
+        format!("expected one of: {}", names().collect::<Vec<_>>().join(", "))
     };
     format!("unknown option `{name}`; {advice}")
 }
@@ -121,8 +120,8 @@ fn elsewhere(plain: &str) -> Option<String> {
 /// What to say if `plain` had a unit behind it.
 fn with_unit(plain: &str) -> Option<String> {
     match ARGUMENTS.iter().find(|(name, _)| self::plain(name) == plain) {
-        Some((ours, _)) => Some(format!("the unit goes into the value: `{ours} = \"500ms\"`")),
-        None => Some(format!("{}, and a unit goes into the value: `\"500ms\"`", elsewhere(plain)?)),
+        Some((ours, _)) => Some(format!("put the unit in the value: `{ours} = \"500ms\"`")),
+        None => Some(format!("{}, and put the unit in the value: `\"500ms\"`", elsewhere(plain)?)),
     }
 }
 
@@ -152,7 +151,7 @@ mod tests {
             ("wait_secs", &["`wait = \"500ms\""]),
             ("min_hold_millis", &["`min_hold = \"500ms\""]),
             ("expries", &["did you mean `expires`?"]),
-            ("colour", &["the options are key, keys, expires"]),
+            ("colour", &["expected one of: key, keys, expires"]),
         ] {
             let message = unknown(theirs);
             assert!(ours.iter().all(|ours| message.contains(ours)), "{message}");

@@ -51,7 +51,7 @@ pub(crate) fn time(name: &str, expr: &Expr) -> Result<Amount, String> {
         Expr::Unary(negative)
             if matches!(negative.op, UnOp::Neg(_)) && matches!(peeled(&negative.expr), Expr::Lit(_)) =>
         {
-            Err(format!("`{name}` is negative; give zero or more seconds"))
+            Err(format!("`{name}` must not be negative"))
         }
         _ => Ok(Amount::Given(Box::new(expr.clone()))),
     }
@@ -64,17 +64,17 @@ pub(crate) fn permits(expr: &Expr) -> Result<Amount, &'static str> {
         Expr::Unary(negative)
             if matches!(negative.op, UnOp::Neg(_)) && matches!(peeled(&negative.expr), Expr::Lit(_)) =>
         {
-            return Err("`permits` is negative; give 1 or more");
+            return Err("`permits` must be at least 1");
         }
         _ => return Ok(Amount::Given(Box::new(expr.clone()))),
     };
     let Lit::Int(integer) = literal else {
-        return Err("`permits` takes a whole number such as `permits = 5`, or an expression");
+        return Err("invalid value for `permits`; expected an integer such as `5`, or an expression");
     };
     match integer.base10_digits().parse() {
-        Ok(0) => Err("`permits` must be 1 or more: with 0 no call would ever get the lock"),
+        Ok(0) => Err("`permits` must be at least 1"),
         Ok(number) => Ok(Amount::Number(number)),
-        Err(_) => Err("`permits` is too large; the limit is 4294967295"),
+        Err(_) => Err("`permits` must be at most 4294967295"),
     }
 }
 
@@ -86,19 +86,18 @@ fn known(name: &str, literal: &Lit) -> Result<Duration, String> {
     match literal {
         Lit::Int(integer) => {
             if !INTEGERS.contains(&integer.suffix()) {
-                return Err(format!(
-                    "`{integer}` is not a number of seconds; a unit goes into quotes: `{name} = \"{integer}\"`"
-                ));
+                return Err(format!("invalid duration `{integer}`; add quotes: `{name} = \"{integer}\"`"));
             }
             seconds(integer.base10_digits()).ok_or_else(|| format!("`{name} = {integer}` is too large"))
         }
         Lit::Str(text) => with_units(name, &text.value()),
         Lit::Float(float) => Err(format!(
-            "`{name}` takes whole seconds, or text with a unit: `{name} = \"{}\"`",
+            "`{name}` does not accept fractional seconds; use a unit: `{name} = \"{}\"`",
             milliseconds(float.base10_digits()).unwrap_or_else(|| "500ms".to_owned())
         )),
         _ => Err(format!(
-            "`{name}` takes seconds such as `{name} = 60`, text with a unit such as `\"500ms\"`, or an expression"
+            "invalid value for `{name}`; expected seconds such as `60`, a string such as `\"500ms\"`, or an \
+             expression"
         )),
     }
 }
@@ -130,12 +129,15 @@ fn with_units(name: &str, text: &str) -> Result<Duration, String> {
             "w" | "wk" | "wks" | "week" | "weeks" => 7 * 24 * 60 * 60 * 1000,
             _ => {
                 return Err(format!(
-                    "`{text}` is not a duration; write a whole number and one of ms, s, m, h, d: `{name} = \"500ms\"`"
+                    "invalid duration `{text}`; expected an integer and a unit (ms, s, m, h, d or w): `{name} = \
+                     \"500ms\"`"
                 ));
             }
         };
         if number.is_empty() {
-            return Err(format!("`{text}` is not a duration; write the number too: `{name} = \"5{unit}\"`"));
+            return Err(format!(
+                "invalid duration `{text}`; add a number before the unit: `{name} = \"5{unit}\"`"
+            ));
         }
         let part = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
         sum = sum.zip(part).and_then(|(sum, part)| sum.checked_add(part));
@@ -200,16 +202,16 @@ mod tests {
             ("18446744073709551615", "too large"),
             ("\"99999999999999999999d\"", "too large"),
             ("-1", "negative"),
-            ("\"5\"", "not a duration"),
-            ("\"ms\"", "write the number"),
-            ("\"five\"", "not a duration"),
-            ("\"\"", "not a duration"),
-            ("\"1h 30\"", "not a duration"),
-            ("\"1h and 30m\"", "not a duration"),
-            ("\"1h m\"", "write the number"),
+            ("\"5\"", "invalid duration"),
+            ("\"ms\"", "add a number"),
+            ("\"five\"", "invalid duration"),
+            ("\"\"", "invalid duration"),
+            ("\"1h 30\"", "invalid duration"),
+            ("\"1h and 30m\"", "invalid duration"),
+            ("\"1h m\"", "add a number"),
             ("\"213503982334d 18446744073709551615ms\"", "too large"),
-            ("true", "takes seconds"),
-            ("5ms", "goes into quotes"),
+            ("true", "expected seconds"),
+            ("5ms", "add quotes"),
         ] {
             let message = read(source).unwrap_err();
             assert!(message.contains(says), "{source}: {message}");

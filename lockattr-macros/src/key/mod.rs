@@ -40,10 +40,10 @@ impl Template {
     pub(crate) fn parse(text: &str) -> (Self, Vec<String>) {
         let mut wrong = Vec::new();
         if text.is_empty() {
-            wrong.push("the key is empty; a lock needs a name, such as \"account:{id}\"".to_owned());
+            wrong.push("the key is empty; use a name such as `\"account:{id}\"`".to_owned());
         }
         if let Some(control) = text.chars().find(|c| c.is_control()) {
-            wrong.push(format!("the key has a control character ({control:?}); leave it out"));
+            wrong.push(format!("the key contains the control character {control:?}; remove it"));
         }
         let (texts, inside) = split(text, &mut wrong);
         let placeholders: Vec<_> = inside
@@ -54,13 +54,13 @@ impl Template {
             let (left, right) = (&inside[i - 1], &inside[i]);
             if between.is_empty() {
                 wrong.push(format!(
-                    "`{{{left}}}` and `{{{right}}}` touch, so two lists of values could give one key; \
-                     put a separator between them: `{{{left}}}:{{{right}}}`"
+                    "adjacent placeholders `{{{left}}}` and `{{{right}}}` make the key ambiguous; add a separator: \
+                     `{{{left}}}:{{{right}}}`"
                 ));
             } else if between.starts_with('%') {
                 wrong.push(format!(
-                    "the text between `{{{left}}}` and `{{{right}}}` starts with `%`, which encodes values, so \
-                     two lists of values could give one key; start it with another character, such as `:`"
+                    "the separator between `{{{left}}}` and `{{{right}}}` starts with `%`, which is ambiguous with \
+                     percent-encoded values; use another character, such as `:`"
                 ));
             }
         }
@@ -92,7 +92,7 @@ fn split(text: &str, wrong: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
             push("}");
             rest = after;
         } else if let Some(after) = from.strip_prefix('}') {
-            wrong.push("the key has a `}` without `{`; write `}}` for a brace itself".to_owned());
+            wrong.push("unmatched `}` in key template; use `}}` for a literal brace".to_owned());
             rest = after;
         } else {
             let after = &from[1..];
@@ -105,7 +105,8 @@ fn split(text: &str, wrong: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
                 end => {
                     let shown = &after[..end.unwrap_or(after.len())];
                     wrong.push(format!(
-                        "`{{{shown}` in the key is not closed; write `{{{}}}`, or `{{{{` for a brace itself",
+                        "unclosed placeholder `{{{shown}` in key template; use `{{{}}}`, or `{{{{` for a literal \
+                         brace",
                         shown.trim()
                     ));
                     rest = &after[end.unwrap_or(after.len())..];
@@ -123,15 +124,18 @@ impl Placeholder {
         let bare = path.trim();
         if bare.is_empty() {
             return Err(format!(
-                "`{{{inside}}}` in the key names nothing; write an argument's name, such as `{{id}}`"
+                "missing name in placeholder `{{{inside}}}`; name an argument, such as `{{id}}`"
             ));
         }
         if bare != path {
-            return Err(format!("`{{{inside}}}` in the key has spaces; write `{{{}}}`", inside.trim()));
+            return Err(format!(
+                "unexpected whitespace in placeholder `{{{inside}}}`; write `{{{}}}`",
+                inside.trim()
+            ));
         }
         if bare.split('.').any(|part| part.starts_with("r#")) {
             return Err(format!(
-                "`{{{inside}}}` in the key: write `{{{}}}`, which finds the raw name too",
+                "unexpected `r#` in placeholder `{{{inside}}}`; write `{{{}}}`",
                 inside.replace("r#", "")
             ));
         }
@@ -140,8 +144,8 @@ impl Placeholder {
         let fields: Option<Vec<_>> = parts.map(Field::parse).collect();
         let (Some(root), Some(fields)) = (root, fields) else {
             return Err(format!(
-                "`{bare}` in the key is not a name or a field path; for more than that use an expression: \
-                 `key = format!(\"..\", ..)`"
+                "expected a name or field path in placeholder, found `{bare}`; use an expression instead: `key = \
+                 format!(\"..\", ..)`"
             ));
         };
         check_spec(inside, spec)?;
@@ -185,8 +189,8 @@ fn is_name(text: &str) -> bool {
 fn check_spec(inside: &str, spec: &str) -> Result<(), String> {
     if spec.contains('$') || spec.contains(".*") {
         return Err(format!(
-            "`{{{inside}}}` in the key takes its width from another argument, which a key cannot; \
-             write the number, or use an expression"
+            "dynamic width or precision in `{{{inside}}}` is not supported in a key; use a literal number, or an \
+             expression"
         ));
     }
     let mut rest = spec;
@@ -205,22 +209,24 @@ fn check_spec(inside: &str, spec: &str) -> Result<(), String> {
     if let Some(precision) = rest.strip_prefix('.') {
         let end = digits(precision);
         if end == 0 {
-            return Err(format!("`{{{inside}}}` in the key has no number after the `.`"));
+            return Err(format!("missing precision after `.` in placeholder `{{{inside}}}`"));
         }
         numbers.push(&precision[..end]);
         rest = &precision[end..];
     }
     if numbers.iter().any(|number| !number.is_empty() && number.parse::<u16>().is_err()) {
-        return Err(format!("`{{{inside}}}` in the key has a width or a precision above 65535"));
+        return Err(format!("width or precision in placeholder `{{{inside}}}` exceeds 65535"));
     }
     match rest {
         "" | "x" | "X" | "o" | "b" | "e" | "E" => Ok(()),
         "?" | "x?" | "X?" => Err(format!(
-            "`{{{inside}}}` in the key uses Debug, whose text may change between builds: two versions of a program \
-             could then hold the same lock at once; use Display, or an expression whose text you keep stable"
+            "`{{{inside}}}` uses `Debug`, whose output may change between builds and break mutual exclusion; use \
+             `Display`, or an expression with stable output"
         )),
-        "p" => Err(format!("`{{{inside}}}` in the key shows an address, which differs in every process")),
-        other => Err(format!("unknown format trait `{other}` in `{{{inside}}}` in the key")),
+        "p" => Err(format!(
+            "`{{{inside}}}` formats an address, which differs between processes; use a stable identifier"
+        )),
+        other => Err(format!("unknown format trait `{other}` in placeholder `{{{inside}}}`")),
     }
 }
 

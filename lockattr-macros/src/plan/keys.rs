@@ -41,13 +41,13 @@ pub(crate) struct Rendered {
 
 pub(crate) fn keys(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Vec<Key> {
     match (&args.key, &args.keys) {
-        (Some(_), Some(keys)) => errors.on(&keys.name, "give `key` or `keys`, not both"),
+        (Some(_), Some(keys)) => errors.on(&keys.name, "`key` and `keys` are mutually exclusive; remove one"),
         (Some(Given { value: Value::Expr(expr), .. }), None) => {
             return one(expr, names, errors).into_iter().collect();
         }
         (None, Some(Given { value: Value::Expr(expr), .. })) => return several(expr, names, errors),
         (None, None) => {
-            errors.at(Span::call_site(), "`#[distributed_lock]` needs a key: `key = \"account:{id}\"`");
+            errors.at(Span::call_site(), "missing lock key; add one, such as `key = \"account:{id}\"`");
         }
         // A value that is wrong has been reported.
         _ => {}
@@ -58,14 +58,14 @@ pub(crate) fn keys(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Vec<K
 fn several(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Vec<Key> {
     match value::peeled(expr) {
         Expr::Array(list) if list.elems.is_empty() => {
-            errors.on(list, "the list of keys is empty; give at least one");
+            errors.on(list, "`keys` is empty; add at least one key");
             Vec::new()
         }
         Expr::Array(list) => list.elems.iter().filter_map(|expr| one(expr, names, errors)).collect(),
         Expr::Lit(literal) => {
             errors.on(
                 literal,
-                "`keys` takes a list: `keys = [\"account:{from}\", \"account:{to}\"]`; for one key, use `key`",
+                "`keys` expects a list such as `[\"account:{from}\", \"account:{to}\"]`; use `key` for a single key",
             );
             Vec::new()
         }
@@ -92,7 +92,7 @@ fn one(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Option<Key> {
             errors.on(
                 literal,
                 format!(
-                    "`{}` is not a lock key; a key is text: `\"job:{}\"`",
+                    "invalid lock key `{}`; use a string such as `\"job:{}\"`",
                     literal.to_token_stream(),
                     literal.to_token_stream().to_string().trim_matches(['"', '\'', 'b'])
                 ),
@@ -102,8 +102,8 @@ fn one(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Option<Key> {
         Expr::Macro(concat) if has_braces(concat) => {
             errors.on(
                 concat,
-                "`concat!` is not a template: its braces would stay, and all calls would share one lock; \
-                 write the template as one literal, or use `format!`",
+                "placeholders in `concat!` are not interpolated, so all calls would share one lock; use a single \
+                 string literal, or `format!`",
             );
             None
         }
@@ -164,8 +164,10 @@ pub(crate) fn free(literal: &LitStr, errors: &mut Errors) -> Option<Rendered> {
         Root::SelfValue => Some(Ident::new("self", literal.span())),
         Root::Name(name) => Some(crate::names::ident(name, literal.span())),
         Root::Position(position) => {
-            errors
-                .on(literal, format!("`{{{position}}}` in the key has no arguments to count; write a name"));
+            errors.on(
+                literal,
+                format!("positional placeholder `{{{position}}}` is not supported here; use a variable name"),
+            );
             None
         }
     })

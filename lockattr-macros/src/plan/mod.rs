@@ -97,8 +97,7 @@ impl Plan {
         if matches!(**ty, syn::Type::Never(_)) && (!self.panics() || !matches!(self.on_busy, OnBusy::Error)) {
             errors.on(
                 ty,
-                "this function never returns, so it cannot return a lock error; set `on_error = panic`, and leave \
-                 `on_busy` out",
+                "a function that returns `!` cannot return a lock error; set `on_error = panic` and omit `on_busy`",
             );
         }
         if matches!(**ty, syn::Type::ImplTrait(_)) && !self.panics() {
@@ -136,7 +135,7 @@ fn one_of(given: Option<&Given>, words: [&'static str; 2], errors: &mut Errors) 
 }
 
 fn wrong_word(name: &str, expr: &Expr, errors: &mut Errors) {
-    errors.on(expr, format!("`{name}` is {}{}", takes(name), value::unquoted(expr)));
+    errors.on(expr, format!("invalid value for `{name}`; expected {}{}", takes(name), value::unquoted(expr)));
 }
 
 /// The argument of `word(argument)`.
@@ -174,7 +173,7 @@ fn on_error(given: Option<&Given>, errors: &mut Errors) -> OnError {
 /// The name under which the body sees the lock: `lease` and `held` are two words for one argument.
 fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
     if let (Some(_), Some(held)) = (&args.lease, &args.held) {
-        errors.on(&held.name, "`held` and `lease` are two words for the same; leave one out");
+        errors.on(&held.name, "`lease` is an alias of `held`; remove one");
     }
     let given = args.lease.as_ref().or(args.held.as_ref())?;
     let expr = expr(Some(given))?;
@@ -184,14 +183,20 @@ fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
     };
     match ident {
         Some(ident) if names.get(&ident.to_string()).is_some() => {
-            errors
-                .on(ident, format!("`{ident}` is an argument of the function; give the lease another name"));
+            errors.on(ident, format!("`{ident}` would shadow a function argument; choose another name"));
             None
         }
         Some(ident) => Some(ident.clone()),
         None => {
             let name = &given.name;
-            errors.on(expr, format!("`{name}` takes {}{}", takes(&name.to_string()), value::unquoted(expr)));
+            errors.on(
+                expr,
+                format!(
+                    "invalid value for `{name}`; expected {}{}",
+                    takes(&name.to_string()),
+                    value::unquoted(expr)
+                ),
+            );
             None
         }
     }
@@ -204,6 +209,6 @@ fn krate(given: Option<&Given>, errors: &mut Errors) -> TokenStream {
     {
         return path.to_token_stream();
     }
-    errors.on(expr, format!("`crate` takes {}", takes("crate")));
+    errors.on(expr, format!("invalid value for `crate`; expected {}", takes("crate")));
     quote!(::lockattr)
 }

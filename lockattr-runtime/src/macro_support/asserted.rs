@@ -21,10 +21,10 @@ fn instead(template: &str, key: &str) -> String {
     let mut text = String::new();
     for held in lock::held_by_body() {
         if held.keys().any(|held| held == key) {
-            return "the running body held it, and has lost it".to_owned();
+            return "the lock was acquired, but has been lost".to_owned();
         }
         for name in held.names() {
-            let and = if text.is_empty() { "the running body holds " } else { ", " };
+            let and = if text.is_empty() { "the current scope holds " } else { ", " };
             // Writing to a text cannot fail.
             let _ = write!(text, "{and}{name}");
             if name.template() == template {
@@ -34,7 +34,7 @@ fn instead(template: &str, key: &str) -> String {
     }
     if text.is_empty() {
         text.push_str(
-            "no locked body is running; a spawned task is not in the body that spawned it, and a guard has none",
+            "the current scope holds no lock; spawned tasks do not inherit the scope, and a guard does not create one",
         );
     }
     text

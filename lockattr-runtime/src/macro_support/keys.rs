@@ -36,8 +36,7 @@ impl Keys {
     fn push(&mut self, source: &'static str, key: &str, arguments: &[&str]) {
         let locked = Locked::new(source, key);
         if arguments.iter().any(|name| has_placeholder(key, name)) {
-            let reason = "has an argument's placeholder in it, which only a literal template fills in; \
-                          write the template in the attribute, or use format!";
+            let reason = "contains a placeholder that was not interpolated; use a string literal in the attribute, or `format!`";
             self.wrong.get_or_insert(LockError::InvalidKey { locked: locked.clone(), reason });
         }
         self.list.push(locked);
@@ -103,10 +102,10 @@ pub fn shown<V: LockValue>(value: &V) -> &dyn fmt::Display {
 
 /// The types of values that may stand in a placeholder.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` doesn't implement `std::fmt::Display`, so a key cannot show it",
-    label = "this placeholder's value has no text of its own",
-    note = "name a field that has one, or use an expression: `key = format!(\"..\", ..)`",
-    note = "for an `Option`, say in the expression what a missing value means"
+    message = "`{Self}` doesn't implement `std::fmt::Display`",
+    label = "cannot be formatted as part of a lock key",
+    note = "use a field that implements `Display`, or an expression: `key = format!(\"..\", ..)`",
+    note = "for an `Option`, use an expression that handles `None`"
 )]
 pub trait LockValue {
     /// The value as `Display` shows it.
@@ -142,8 +141,8 @@ pub fn each_of<K: KeyPlace + ?Sized>(keys: &mut Keys, source: &'static str, list
 /// The types that an expression may give as a key: everything that can be read as text without a format.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a lock key",
-    label = "a key is text (`AsRef<str>`)",
-    note = "write a template such as `\"account:{{id}}\"`, or an expression such as `format!(..)` or `id.to_string()`"
+    label = "expected a type that implements `AsRef<str>`",
+    note = "use a template such as `\"account:{{id}}\"`, or an expression such as `format!(..)` or `id.to_string()`"
 )]
 pub trait LockKey {
     /// The key.
@@ -159,8 +158,8 @@ impl<T: AsRef<str> + ?Sized> LockKey for T {
 /// The types that an expression may give as a list of keys.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a list of lock keys",
-    label = "a list of keys iterates over text (`AsRef<str>`)",
-    note = "write a list such as `[\"account:{{from}}\", \"account:{{to}}\"]`, or an expression such as `ids.iter().map(|id| format!(\"account:{{id}}\"))`"
+    label = "expected an iterator over `AsRef<str>` items",
+    note = "use a list such as `[\"account:{{from}}\", \"account:{{to}}\"]`, or an expression such as `ids.iter().map(|id| format!(\"account:{{id}}\"))`"
 )]
 pub trait KeyList {
     /// Shows each key to `see`.
@@ -179,7 +178,7 @@ impl<I: IntoIterator<Item: AsRef<str>>> KeyList for I {
 /// body still has it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a list of lock keys",
-    label = "a list of keys is a slice, an array, a `Vec` or a set of text (`AsRef<str>`)",
+    label = "expected a slice, array, `Vec` or set of `AsRef<str>` items",
     note = "pass any other collection as an iterator: `keys = ids.iter().map(|id| format!(\"account:{{id}}\"))`"
 )]
 pub trait KeyPlace {

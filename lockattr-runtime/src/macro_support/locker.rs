@@ -20,8 +20,8 @@ pub fn locker<L: AsLocker + ?Sized>(locker: &L) -> Option<Locker> {
 /// The types that `locker = expr` may give.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a `Locker`",
-    label = "`locker` takes a `Locker`, borrowed",
-    note = "a store becomes one with `Locker::new(store)`; make it once and keep it, for example in a field"
+    label = "expected a `Locker` or a reference to one",
+    note = "wrap a store with `Locker::new(store)` once and reuse it, for example from a field"
 )]
 pub trait AsLocker {
     /// The locker.

@@ -25,7 +25,7 @@ impl Options {
         match (self.wrong, keys.first()) {
             (Some(name), Some(locked)) => Err(LockError::InvalidOptions {
                 locked: locked.clone(),
-                reason: format!("`{name}` is negative; give zero or more seconds"),
+                reason: format!("`{name}` is negative; use zero or more seconds"),
             }),
             _ => Ok(self.options),
         }
@@ -102,8 +102,8 @@ pub fn window_offset<D: LockDuration + ?Sized>(options: &mut Options, given: &D)
 /// The types that an expression may give as a duration.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a lock duration",
-    label = "give a `Duration`, or an integer of seconds",
-    note = "a literal may also be text with a unit, such as `\"1500ms\"`"
+    label = "expected a `Duration` or an integer number of seconds",
+    note = "a string with a unit, such as `\"1500ms\"`, is only accepted as a literal"
 )]
 pub trait LockDuration {
     /// The duration; `None` when it is negative.
@@ -111,10 +111,7 @@ pub trait LockDuration {
 }
 
 /// The types that an expression may give as a number of permits.
-#[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a number of permits",
-    label = "give an integer: how many may hold the key at once"
-)]
+#[diagnostic::on_unimplemented(message = "`{Self}` is not a permit count", label = "expected an integer")]
 pub trait LockPermits {
     /// The number. It is zero, which is refused later, if the value is out of bounds.
     fn lock_permits(&self) -> u32;

@@ -7,7 +7,7 @@ use crate::error::LockError;
 /// A return type that can hold a lock error.
 #[diagnostic::on_unimplemented(
     message = "a locked function must return a `Result`, but this one returns `{Self}`",
-    label = "this cannot hold a `LockError`",
+    label = "cannot represent a `LockError`",
     note = "return `Result<_, E>` where `E: From<LockError>`",
     note = "or set `on_error = panic` in the attribute"
 )]
@@ -24,10 +24,10 @@ impl<T, E: LockFailure> LockOutput for Result<T, E> {
 
 /// An error type that can hold a lock error: every type with `From<LockError>`.
 #[diagnostic::on_unimplemented(
-    message = "the error of a locked function must implement `From<LockError>`, but `{Self}` does not",
-    label = "this cannot hold a `LockError`",
-    note = "give your error type a `From<LockError>`; with `thiserror` that is a variant with `#[from] LockError`",
-    note = "for a type that is not yours, such as `String`, write `on_error = map(function)` in the attribute",
+    message = "the error type of a locked function must implement `From<LockError>`, but `{Self}` does not",
+    label = "cannot represent a `LockError`",
+    note = "implement `From<LockError>`; with `thiserror`, add a variant with `#[from] LockError`",
+    note = "for a foreign type such as `String`, set `on_error = map(function)` in the attribute",
     note = "or return `Result<_, Box<dyn std::error::Error + Send + Sync>>`"
 )]
 pub trait LockFailure {
@@ -44,8 +44,8 @@ impl<E: From<LockError>> LockFailure for E {
 
 /// A return type that can hold the error `E`, which the function of `on_error = map(..)` gives.
 #[diagnostic::on_unimplemented(
-    message = "`on_error = map(..)` makes the error of a `Result`, but this function returns `{Self}`",
-    label = "this has no error",
+    message = "`on_error = map(..)` requires a `Result`, but this function returns `{Self}`",
+    label = "expected a `Result`",
     note = "return a `Result`, or set `on_error = panic`"
 )]
 pub trait ErrorOutput<E> {
@@ -61,9 +61,9 @@ impl<T, E> ErrorOutput<E> for Result<T, E> {
 
 /// A return type with a value for "the lock was taken, so the body was left out".
 #[diagnostic::on_unimplemented(
-    message = "`on_busy = skip` has no value of type `{Self}` to return",
-    label = "skipping returns `()`, `None`, or one of them in `Ok`",
-    note = "return `Result<Option<_>, E>`, or give the value with `on_busy = value(..)`"
+    message = "`on_busy = skip` cannot produce a value of type `{Self}`",
+    label = "a skipped call returns `()`, `None`, `Ok(())` or `Ok(None)`",
+    note = "return `Result<Option<_>, E>`, or provide a value with `on_busy = value(..)`"
 )]
 pub trait SkipOutput {
     /// The empty value.

@@ -52,7 +52,7 @@ fn assert_locked_checks_the_key() {
         let text = panics(|| Account { id: other }.post());
         assert_eq!(
             text,
-            "`scope-account:{self.id}` is not locked here: the running body holds `scope-account:{to}`, \
+            "`scope-account:{self.id}` is not locked here: the current scope holds `scope-account:{to}`, \
              `scope-account:{from}`"
         );
         let text = panics(|| assert_locked!("scope-account:{from}{{}}"));
@@ -64,7 +64,7 @@ fn assert_locked_checks_the_key() {
     }
     run(transfer(2, 1, 99)).unwrap();
     let text = panics(|| Account { id: 1 }.post());
-    assert!(text.contains("no locked body is running"), "{text}");
+    assert!(text.contains("the current scope holds no lock"), "{text}");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_lost_lock_is_not_held() {
         lease.lost().await;
         assert!(!holds("scope-lost:1"));
         let text = panics(|| assert_locked!("scope-lost:{id}"));
-        assert!(text.contains("has lost it"), "{text}");
+        assert!(text.contains("has been lost"), "{text}");
         Ok(())
     }
     run(brief(1)).unwrap();

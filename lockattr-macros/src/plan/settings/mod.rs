@@ -18,18 +18,14 @@ const LONGEST_WINDOW: Duration = Duration::from_hours(366 * 24);
 pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Setting> {
     let mut settings = Vec::new();
     let bounds = |name: &str, known: Duration| match name {
-        "expires" if known.is_zero() => Some("`expires` must be more than zero"),
-        "expires" if known < SHORTEST => {
-            Some("`expires` must be at least 100 ms: a shorter lease ends before its renewal arrives")
-        }
+        "expires" if known.is_zero() => Some("`expires` must be greater than zero"),
+        "expires" if known < SHORTEST => Some("`expires` must be at least 100 ms, to leave time for renewal"),
         "expires" if known > LONGEST => {
-            Some("`expires` must be at most 24 h; a lock that is renewed is kept for as long as it is held")
+            Some("`expires` must be at most 24 h; renewal keeps the lock for longer-running calls")
         }
         "min_hold" if known > LONGEST => Some("`min_hold` must be at most 24 h"),
-        "max_hold" if known.is_zero() => Some("`max_hold` must be more than zero; leave it out for no limit"),
-        "once_per" if known.is_zero() => {
-            Some("`once_per` must be more than zero; leave it out for no windows")
-        }
+        "max_hold" if known.is_zero() => Some("`max_hold` must be greater than zero; omit it for no limit"),
+        "once_per" if known.is_zero() => Some("`once_per` must be greater than zero; omit it for no limit"),
         "once_per" if known > LONGEST_WINDOW => Some("`once_per` must be at most 366 days"),
         _ => None,
     };
@@ -63,7 +59,7 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
     }
     contradiction(&known, args, errors);
     if let (Some(given), 2..) = (&args.once_per, keys.len()) {
-        errors.on(&given.name, "`once_per` is for one key; give `key`, or leave it out");
+        errors.on(&given.name, "`once_per` does not support multiple keys; use `key`, or remove `once_per`");
     }
     if flag(args.renew.as_ref(), errors) == Some(false) {
         settings.push(Setting { name: "no_renewal", amount: None });
@@ -84,14 +80,12 @@ fn contradiction(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
     if let (Some(min), Some(max), Some(given)) = (get("min_hold"), get("max_hold"), &args.min_hold)
         && min > max
     {
-        errors.on(&given.name, "`min_hold` is more than `max_hold`");
+        errors.on(&given.name, "`min_hold` must not exceed `max_hold`");
     }
     let Some(given) = &args.window_offset else { return };
     if args.once_per.is_none() {
-        errors.on(
-            &given.name,
-            "`window_offset` moves the windows of `once_per`; give that too, such as `once_per = \"1d\"`",
-        );
+        errors
+            .on(&given.name, "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`");
     } else if let (Some(offset), Some(window)) = (get("window_offset"), get("once_per"))
         && offset >= window
     {
@@ -108,7 +102,7 @@ fn flag(given: Option<&Given>, errors: &mut Errors) -> Option<bool> {
             if let Expr::Lit(ExprLit { lit: Lit::Bool(LitBool { value, .. }), .. }) = value::peeled(expr) {
                 return Some(*value);
             }
-            errors.on(expr, format!("`{name}` is {}", takes(&name.to_string())));
+            errors.on(expr, format!("invalid value for `{name}`; expected {}", takes(&name.to_string())));
             None
         }
         Value::Wrong => None,

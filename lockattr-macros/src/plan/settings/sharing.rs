@@ -11,12 +11,12 @@ pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
     let reads = one_of(args.mode.as_ref(), ["write", "read"], errors) == Some("read");
     let permits = expr(args.permits.as_ref()).and_then(|expr| permits(expr, errors));
     if let (Some(_), Some(given)) = (&args.mode, &args.permits) {
-        errors.on(&given.name, "`mode` and `permits` are two ways to share a key; leave one of them out");
+        errors.on(&given.name, "`mode` and `permits` are mutually exclusive; remove one");
     }
     if let Some(given) = args.once_per.as_ref().filter(|_| reads || args.permits.is_some()) {
         errors.on(
             &given.name,
-            "`once_per` is for a key that one call has alone; leave it out, or do not share the key",
+            "`once_per` requires an exclusive lock; remove it, or remove `mode = read` or `permits`",
         );
     }
     let read = reads.then_some(Setting { name: "read", amount: None });
