@@ -1,7 +1,7 @@
-//! The stores, and the contract for others.
+//! The built-in stores, and the traits for custom ones.
 //!
-//! The guide has a page [about each store](crate::guide::stores) and one for [authors of
-//! stores](crate::guide::store_authors).
+//! See the guide for [choosing a store](crate::guide::stores) and [writing a custom
+//! store](crate::guide::store_authors).
 
 // Each is named here, because the documentation shows which feature an item needs where this crate says it.
 

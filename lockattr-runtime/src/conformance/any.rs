@@ -12,7 +12,7 @@ use crate::lease::{
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::{Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 
-/// A store whose type is not known.
+/// A type-erased store.
 #[derive(Clone)]
 pub struct AnyStore(Arc<dyn ErasedStore>, Steps);
 

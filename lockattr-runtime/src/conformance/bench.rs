@@ -23,7 +23,7 @@ type Open<S> = Arc<dyn Fn(String) -> Boxed<'static, S> + Send + Sync>;
 /// A case, as one type for all.
 type Case = for<'a> fn(&'a Bench<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// What a case of the suite works with.
+/// The fixture for a conformance test.
 pub struct Bench<S> {
     pub(super) store: Arc<S>,
     pub(super) test: &'static str,
@@ -68,7 +68,10 @@ fn run_any(
     test: &'static str,
     case: Case,
 ) {
-    assert!(storage.len() <= 60, "the name of a case names a storage, and has at most 60 characters");
+    assert!(
+        storage.len() <= 60,
+        "a test name is used as a storage name, so it must not exceed 60 characters"
+    );
     let run = Owner::random().as_uuid().simple().to_string();
     let prefix = super::child::prefix().unwrap_or_else(|| format!("conformance:{}:", &run[..12]));
     let steps = Steps::new(&prefix);
@@ -94,7 +97,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .expect("the system has room for another runtime")
+        .expect("failed to build a runtime")
         .block_on(work)
 }
 
@@ -132,7 +135,7 @@ pub(super) fn rival(lease: &Lease) -> Lease {
 pub(super) async fn take<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
-        other => panic!("{} must be granted, but: {other:?}", lease.key),
+        other => panic!("expected {} to be granted, got {other:?}", lease.key),
     }
 }
 
@@ -140,7 +143,7 @@ pub(super) async fn take<S: Store>(store: &S, lease: &Lease) -> FencingToken {
 pub(super) async fn refuse<S: Store>(store: &S, lease: &Lease) -> Duration {
     match store.acquire(lease).await {
         Ok(Acquired::Taken { remaining, .. }) => remaining,
-        other => panic!("{} must be taken, but: {other:?}", lease.key),
+        other => panic!("expected {} to be held, got {other:?}", lease.key),
     }
 }
 
@@ -149,7 +152,7 @@ pub(super) async fn take_over<S: Store>(store: &S, lease: &Lease) -> FencingToke
     if !store.supports(Feature::OneStep) {
         // If an owner asks while the key is only partly free, its attempt is over for good. So this waits
         // first.
-        eventually("it to be free", async || {
+        eventually("the key to be free", async || {
             matches!(state(store, &lease.key).await, None | Some(RecordState::Free)).then_some(())
         })
         .await;
@@ -157,7 +160,7 @@ pub(super) async fn take_over<S: Store>(store: &S, lease: &Lease) -> FencingToke
     eventually("a takeover", async || match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => Some(token),
         Ok(Acquired::Taken { .. }) => None,
-        other => panic!("{} must be granted or taken, but: {other:?}", lease.key),
+        other => panic!("expected {} to be granted or held, got {other:?}", lease.key),
     })
     .await
 }
@@ -172,13 +175,10 @@ pub(super) async fn persist<S: Store>(store: &S, like: &Lease) -> (Lease, Fencin
             return (lease, token);
         }
         failures = if answer.is_err() { failures + 1 } else { 0 };
-        assert!(
-            failures < MOST_FAILURES,
-            "it failed {failures} times in a row, the last time with {answer:?}"
-        );
+        assert!(failures < MOST_FAILURES, "{failures} consecutive failures; the last was {answer:?}");
         assert!(
             Moment::now() < deadline,
-            "no turn within {:?}; the last answer was {answer:?}",
+            "not acquired within {:?}; the last response was {answer:?}",
             PATIENCE * 2
         );
         // The core, too, asks again after a failure, and gives up an owner that the store may have granted a part.
@@ -192,7 +192,7 @@ pub(super) async fn persist<S: Store>(store: &S, like: &Lease) -> (Lease, Fencin
 
 /// Waits until the key is not held any more. It asks without an owner, which might revive the lease.
 pub(super) async fn until_free<S: Store>(store: &S, key: &str) {
-    eventually("an expiry", async || (!is_held(store, key).await).then_some(())).await;
+    eventually("the lease to expire", async || (!is_held(store, key).await).then_some(())).await;
 }
 
 pub(super) async fn is_held<S: Store>(store: &S, key: &str) -> bool {
@@ -200,7 +200,7 @@ pub(super) async fn is_held<S: Store>(store: &S, key: &str) -> bool {
 }
 
 pub(super) async fn state<S: Store>(store: &S, key: &str) -> Option<RecordState> {
-    store.inspect(key).await.expect("inspect answers").map(|record| record.state)
+    store.inspect(key).await.expect("`inspect` failed").map(|record| record.state)
 }
 
 /// Calls `look` until it returns something.
@@ -210,7 +210,7 @@ pub(super) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
         if let Some(seen) = look().await {
             return seen;
         }
-        assert!(Moment::now() < deadline, "waited {PATIENCE:?} for {what}");
+        assert!(Moment::now() < deadline, "timed out after {PATIENCE:?} waiting for {what}");
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn at_every_poll<T>(mut work: impl AsyncFnMut(usize) -> Option<
             return;
         }
     }
-    panic!("it does not end within 100,000 polls");
+    panic!("the future did not complete within 100,000 polls");
 }
 
 pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(bench: &Bench<S>) {
@@ -43,7 +43,7 @@ pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(be
     at_every_poll(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
         let ended = polled(store.acquire(&lease), polls).await.map(|answer| answer.unwrap());
-        eventually("nothing to be held", async || {
+        eventually("all keys to be released", async || {
             store.release(&lease, None).await.unwrap();
             (!is_held(store, &lease.key).await).then_some(())
         })
@@ -61,7 +61,7 @@ pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: S
         let leases = ["a", "b", "c"].map(|name| Lease { owner, ..bench.lease(&format!("{name}{polls}")) });
         let ended = polled(store.acquire_many(&leases), polls).await.map(|answer| answer.unwrap());
         for lease in &leases {
-            eventually("nothing to be held", async || {
+            eventually("all keys to be released", async || {
                 store.release_many(&leases, None).await.unwrap();
                 (!is_held(store, &lease.key).await).then_some(())
             })

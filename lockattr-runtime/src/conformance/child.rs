@@ -33,9 +33,9 @@ pub(super) fn prefix() -> Option<String> {
 
 /// Contends until it is killed.
 pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
-    let path = env::var_os(LOG).expect("a child has a log");
-    let mut log = File::create(path).expect("the log can be written");
-    let mut write = |line: String| log.write_all(line.as_bytes()).expect("the log can be written");
+    let path = env::var_os(LOG).expect("the child's log path is not set");
+    let mut log = File::create(path).expect("failed to create the log");
+    let mut write = |line: String| log.write_all(line.as_bytes()).expect("failed to create the log");
     let (store, deadline) = (&*bench.store, Moment::now() + PATIENCE * 4);
     let mut rounds = 0;
     while Moment::now() < deadline {
@@ -65,8 +65,8 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
 
 /// This program again, to run the same case with the same keys.
 fn again(test: &str, prefix: &str) -> Command {
-    let (_, test) = test.split_once("::").expect("a test's path begins with its crate");
-    let mut command = Command::new(env::current_exe().expect("this program has a path"));
+    let (_, test) = test.split_once("::").expect("the test path should start with the crate name");
+    let mut command = Command::new(env::current_exe().expect("failed to locate the test executable"));
     command.args(["--exact", test, "--nocapture"]).env(PREFIX, prefix);
     command.stdout(Stdio::null()).stderr(Stdio::null());
     command
@@ -77,7 +77,7 @@ pub(super) struct Other(Child);
 
 impl Other {
     pub(super) fn spawn<S>(bench: &Bench<S>) -> Self {
-        Self(again(bench.test, &bench.prefix).spawn().expect("this program starts again"))
+        Self(again(bench.test, &bench.prefix).spawn().expect("failed to spawn a child process"))
     }
 }
 
@@ -110,8 +110,9 @@ impl Drop for Brood {
 impl Brood {
     fn spawn(&mut self) {
         let log = self.directory.join(Owner::random().as_uuid().simple().to_string());
-        File::create(&log).expect("the log can be made");
-        let child = again(self.test, &self.prefix).env(LOG, &log).spawn().expect("this program starts again");
+        File::create(&log).expect("failed to create the log");
+        let child =
+            again(self.test, &self.prefix).env(LOG, &log).spawn().expect("failed to spawn a child process");
         self.children.push((child, log));
     }
 
@@ -120,8 +121,8 @@ impl Brood {
         // Until this moment the child may have believed that it holds the key. After the kill it believes
         // nothing.
         self.killed.insert(log, Moment::now());
-        child.kill().expect("a child can be killed");
-        child.wait().expect("a killed child ends");
+        child.kill().expect("failed to kill a child process");
+        child.wait().expect("failed to wait for a child process");
     }
 
     fn stuck(&self) -> Option<usize> {
@@ -131,7 +132,7 @@ impl Brood {
 
 /// Whole lines only: a kill may have come in the middle of one.
 fn lines(log: &Path) -> Vec<String> {
-    let text = fs::read_to_string(log).expect("the log can be read");
+    let text = fs::read_to_string(log).expect("failed to read the log");
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     whole.lines().map(str::to_owned).collect()
 }
@@ -148,17 +149,19 @@ fn beliefs(log: &Path, killed: Moment) -> Vec<Belief> {
     let mut beliefs: Vec<Belief> = Vec::new();
     for line in lines(log) {
         let words: Vec<_> = line.split(' ').collect();
-        let number = |place: usize| words[place].parse::<u64>().expect("the log has numbers");
+        let number = |place: usize| words[place].parse::<u64>().expect("invalid number in the log");
         match words[0] {
             "got" => {
                 let until = number(3).min(killed.as_nanos()).max(number(2));
                 beliefs.push(Belief { from: number(2), until, token: number(1) });
             }
             "left" => {
-                let last = beliefs.last_mut().expect("it got what it leaves");
+                let last = beliefs.last_mut().expect("a release was logged without a grant");
                 last.until = last.until.min(number(2));
             }
-            "stuck" => beliefs.last_mut().expect("it got what it keeps").until = killed.as_nanos(),
+            "stuck" => {
+                beliefs.last_mut().expect("a renewal was logged without a grant").until = killed.as_nanos();
+            }
             other => panic!("a child lost a lease that it renewed: {other}"),
         }
     }
@@ -168,7 +171,7 @@ fn beliefs(log: &Path, killed: Moment) -> Vec<Belief> {
 /// Starts the children, kills them, and checks their logs.
 pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
     let directory = env::temp_dir().join(format!("lockattr-{}", Owner::random().as_uuid().simple()));
-    fs::create_dir_all(&directory).expect("there is room for logs");
+    fs::create_dir_all(&directory).expect("failed to create the log directory");
     let mut brood = Brood {
         test: bench.test,
         prefix: bench.prefix.clone(),
@@ -180,7 +183,11 @@ pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
 
     let (deadline, mut holding, mut anyhow, mut ticks) = (Moment::now() + PATIENCE * 2, Vec::new(), 0, 0_u32);
     while holding.len() < KILLED_HOLDING || anyhow < KILLED_ANYHOW {
-        assert!(Moment::now() < deadline, "killed {} holders and {anyhow} others", holding.len());
+        assert!(
+            Moment::now() < deadline,
+            "timed out after killing {} holders and {anyhow} other processes",
+            holding.len()
+        );
         tokio::time::sleep(PAUSE).await;
         ticks += 1;
         if let Some(index) = brood.stuck() {
@@ -208,8 +215,8 @@ pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
     let mut all: Vec<_> = brood.killed.iter().flat_map(|(log, killed)| beliefs(log, *killed)).collect();
     all.sort_by_key(|belief| belief.from);
     for pair in all.windows(2) {
-        assert!(pair[0].until <= pair[1].from, "two processes hold it at once: {pair:?}");
-        assert!(pair[0].token < pair[1].token, "the tokens do not grow: {pair:?}");
+        assert!(pair[0].until <= pair[1].from, "two processes held the lock at once: {pair:?}");
+        assert!(pair[0].token < pair[1].token, "tokens did not increase: {pair:?}");
     }
     for killed in holding {
         assert!(

@@ -22,7 +22,7 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
         tasks.spawn(async move {
             for _ in 0..GRANTS {
                 let (lease, token) = persist(&store, &lease).await;
-                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two tasks hold it");
+                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two tasks held the lock at once");
                 tokens.lock().unwrap().push(token);
                 tokio::time::sleep(PAUSE / 20).await;
                 inside.fetch_sub(1, Ordering::SeqCst);
@@ -34,7 +34,7 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
     tasks.join_all().await;
     let tokens = tokens.lock().unwrap();
     assert_eq!(tokens.len(), TASKS * GRANTS);
-    assert!(tokens.is_sorted_by(|a, b| a < b), "tokens do not grow: {tokens:?}");
+    assert!(tokens.is_sorted_by(|a, b| a < b), "tokens did not increase: {tokens:?}");
 }
 
 /// A holder that crashed has left its keys to many that wait.
@@ -56,7 +56,11 @@ pub(super) async fn an_expired_lease_has_one_successor<S: Store>(bench: &Bench<S
             );
             tasks.spawn(async move {
                 let (lease, _) = persist(&*store, &lease).await;
-                assert_eq!(inside[number].fetch_add(1, Ordering::SeqCst), 0, "two tasks hold it");
+                assert_eq!(
+                    inside[number].fetch_add(1, Ordering::SeqCst),
+                    0,
+                    "two tasks held the lock at once"
+                );
                 tokio::time::sleep(PAUSE).await;
                 inside[number].fetch_sub(1, Ordering::SeqCst);
                 store.release(&lease, None).await.unwrap();

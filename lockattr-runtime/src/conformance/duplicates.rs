@@ -26,7 +26,7 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
     match store.acquire(&longer).await.unwrap() {
         Acquired::Granted { token: again, remaining } => {
             assert_eq!(again, token);
-            assert!(remaining <= lease.ttl, "a repeat prolonged the lease to {remaining:?}");
+            assert!(remaining <= lease.ttl, "a duplicate request extended the lease to {remaining:?}");
         }
         other => panic!("{other:?}"),
     }
@@ -34,7 +34,7 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
     tokio::time::sleep(LATE).await;
     // A caller whose first answer was lost counts what remains from its second request.
     let Acquired::Granted { remaining, .. } = store.acquire(&lease).await.unwrap() else {
-        panic!("it is live")
+        panic!("the lease should still be live")
     };
     assert!(
         remaining < lease.ttl.saturating_sub(LATE / 2),
@@ -58,7 +58,13 @@ pub(super) async fn a_lost_answer_is_found_again<S: Store>(bench: &Bench<S>) {
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     let lease = bench.lease("lost");
     assert!(store.acquire(&lease).await.is_err_and(|error| error.is_unknown()));
-    let first = bench.store.inspect(&lease.key).await.unwrap().expect("it took effect").token;
+    let first = bench
+        .store
+        .inspect(&lease.key)
+        .await
+        .unwrap()
+        .expect("the request should have created a record")
+        .token;
     assert_eq!(take(&store, &lease).await, first);
 
     store.faults().once(Verb::Release, Fault::LoseAnswer);
@@ -74,7 +80,7 @@ pub(super) async fn a_late_acquire_of_a_finished_attempt_is_refused<S: Store>(be
     take(&store, &lease).await;
     store.release(&lease, None).await.unwrap();
     later().await;
-    assert!(!is_held(&*bench.store, &lease.key).await, "a late duplicate brought it back");
+    assert!(!is_held(&*bench.store, &lease.key).await, "a late duplicate revived the lease");
 }
 
 pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
@@ -102,7 +108,7 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
             let age = sent.elapsed();
             assert!(age >= second.ttl * 98 / 100, "a lease of {:?} was taken over after {age:?}", second.ttl);
         }
-        other => panic!("it was never granted, nor shared: {other:?}"),
+        other => panic!("unexpected response for a new owner of an exclusive key: {other:?}"),
     }
 }
 
@@ -130,7 +136,7 @@ pub(super) async fn a_shorter_renewal_that_lands_late_shortens_nothing<S: Store>
         bench.store.renew(&long).await
     });
     assert!(matches!(prompt.unwrap(), Renewed::Renewed { .. }));
-    let Ok(Renewed::Renewed { remaining }) = late else { panic!("it is live") };
+    let Ok(Renewed::Renewed { remaining }) = late else { panic!("the lease should still be live") };
     assert!(remaining > lease.ttl * 2, "{remaining:?}");
     assert!(refuse(&*bench.store, &rival(&lease)).await > lease.ttl * 2);
     // By then the store would have ended the lease, had it kept the shorter time.

@@ -27,7 +27,10 @@ pub(super) async fn a_held_key_is_refused_and_names_its_holder<S: Store>(bench: 
     match bench.store.acquire(&rival(&lease)).await.unwrap() {
         Acquired::Taken { remaining, holder, .. } => {
             assert!(remaining <= lease.ttl, "{remaining:?}");
-            assert!(holder.is_none_or(|holder| holder == lease.holder), "the answer names another holder");
+            assert!(
+                holder.is_none_or(|holder| holder == lease.holder),
+                "the response names the wrong holder"
+            );
         }
         other => panic!("{other:?}"),
     }
@@ -89,7 +92,7 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
         let grants = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Granted { .. }))).count();
         assert!(grants <= 1, "{answers:?}");
         if grants == 0 {
-            eventually("what was refused to be free", async || {
+            eventually("rejected requests to be cleaned up", async || {
                 let answer = bench.store.acquire(&rival(&lease)).await;
                 matches!(answer, Ok(Acquired::Granted { .. })).then_some(())
             })
@@ -116,7 +119,7 @@ pub(super) async fn a_mode_that_is_not_supported_is_refused<S: Store>(bench: &Be
             continue;
         }
         let lease = Lease { mode, ..bench.lease("mode") };
-        let error = bench.store.acquire(&lease).await.expect_err("a weaker lock is no lock");
+        let error = bench.store.acquire(&lease).await.expect_err("an unsupported request should be rejected");
         assert!(!error.is_unknown());
         assert!(!is_held(&*bench.store, &lease.key).await);
     }

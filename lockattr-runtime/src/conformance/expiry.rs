@@ -67,7 +67,7 @@ pub(super) async fn what_remains_is_at_most_the_ttl_and_shrinks<S: Store>(bench:
     assert!(first <= lease.ttl, "{first:?}");
     eventually("time to pass", async || {
         let later = refuse(&*bench.store, &rival(&lease)).await;
-        assert!(later <= first, "{later:?} after {first:?}");
+        assert!(later <= first, "the remaining time grew from {first:?} to {later:?}");
         (later < first).then_some(())
     })
     .await;

@@ -39,16 +39,20 @@ pub(super) async fn a_token_is_an_exact_double<S: Store>(bench: &Bench<S>) {
     // A counter would begin anew on a server that has lost its data.
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let least = now.saturating_sub(Duration::from_mins(10)).as_micros();
-    assert!(u128::from(token) > least, "{token} is less than the time in microseconds since 1970");
+    assert!(u128::from(token) > least, "token {token} is less than the Unix time in microseconds");
 }
 
 pub(super) async fn a_block_of_tokens_is_the_holders_alone<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = Lease { tokens: 1000, ..bench.lease("block") };
     let first = take(store, &lease).await;
-    assert_eq!(take(store, &lease).await, first, "a repeat gives the first of the same block");
+    assert_eq!(take(store, &lease).await, first, "a duplicate request should return the same first token");
     let last = store.inspect(&lease.key).await.unwrap().map(|record| record.token);
-    assert_eq!(last, Some(FencingToken::new(first.get() + 999)), "the record keeps the last");
+    assert_eq!(
+        last,
+        Some(FencingToken::new(first.get() + 999)),
+        "the record should store the block's last token"
+    );
     store.release(&lease, None).await.unwrap();
     assert!(take(store, &rival(&lease)).await.get() > first.get() + 999);
 }
@@ -61,7 +65,7 @@ pub(super) async fn a_grant_honours_the_token_floor<S: Store>(bench: &Bench<S>) 
     let floor = usual + 1_000_000_000_000;
     let lifted = Lease { token_floor: Some(floor), ..rival(&lease) };
     let token = take(store, &lifted).await.get();
-    assert_eq!(token, floor, "the floor is the largest of the three that a token is made from");
+    assert_eq!(token, floor, "the token should equal a floor that exceeds the clock and the last token");
     store.release(&lifted, None).await.unwrap();
     assert!(take(store, &rival(&lease)).await.get() > token);
 }
@@ -86,13 +90,19 @@ pub(super) async fn a_token_floor_moves_the_whole_block<S: Store>(bench: &Bench<
     const AHEAD: u64 = 1_000_000_000_000;
     let store = &*bench.store;
     let lease = Lease { tokens: 10, ..bench.lease("floor") };
-    let last = async || store.inspect(&lease.key).await.unwrap().expect("it was granted").token.get();
+    let last = async || {
+        store.inspect(&lease.key).await.unwrap().expect("a granted key should have a record").token.get()
+    };
     let floor = take(store, &lease).await.get() + AHEAD;
     let lifted = Lease { token_floor: Some(floor), ..lease.clone() };
     assert!(matches!(store.renew(&lifted).await.unwrap(), Renewed::Renewed { .. }));
-    assert_eq!(last().await, floor + 9, "after a renewal, the floor is the first of the holder's ten tokens");
+    assert_eq!(last().await, floor + 9, "a renewal should move the block of ten tokens to the floor");
     store.release(&lease, None).await.unwrap();
     let next = Lease { token_floor: Some(floor + AHEAD), ..rival(&lease) };
-    assert_eq!(take(store, &next).await.get(), floor + AHEAD, "the first of ten tokens is the floor");
-    assert_eq!(last().await, floor + AHEAD + 9, "the record keeps the last of ten tokens");
+    assert_eq!(
+        take(store, &next).await.get(),
+        floor + AHEAD,
+        "the block of ten tokens should start at the floor"
+    );
+    assert_eq!(last().await, floor + AHEAD + 9, "the record should store the last of ten tokens");
 }

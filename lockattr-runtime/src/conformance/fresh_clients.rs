@@ -18,7 +18,7 @@ async fn try_acquire<S: Store>(bench: &Bench<S>, like: &Lease) -> Option<Lease> 
     match bench.another().await.acquire(&lease).await.unwrap() {
         Acquired::Granted { .. } => Some(lease),
         Acquired::Taken { .. } => None,
-        other => panic!("{} must be granted or taken, but: {other:?}", lease.key),
+        other => panic!("expected {} to be granted or held, got {other:?}", lease.key),
     }
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn a_crashed_permit_returns_while_another_is_renewed<S: Store>(
     let (crashed, start) = (Lease { mode: TWO_PERMITS, ..bench.brief("k") }, Moment::now());
     take(&bench.another().await, &crashed).await;
     let job = Lease { mode: TWO_PERMITS, ..bench.lease("k") };
-    let running = try_acquire(bench, &job).await.expect("one permit is free");
+    let running = try_acquire(bench, &job).await.expect("one permit should be free");
     succeeds_after(start, crashed.ttl, async || {
         assert!(matches!(bench.another().await.renew(&running).await.unwrap(), Renewed::Renewed { .. }));
         try_acquire(bench, &job).await
@@ -61,7 +61,7 @@ pub(super) async fn a_crashed_reader_expires_while_others_come_and_go<S: Store>(
     take(&bench.another().await, &crashed).await;
     let job = Lease { mode: Mode::Shared, ..bench.lease("k") };
     succeeds_after(start, crashed.ttl, async || {
-        let reader = try_acquire(bench, &job).await.expect("readers share the key");
+        let reader = try_acquire(bench, &job).await.expect("readers should share the key");
         release(bench, &reader, None).await;
         try_acquire(bench, &bench.lease("k")).await
     })
@@ -71,9 +71,9 @@ pub(super) async fn a_crashed_reader_expires_while_others_come_and_go<S: Store>(
 pub(super) async fn a_minimum_hold_ends_while_other_permits_are_in_use<S: Store>(bench: &Bench<S>) {
     let (job, keep) = (Lease { mode: TWO_PERMITS, ..bench.lease("k") }, bench.brief("k").ttl);
     let start = Moment::now();
-    let finished = try_acquire(bench, &job).await.expect("both permits are free");
+    let finished = try_acquire(bench, &job).await.expect("both permits should be free");
     release(bench, &finished, Some(keep)).await;
-    let running = try_acquire(bench, &job).await.expect("one permit is free");
+    let running = try_acquire(bench, &job).await.expect("one permit should be free");
     succeeds_after(start, keep, async || try_acquire(bench, &job).await).await;
     assert!(matches!(bench.another().await.renew(&running).await.unwrap(), Renewed::Renewed { .. }));
 }

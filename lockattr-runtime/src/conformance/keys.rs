@@ -18,7 +18,7 @@ pub(super) async fn keys_are_their_exact_bytes<S: Store>(bench: &Bench<S>) {
     }
     for (name, token) in NAMES.iter().zip(tokens) {
         let key = bench.key(name);
-        let record = bench.store.inspect(&key).await.unwrap().expect("it was granted");
+        let record = bench.store.inspect(&key).await.unwrap().expect("a granted key should have a record");
         assert_eq!((record.key, record.token), (key, token));
     }
     let listed = bench.store.list(&bench.prefix, None, 1000).await.unwrap();
@@ -50,7 +50,7 @@ pub(super) async fn list_takes_a_prefix_literally<S: Store>(bench: &Bench<S>) {
         wanted.sort();
         let listed = bench.store.list(&prefix, None, 1000).await.unwrap();
         let listed: Vec<_> = listed.into_iter().map(|record| record.key).collect();
-        assert_eq!(listed, wanted, "below {prefix:?}");
+        assert_eq!(listed, wanted, "wrong keys for prefix {prefix:?}");
     }
 }
 
@@ -75,12 +75,12 @@ pub(super) async fn list_pages_in_the_order_of_bytes<S: Store>(bench: &Bench<S>)
             assert!(page.len() <= limit);
             assert!(page.iter().all(|record| matches!(record.state, RecordState::Held { .. })));
             seen.extend(page.iter().map(|record| record.key.clone()));
-            assert!(seen.len() <= wanted.len(), "paging goes round in circles: {seen:?}");
+            assert!(seen.len() <= wanted.len(), "pagination repeats keys: {seen:?}");
             match page.last() {
                 Some(last) if page.len() == limit => after = Some(last.key.clone()),
                 _ => break,
             }
         }
-        assert_eq!(seen, wanted, "in pages of {limit}");
+        assert_eq!(seen, wanted, "wrong keys with page size {limit}");
     }
 }

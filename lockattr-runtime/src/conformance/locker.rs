@@ -27,7 +27,7 @@ async fn faulty<S: Store>(bench: &Bench<S>) -> (Locker, Faults) {
 
 /// Waits until the key is free, which must be long before its lease would end, and without a waiter.
 async fn becomes_free(observer: &Locker, key: &str) {
-    eventually("nothing to be held", async || {
+    eventually("all keys to be released", async || {
         let record = observer.inspect(key).await.unwrap();
         record.is_none_or(|record| record.state == RecordState::Free).then_some(())
     })
@@ -107,19 +107,22 @@ pub(super) async fn a_forced_guard_is_lost<S: Store>(bench: &Bench<S>) {
     assert_eq!(other.force_release("k", guard.token()).await.unwrap(), Forced::Released);
     let next = other.lock("k").expires(LONG).acquire().await.unwrap();
     assert!(next.token() > guard.token());
-    tokio::time::timeout(PATIENCE, guard.lost()).await.expect("its next renewal tells it");
+    tokio::time::timeout(PATIENCE, guard.lost()).await.expect("the next renewal should detect the loss");
     assert!(matches!(guard.check(), Err(LockError::Lost { .. })));
     drop(guard);
     tokio::time::sleep(PAUSE * 5).await;
     assert!(next.is_held());
-    assert!(one.lock("k").try_acquire().await.unwrap().is_none(), "a lost guard freed the next one's lease");
+    assert!(
+        one.lock("k").try_acquire().await.unwrap().is_none(),
+        "a lost guard released its successor's lease"
+    );
 }
 
 pub(super) async fn a_lost_answer_is_asked_for_again<S: Store>(bench: &Bench<S>) {
     let (locker, faults) = faulty(bench).await;
     faults.once(Verb::Acquire, Fault::LoseAnswer);
     let guard = locker.lock("k").expires(LONG).wait(PATIENCE).acquire().await.unwrap();
-    let record = locker.inspect("k").await.unwrap().expect("it is held");
+    let record = locker.inspect("k").await.unwrap().expect("the key should be held");
     assert_eq!(record.token, guard.token());
     faults.once(Verb::Release, Fault::LoseAnswer);
     guard.release().await.ok();
@@ -132,7 +135,7 @@ pub(super) async fn an_outcome_that_stays_unknown_is_undone<S: Store>(bench: &Be
     faults.always(Verb::Acquire, Fault::LoseAnswer);
     match locker.lock("k").expires(LONG).acquire().await {
         Err(error @ LockError::Store { .. }) => assert!(!error.is_busy()),
-        other => panic!("a store failure is neither busy nor a lock: {other:?}"),
+        other => panic!("expected a store error, got {other:?}"),
     }
     becomes_free(&observer, "k").await;
 }
@@ -158,7 +161,7 @@ pub(super) async fn a_request_that_arrives_after_later_owners_is_undone<S: Store
         }
         // A slow machine needs more time for the later owners.
         late *= 2;
-        assert!(late < PATIENCE, "the later owners take longer than {:?}", late / 2);
+        assert!(late < PATIENCE, "the subsequent owners took longer than {:?}", late / 2);
     }
 }
 
@@ -182,7 +185,7 @@ pub(super) async fn lockers_of_many_tasks_never_overlap<S: Store>(bench: &Bench<
         let (locker, inside) = (lockers[task % 2].clone(), Arc::clone(&inside));
         tasks.spawn(async move {
             let guard = locker.lock("k").expires(LONG).wait(PATIENCE * 2).acquire().await.unwrap();
-            assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two guards at once");
+            assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two guards held the lock at once");
             tokio::time::sleep(PAUSE / 10).await;
             inside.fetch_sub(1, Ordering::SeqCst);
             let token = guard.token();
@@ -193,5 +196,5 @@ pub(super) async fn lockers_of_many_tasks_never_overlap<S: Store>(bench: &Bench<
     let mut tokens = tasks.join_all().await;
     tokens.sort();
     tokens.dedup();
-    assert_eq!(tokens.len(), TASKS, "every grant has a token of its own");
+    assert_eq!(tokens.len(), TASKS, "every grant should have a unique token");
 }

@@ -22,7 +22,7 @@ async fn take_all<S: Store>(store: &S, leases: &[Lease]) -> Vec<FencingToken> {
             assert_eq!(tokens.len(), leases.len());
             tokens
         }
-        other => panic!("all must be granted, but: {other:?}"),
+        other => panic!("expected all keys to be granted, got {other:?}"),
     }
 }
 
@@ -33,7 +33,11 @@ pub(super) async fn all_are_granted_with_their_tokens<S: Store>(bench: &Bench<S>
     for (lease, token) in leases.iter().zip(tokens) {
         assert_eq!(store.inspect(&lease.key).await.unwrap().map(|record| record.token), Some(token));
         refuse(store, &rival(lease)).await;
-        assert_eq!(take(store, lease).await, token, "one of them can be asked for alone");
+        assert_eq!(
+            take(store, lease).await,
+            token,
+            "requesting one of the keys again should return its token"
+        );
     }
 }
 
@@ -121,7 +125,11 @@ pub(super) async fn opposite_orders_never_share<S: Store>(bench: &Bench<S>) {
         let (ours, theirs) = (group(bench, &["a", "b"]), group(bench, &["b", "a"]));
         let (one, other) = tokio::join!(here.acquire_many(&ours), there.acquire_many(&theirs));
         let won = [one.unwrap(), other.unwrap()].map(|answer| matches!(answer, AcquiredMany::Granted { .. }));
-        assert_eq!(won.iter().filter(|won| **won).count(), 1, "one of two gets both keys");
+        assert_eq!(
+            won.iter().filter(|won| **won).count(),
+            1,
+            "exactly one contender should acquire both keys"
+        );
         here.release_many(&ours, None).await.unwrap();
         there.release_many(&theirs, None).await.unwrap();
     }

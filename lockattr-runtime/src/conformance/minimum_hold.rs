@@ -30,11 +30,11 @@ pub(super) async fn a_kept_key_has_no_owner<S: Store>(bench: &Bench<S>) {
     match store.acquire(&rival(&lease)).await.unwrap() {
         Acquired::Taken { remaining, holder, .. } => {
             assert!(remaining <= lease.ttl && remaining > Duration::ZERO, "{remaining:?}");
-            assert_eq!(holder, None, "nobody holds it");
+            assert_eq!(holder, None, "a reserved key should have no holder");
         }
         other => panic!("{other:?}"),
     }
-    let record = store.inspect(&lease.key).await.unwrap().expect("it is kept");
+    let record = store.inspect(&lease.key).await.unwrap().expect("a reserved key should have a record");
     assert_eq!(record.token, token);
     assert!(matches!(record.state, RecordState::Kept { remaining } if remaining <= lease.ttl), "{record:?}");
     let listed = store.list(&bench.prefix, None, 10).await.unwrap();
@@ -55,7 +55,7 @@ pub(super) async fn keep_counts_from_the_grant<S: Store>(bench: &Bench<S>) {
     let keep = bench.brief("").ttl;
     take(store, &lease).await;
     let granted = Moment::now();
-    eventually("the minimum to pass", async || (Moment::now().since(granted) > keep).then_some(())).await;
+    eventually("the minimum hold to end", async || (Moment::now().since(granted) > keep).then_some(())).await;
     store.release(&lease, Some(keep)).await.unwrap();
     take(store, &rival(&lease)).await;
 }

@@ -1,6 +1,6 @@
-//! The conformance suite: one list of cases that every store passes in full.
+//! A conformance test suite for [`Store`](crate::store::Store) implementations.
 //!
-//! One [`conformance!`](crate::conformance!) in a test puts a store through the suite:
+//! Invoke [`conformance!`](crate::conformance!) in a test file to generate the tests:
 //!
 //! ```
 //! # extern crate lockattr_runtime as lockattr;
@@ -36,30 +36,37 @@
 //! # fn main() {}
 //! ```
 //!
-//! * `name` becomes the module of the tests: `memory::exclusion::a_free_key_is_granted`.
-//! * `open` makes a handle on the storage of a given name: letters, digits and underscores, at most 60 of
-//!   them. Handles of one name, in any process, see the same records, and those of different names do not (a
-//!   file, a table, a database, a prefix). It is called in the async context of a tokio runtime, several
-//!   times a case. If the server is not there, it must panic: a missing server is a failure, not a reason to
-//!   skip.
-//! * `supports` has a row for everything that a store may lack: `yes`, or the reason why not. The cases that
-//!   need it are then reported as ignored, with that reason. One case compares the rows with
-//!   [`Store::supports`](crate::store::Store::supports), so that no store passes by claiming less. Two rows
-//!   are not features. `any_executor` says that the store's futures run without a tokio runtime, and that a
-//!   handle outlives the runtime it was made on. `processes` says that other processes reach the storage.
-//! * The row `fresh_clients` is optional, and its cases are ignored without it. It says that a lease expires
-//!   even if no client watches it. Only [`Cells`](crate::store::Cells) with neither ages nor markers lack that.
-//! * `waitlist`, also optional, may follow it. It is for wrappers that forward [`Store::waitlist`](crate::store::Store::waitlist).
+//! # Arguments
 //!
-//! A case that fails says which rule the store breaks, what it found, and what the store was asked before, with its
-//! answers.
+//! * `name` is the module of the generated tests, as in `memory::exclusion::a_free_key_is_granted`.
+//! * `open` returns a handle to the named storage, such as a file, table, database or prefix. Names have up
+//!   to 60 letters, digits and underscores. Handles with the same name share their records, even across
+//!   processes, and different names are isolated. It is called several times per test, inside a tokio
+//!   runtime, and must panic if the server is unavailable.
+//! * `supports` has one row per optional capability: `yes`, or the reason that it is missing. Tests that need
+//!   a missing capability are ignored with that reason. One test verifies that the rows match
+//!   [`Store::supports`](crate::store::Store::supports).
 //!
-//! The suite uses new keys in every run, and leaves records behind in the storages. It must not run twice at
-//! the same time on the same storages. The name of a case says what it checks.
+//! These rows have no corresponding feature:
 //!
-//! Invariant: the functions of the themes are private, and reached only through the list below. So a function
-//! that is missing in the list is dead code, and no case can be left out for a store.
+//! * `any_executor`: the store's futures run without tokio, and a handle outlives the runtime that created
+//!   it.
+//! * `processes`: other processes can access the storage.
+//! * `fresh_clients`: leases expire even if no client observes them, which is true of all stores except
+//!   [`Cells`](crate::store::Cells) with neither ages nor markers.
+//! * `waitlist`: the store is a wrapper that forwards [`Store::waitlist`](crate::store::Store::waitlist).
+//!
+//! `fresh_clients` and `waitlist` are optional and come last, in that order. The tests of an omitted row are
+//! ignored.
+//!
+//! # Running the suite
+//!
+//! A failing test prints the violated rule, the observed result, and the preceding requests and responses.
+//!
+//! Each run uses new keys and leaves its records behind. Do not run the suite concurrently on the same
+//! storage.
 
+// Test functions are private and only reachable through `suite!`, so one that is not listed is dead code.
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a case fails by panicking")]
 
 mod any;

@@ -11,8 +11,8 @@ pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("seen");
     assert_eq!(store.inspect(&lease.key).await.unwrap(), None);
     let token = take(store, &lease).await;
-    eventually("some age", async || {
-        let record = store.inspect(&lease.key).await.unwrap().expect("it is held");
+    eventually("the record's age to increase", async || {
+        let record = store.inspect(&lease.key).await.unwrap().expect("the key should be held");
         assert_eq!((&record.key, record.token), (&lease.key, token));
         let RecordState::Held { remaining, age, holder } = record.state else { panic!("{record:?}") };
         assert_eq!(holder, lease.holder);

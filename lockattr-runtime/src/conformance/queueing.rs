@@ -12,9 +12,9 @@ const LONG: Duration = Duration::from_secs(600);
 /// Takes a place in the queue, once the store can announce its grants.
 async fn wait_in_line<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Waiting {
     let waiting = Waiting::new(watch.number(), Moment::now(), LONG);
-    eventually("a place", async || match store.join(lease, waiting).await.unwrap() {
+    eventually("the owner to be queued", async || match store.join(lease, waiting).await.unwrap() {
         Acquired::Taken { queued, .. } => queued.then_some(()),
-        other => panic!("{} must be taken, but: {other:?}", lease.key),
+        other => panic!("expected {} to be held, got {other:?}", lease.key),
     })
     .await;
     waiting
@@ -26,11 +26,11 @@ async fn turn(watch: &mut Watch) -> Turn {
             match watch.next().await {
                 Some(Wake::Granted(turn)) => return turn,
                 Some(_) => {}
-                None => panic!("the stream ended while its store is there"),
+                None => panic!("the watch ended while its store was alive"),
             }
         }
     };
-    tokio::time::timeout(PATIENCE, turn).await.expect("the queue grants the key")
+    tokio::time::timeout(PATIENCE, turn).await.expect("the queue should grant the key")
 }
 
 pub(super) async fn a_release_grants_the_key_to_the_first_waiter<S: Store>(bench: &Bench<S>) {
@@ -182,7 +182,7 @@ pub(super) async fn a_holder_hears_that_others_wait<S: Store>(bench: &Bench<S>) 
         wait_in_line(from, &holder, &others).await;
         let wanted =
             async { while !matches!(watch.next().await, Some(Wake::Wanted(key)) if key == holder.key) {} };
-        tokio::time::timeout(PATIENCE, wanted).await.expect("it is told");
+        tokio::time::timeout(PATIENCE, wanted).await.expect("the watch should report the waiter");
     }
 }
 

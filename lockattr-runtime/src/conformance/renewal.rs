@@ -11,10 +11,14 @@ pub(super) async fn a_renewal_keeps_the_lease_beyond_its_first_ttl<S: Store>(ben
     let (started, ttl) = (Moment::now(), brief.ttl);
     take(store, &brief).await;
     let longer = Lease { ttl: bench.lease("").ttl, ..brief };
-    let Ok(Renewed::Renewed { remaining }) = store.renew(&longer).await else { panic!("it is live") };
+    let Ok(Renewed::Renewed { remaining }) = store.renew(&longer).await else {
+        panic!("the lease should still be live")
+    };
     assert!(remaining > ttl && remaining <= longer.ttl, "{remaining:?}");
-    eventually("the first ttl to pass", async || (Moment::now().since(started) > ttl * 3 / 2).then_some(()))
-        .await;
+    eventually("the original TTL to elapse", async || {
+        (Moment::now().since(started) > ttl * 3 / 2).then_some(())
+    })
+    .await;
     refuse(store, &rival(&longer)).await;
     assert!(matches!(store.renew(&longer).await.unwrap(), Renewed::Renewed { .. }));
 }
@@ -35,7 +39,9 @@ pub(super) async fn a_renewal_never_shortens<S: Store>(bench: &Bench<S>) {
     take(store, &lease).await;
     let shorter = Lease { ttl: bench.brief("").ttl, ..lease.clone() };
     for _ in 0..2 {
-        let Ok(Renewed::Renewed { remaining }) = store.renew(&shorter).await else { panic!("it is live") };
+        let Ok(Renewed::Renewed { remaining }) = store.renew(&shorter).await else {
+            panic!("the lease should still be live")
+        };
         assert!(remaining > shorter.ttl * 2, "{remaining:?} are left of {:?}", lease.ttl);
     }
     assert!(refuse(store, &rival(&lease)).await > shorter.ttl * 2);
@@ -48,7 +54,7 @@ pub(super) async fn another_owner_renews_nothing<S: Store>(bench: &Bench<S>) {
     take(store, &lease).await;
     let thief = Lease { ttl: lease.ttl * 2, ..rival(&lease) };
     assert_eq!(store.renew(&thief).await.unwrap(), Renewed::Lost);
-    assert!(refuse(store, &rival(&lease)).await <= lease.ttl, "the other's renewal moved the expiry");
+    assert!(refuse(store, &rival(&lease)).await <= lease.ttl, "another owner's renewal changed the expiry");
     assert_eq!(store.renew(&rival(&lease)).await.unwrap(), Renewed::Lost);
 }
 

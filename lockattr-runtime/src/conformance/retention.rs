@@ -21,9 +21,9 @@ pub(super) async fn collect_spares_what_is_in_use<S: Store>(bench: &Bench<S>) {
     store.release(&fresh, None).await.unwrap();
     store.collect(DAY, 100_000).await.unwrap();
     let record = store.inspect(&fresh.key).await.unwrap();
-    assert_eq!(record.map(|record| record.token), Some(last), "it was used a moment ago");
+    assert_eq!(record.map(|record| record.token), Some(last), "a recently used record was deleted");
     store.collect(Duration::ZERO, 100_000).await.unwrap();
-    assert_eq!(take(store, &held).await, token, "it is held");
+    assert_eq!(take(store, &held).await, token, "the key should be held");
     assert!(is_held(store, &held.key).await);
 }
 
@@ -56,19 +56,19 @@ pub(super) async fn collect_removes_thousands_of_keys_in_bounded_steps<S: Store>
         });
     }
     tasks.join_all().await;
-    assert_eq!(store.collect(DAY, 100_000).await.unwrap(), 0, "all were used a moment ago");
+    assert_eq!(store.collect(DAY, 100_000).await.unwrap(), 0, "a recently used record was deleted");
 
     let mut removed = 0;
     loop {
         let step = store.collect(Duration::ZERO, 1_500).await.unwrap();
-        assert!(step <= 1_500, "{step} were removed at once");
+        assert!(step <= 1_500, "{step} records were deleted in one call");
         if step == 0 {
             break;
         }
         removed += step;
     }
     // An earlier run that was killed may have left leases that end meanwhile.
-    assert!(removed >= KEYS, "only {removed} were removed");
+    assert!(removed >= KEYS, "only {removed} records were deleted");
     for n in (0..KEYS).step_by(97) {
         assert_eq!(store.inspect(&bench.key(&format!("order:{n}"))).await.unwrap(), None);
     }

@@ -43,7 +43,7 @@ pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(bench
             assert!(matches!(block_on(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
             assert_eq!(block_on(store.release(&lease, None)).unwrap(), Released::Released);
         });
-        ended.join().expect("a handle whose runtime has ended still works");
+        ended.join().expect("a handle should outlive its runtime");
     });
     take(&*bench.store, &rival(&lease)).await;
 }
@@ -60,7 +60,7 @@ pub(super) async fn verbs_run_under_any_executor<S: Store>(bench: &Bench<S>) {
             parked(store.audit()).unwrap();
             assert_eq!(parked(store.release(&lease, None)).unwrap(), Released::Released);
         });
-        ended.join().expect("no runtime is needed");
+        ended.join().expect("the store should work without a runtime");
     });
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(
         let contend = async move {
             for _ in 0..GRANTS {
                 let (lease, token) = persist(&*store, &lease).await;
-                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two threads hold it");
+                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two threads held the lock at once");
                 tokens.lock().unwrap().push(token);
                 tokio::task::yield_now().await;
                 inside.fetch_sub(1, Ordering::SeqCst);
@@ -86,7 +86,7 @@ pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(
     };
     let threads: Vec<_> = (0..4).map(contender).collect();
     for thread in threads {
-        thread.await.expect("it gets its grants");
+        thread.await.expect("a contending thread failed");
     }
     let tokens = tokens.lock().unwrap();
     assert_eq!(tokens.len(), 4 * GRANTS);

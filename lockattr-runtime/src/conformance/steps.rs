@@ -98,8 +98,9 @@ impl Steps {
         let rule = test.rsplit("::").next().unwrap_or(test).replace('_', " ");
         let found = panic.downcast_ref::<String>().map(String::as_str);
         let found =
-            found.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a text");
-        let mut failure = format!("the store `{}` breaks a rule: {rule}\n{found}\nBefore that:", state.store);
+            found.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
+        let mut failure =
+            format!("store `{}` violates a rule: {rule}\n{found}\nPreceding operations:", state.store);
         for Step { asked, answer, times } in &state.steps {
             let times = if *times > 1 { format!(" ({times} times)") } else { String::new() };
             let _ = write!(failure, "\n- {asked}{times} → {answer}");
@@ -123,7 +124,7 @@ fn rest(lease: &Lease) -> String {
     add(lease.token_floor.is_some(), format!("token floor {}", lease.token_floor.unwrap_or_default()));
     add(lease.once_per.is_some(), format!("once per {:?}", lease.once_per.unwrap_or_default()));
     add(lease.is_unused, "unused".to_owned());
-    add(!lease.window_offset.is_zero(), format!("windows {:?} later", lease.window_offset));
+    add(!lease.window_offset.is_zero(), format!("window offset {:?}", lease.window_offset));
     text
 }
 

@@ -23,7 +23,8 @@ macro_rules! suite {
             })*
         }
 
-        /// Puts a store through the suite. The documentation of the module of the same name says how.
+        /// Generates the conformance tests for a store. See the [module
+        /// documentation](mod@crate::conformance).
         #[macro_export]
         macro_rules! conformance {
             (

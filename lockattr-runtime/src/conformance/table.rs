@@ -26,7 +26,7 @@ pub fn check<S: Store, W: Future<Output = S>>(open: impl Fn(String) -> W, rows: 
             assert_eq!(
                 row,
                 Some(&(name, store.supports(feature))),
-                "the row and `supports` of `{name}` differ"
+                "the `{name}` row does not match `Store::supports`"
             );
         }
         assert_eq!(store.watch().is_some(), store.supports(Feature::Watch), "`watch` and `supports` differ");

@@ -27,11 +27,12 @@ async fn hinted<S: Store>(
     free: impl AsyncFn(&Lease, FencingToken),
 ) {
     let other = bench.another().await;
-    let mut watch = other.watch().expect("the store says that it has one");
+    let mut watch =
+        other.watch().expect("`watch` returned `None` although the store supports `Feature::Watch`");
     let freed = Wake::Freed(Arc::clone(&like.key));
     let mut named =
-        async || while watch.next().await.expect("the stream lasts as long as its store") != freed {};
-    eventually("a hint", async || {
+        async || while watch.next().await.expect("the watch ended while its store was alive") != freed {};
+    eventually("a notification", async || {
         let lease = rival(like);
         let token = take(&lease).await;
         let waiting = Waiting::new(0, Moment::now(), PATIENCE);
@@ -65,7 +66,7 @@ pub(super) async fn each_of_several_keys_is_hinted<S: Store>(bench: &Bench<S>) {
     for name in ["a", "b"] {
         let take = async |lease: &Lease| match store.acquire_many(&both(lease)).await.unwrap() {
             AcquiredMany::Granted { tokens, .. } => tokens[0],
-            other => panic!("both are free, but: {other:?}"),
+            other => panic!("expected both keys to be granted, got {other:?}"),
         };
         let release = async |lease: &Lease, _| {
             assert_eq!(store.release_many(&both(lease), None).await.unwrap(), [Released::Released; 2]);
@@ -101,10 +102,10 @@ async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>)
     let (guard, ()) = tokio::join!(
         async {
             let waiting = locker.lock("k").expires(LONG).wait(Wait::Forever).acquire();
-            timeout(PATIENCE, waiting).await.expect("a hint wakes it").unwrap()
+            timeout(PATIENCE, waiting).await.expect("a notification should wake the waiter").unwrap()
         },
         async {
-            eventually("it to be asked for", asked).await;
+            eventually("the waiter's request", asked).await;
             // Most of the time the request has been refused by this moment. If it has not, the round does not
             // count.
             tokio::time::sleep(PAUSE).await;

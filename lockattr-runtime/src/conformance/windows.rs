@@ -11,7 +11,7 @@ use crate::{LockError, Locker};
 fn wide() -> Duration {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     let hours = (1..=24).find(|hours| (600..hours * 3600 - 600).contains(&(wall % (hours * 3600))));
-    Duration::from_secs(3600 * hours.expect("not all windows of up to a day end in these minutes"))
+    Duration::from_secs(3600 * hours.expect("no window ends far enough in the future"))
 }
 
 pub(super) async fn a_window_has_one_grant_even_after_release<S: Store>(bench: &Bench<S>) {
@@ -63,7 +63,7 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
     take(store, &first).await;
     store.release(&first, None).await.unwrap();
     let left = refuse(store, &daily(wall + DAY / 2)).await;
-    assert!(left.abs_diff(DAY / 2) < PATIENCE, "{left:?} are left of a window that ends in half a day");
+    assert!(left.abs_diff(DAY / 2) < PATIENCE, "expected half a day to remain in the window, got {left:?}");
     // The next window begins in a second by the store's clock, long before the one that the first request was in has ended.
     let edge = (wall + DAY / 2).saturating_sub(left) + Duration::from_secs(1);
     take_over(store, &daily(edge)).await;
@@ -158,7 +158,7 @@ pub(super) async fn an_operator_reopens_a_window_for_one_more_grant<S: Store>(be
     let lease = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
     let reopen = async |token| store.reopen(&lease.key, token).await.unwrap();
     let first = take(store, &lease).await;
-    assert_eq!(reopen(first).await, Reopened::Taken, "its job is running");
+    assert_eq!(reopen(first).await, Reopened::Taken, "a held key's window must not be reopened");
     store.release(&lease, None).await.unwrap();
     refuse(store, &rival(&lease)).await;
     assert_eq!(reopen(first).await, Reopened::Reopened);
@@ -167,7 +167,7 @@ pub(super) async fn an_operator_reopens_a_window_for_one_more_grant<S: Store>(be
     let crashed = Lease { once_per: lease.once_per, ..bench.brief("nightly") };
     let second = take(&bench.another().await, &crashed).await;
     until_free(store, &lease.key).await;
-    assert_eq!(reopen(first).await, Reopened::Taken, "a delayed duplicate");
+    assert_eq!(reopen(first).await, Reopened::Taken, "a delayed duplicate must not reopen the window");
     refuse(store, &rival(&lease)).await;
     assert_eq!(reopen(second).await, Reopened::Reopened);
     assert!(take(&bench.another().await, &rival(&lease)).await > second);

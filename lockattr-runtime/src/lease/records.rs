@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use super::{FencingToken, Holder, Mode};
 
-/// A store's record of a key, as [`Store::inspect`](crate::store::Store::inspect) and
-/// [`Store::list`](crate::store::Store::list) return it. It never contains the owner.
+/// The stored state of a key, returned by [`Store::inspect`](crate::store::Store::inspect) and
+/// [`Store::list`](crate::store::Store::list). It never exposes the owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
-    /// The key as the store keeps it, prefix included.
+    /// The stored key. A [`Store`](crate::store::Store) returns it with the locker's prefix.
     pub key: Arc<str>,
-    /// The last token given out.
+    /// The last token issued.
     pub token: FencingToken,
-    /// Whether it is free, held, or kept.
+    /// The current state of the key.
     pub state: RecordState,
     /// For a free key, the time left in the `once_per` window in which it was granted.
     ///
@@ -26,7 +26,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// A record of `key`.
+    /// Creates a record.
     #[must_use]
     pub const fn new(key: Arc<str>, token: FencingToken, state: RecordState) -> Self {
         Self { key, token, state, window_remaining: None }
@@ -35,34 +35,33 @@ impl Record {
 
 /// The state of a [`Record`].
 ///
-/// No variant ever gets another field, since stores spell them out: a later version adds variants and methods, and
-/// fields to [`Record`].
+/// Future versions may add variants, or fields to [`Record`], but will not add fields to existing variants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RecordState {
-    /// Nobody holds it. An expired lease is free.
+    /// The key is not held, or its lease has expired.
     Free,
-    /// Somebody holds it.
+    /// The key is held exclusively.
     Held {
-        /// How long the lease lasts without a renewal.
+        /// The time until the lease expires unless it is renewed.
         remaining: Duration,
-        /// How long ago it was granted.
+        /// The time since the key was granted.
         age: Duration,
-        /// Who holds it.
+        /// The current holder.
         holder: Arc<Holder>,
     },
-    /// Several holders share it.
+    /// The key is held by readers or permit holders.
     Shared {
-        /// How long the longest of their leases lasts without a renewal.
+        /// The time until the last lease expires unless it is renewed.
         remaining: Duration,
-        /// Whether they are readers, or how many permits there are.
+        /// The mode in which the key is shared.
         mode: Mode,
-        /// The holders, one for each lease, in the order in which they came.
+        /// One holder per lease, in acquisition order.
         holders: Vec<Arc<Holder>>,
     },
-    /// It was released, and a minimum hold keeps it.
+    /// The key was released, but is reserved by a minimum hold.
     Kept {
-        /// How long it stays kept.
+        /// The time until the minimum hold ends.
         remaining: Duration,
     },
 }

@@ -1,11 +1,9 @@
-//! The store contract, and the stores.
+//! The [`Store`] trait and the built-in stores.
 //!
-//! A store keeps one record for each key: owner, fencing token (the last one given out), expiry, ttl, last
-//! owner, window of the last grant, and holder. The record outlives the lease. [`Store::collect`] removes it
-//! after long disuse.
+//! A store keeps one record per key, with the owner, last fencing token, expiry, TTL, previous owner, window
+//! of the last grant, and holder. The record outlives the lease, until [`Store::collect`] deletes it.
 //!
-//! Invariant: a store never names `lock/`. Waiting, retry, renewal, loss and drop are handled above the
-//! stores.
+//! Waiting, retries, renewal, loss detection and release on drop are the locker's job, not the store's.
 
 mod adapter;
 pub(crate) mod backend;

@@ -82,7 +82,7 @@ pub(super) async fn a_writer_that_gave_up_keeps_nobody_out_for_long<S: Store>(be
     refuse(store, &waiting(&bench.lease("k"))).await;
     let asked = Moment::now();
     let next = reader(&inside);
-    eventually("readers to be let in", async || {
+    eventually("readers to be admitted", async || {
         matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }).then_some(())
     })
     .await;
@@ -105,9 +105,9 @@ pub(super) async fn each_reader_has_a_lease_of_its_own<S: Store>(bench: &Bench<S
     let staying = reader(&bench.lease("k"));
     let token = take(store, &crashed).await;
     take(store, &staying).await;
-    eventually("one of two to expire", async || {
+    eventually("one of two leases to expire", async || {
         let Some(RecordState::Shared { holders, .. }) = state(store, &crashed.key).await else {
-            panic!("there is another reader")
+            panic!("another reader should still hold the key")
         };
         (holders.len() == 1).then_some(())
     })
@@ -153,12 +153,14 @@ pub(super) async fn a_renewal_keeps_a_reader_and_shortens_nothing<S: Store>(benc
     let long = reader(&bench.lease("k"));
     take(store, &long).await;
     let short = Lease { ttl: bench.brief("k").ttl, ..long.clone() };
-    let Renewed::Renewed { remaining } = store.renew(&short).await.unwrap() else { panic!("it is in") };
+    let Renewed::Renewed { remaining } = store.renew(&short).await.unwrap() else {
+        panic!("the reader should still hold the key")
+    };
     assert!(remaining > short.ttl, "{remaining:?}");
     let brief = reader(&bench.brief("k"));
     take(store, &brief).await;
     let started = Moment::now();
-    eventually("two ttls to pass", async || {
+    eventually("two TTLs to elapse", async || {
         assert!(matches!(store.renew(&brief).await.unwrap(), Renewed::Renewed { .. }));
         (Moment::now().since(started) > brief.ttl * 2).then_some(())
     })
@@ -189,7 +191,7 @@ pub(super) async fn a_lock_delay_counts_for_readers_that_crashed<S: Store>(bench
     take(store, &crashed).await;
     take(store, &other).await;
     let patient = Lease { lock_delay: Duration::from_secs(600), ..bench.lease("k") };
-    eventually("one of two to expire", async || {
+    eventually("one of two leases to expire", async || {
         let one = matches!(state(store, &crashed.key).await, Some(RecordState::Shared { holders, .. }) if holders.len() == 1);
         one.then_some(())
     })
@@ -218,7 +220,7 @@ pub(super) async fn inspect_and_errors_name_the_holders<S: Store>(bench: &Bench<
         assert_eq!((mode, &labels[..]), (Mode::Shared, &["one: {id} of two", "two"][..]));
     }
     let Acquired::Taken { holder, .. } = store.acquire(&bench.lease("k")).await.unwrap() else {
-        panic!("it is held")
+        panic!("the key should be held")
     };
     assert!(
         holder.is_some_and(|holder| holder.host == "a host" && holder.pid == 7 && holder.label.len() < 20)
@@ -246,7 +248,10 @@ async fn contend<S: Store>(bench: &Bench<S>, leases: &[(Lease, u32)]) {
             for _ in 0..GRANTS {
                 let (lease, _) = persist(&store, &lease).await;
                 let before = used.fetch_add(part, Ordering::SeqCst);
-                assert!(before + part <= 100, "{before} parts of 100 were taken, and {part} more");
+                assert!(
+                    before + part <= 100,
+                    "too many holders: {before}% of the capacity was in use when {part}% more was granted"
+                );
                 tokio::time::sleep(PAUSE / 20).await;
                 used.fetch_sub(part, Ordering::SeqCst);
                 while store.release(&lease, None).await.is_err() {
@@ -255,7 +260,7 @@ async fn contend<S: Store>(bench: &Bench<S>, leases: &[(Lease, u32)]) {
             }
         });
     }
-    tokio::time::timeout(PATIENCE * 2, tasks.join_all()).await.expect("every task gets a turn");
+    tokio::time::timeout(PATIENCE * 2, tasks.join_all()).await.expect("every task should acquire the lock");
 }
 
 pub(super) async fn readers_and_writers_never_overlap<S: Store>(bench: &Bench<S>) {

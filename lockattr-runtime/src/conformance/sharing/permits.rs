@@ -43,7 +43,9 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
     let keep = bench.brief("k").ttl;
     assert_eq!(store.release(&first, Some(keep)).await.unwrap(), Released::Released);
     let answer = store.acquire(&rival(&first)).await.unwrap();
-    let Acquired::Taken { remaining, holder, .. } = answer else { panic!("it is kept, but: {answer:?}") };
+    let Acquired::Taken { remaining, holder, .. } = answer else {
+        panic!("expected the permit to be reserved, got {answer:?}")
+    };
     assert!(remaining <= keep && holder.is_none(), "{holder:?}");
     assert_eq!(store.release(&first, None).await.unwrap(), Released::AlreadyReleased);
     assert!(matches!(state(store, &first.key).await, Some(RecordState::Kept { .. })));

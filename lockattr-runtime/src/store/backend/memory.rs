@@ -30,8 +30,8 @@ use crate::time::Moment;
 
 type Records = BTreeMap<Arc<str>, Entry>;
 
-/// Keeps leases in this process. Use it for tests and single-process programs. It is also the reference for
-/// what a store does.
+/// An in-memory store for tests and single-process programs. It is also the reference implementation of
+/// [`Store`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -39,6 +39,7 @@ type Records = BTreeMap<Arc<str>, Entry>;
 ///
 /// let locker = Locker::new(MemoryStore::new());
 /// ```
+#[doc(alias = "mock")]
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     records: Arc<Mutex<Records>>,
@@ -47,21 +48,21 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty store that reads its time from `clock`: first the steady time, then the wall clock since
-    /// 1970.
+    /// Creates an empty store with a custom clock, which returns the monotonic time and the wall-clock time
+    /// since the Unix epoch.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn with_clock(clock: impl Fn() -> (Moment, Duration) + Send + Sync + 'static) -> Self {
         Self { clock: Clock::Given(Arc::new(clock)), ..Self::default() }
     }
 
-    /// Forgets every record, like a server without persistence that restarts.
+    /// Deletes all records, simulating the restart of a server without persistence.
     #[cfg(feature = "testing")]
     pub fn forget_all(&self) {
         self.records().clear();
@@ -250,7 +251,7 @@ impl Store for MemoryStore {
             Level::P2,
             vec![Finding::new(
                 Level::P2,
-                "locks are kept in this process alone: other processes do not see them",
+                "locks are local to this process; use another store to exclude other processes",
             )],
         ))
     }

@@ -9,42 +9,44 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 
-/// A place that keeps leases.
+/// A storage backend for leases.
 ///
-/// Every verb is one atomic step on the store's own clock, and safe to send twice for the same owner. It depends on its
-/// arguments alone: the store object keeps no state between calls. Implementors write plain `async fn`s. A verb fails
-/// in one of two ways, see [`StoreError`]. "Held by another" is an answer, never an error.
+/// Implement the operations as plain `async fn`s, and verify them with the `conformance` suite (feature
+/// `testing`). If the backend only offers compare-and-swap, implement [`Cells`](crate::store::Cells) instead.
+/// Methods added in future versions will have safe defaults.
 ///
-/// A verb must not block its thread, on which locks may have to be renewed. The core drops its future when the caller is
-/// gone, and when there was no answer for a sixth of the ttl, at most five seconds. What the future has sent by then may
-/// still arrive.
+/// # Requirements
 ///
-/// The store's clock may go one per cent too fast or too slow. It may be behind the true time, but a lease ends early by as
-/// much as that lag shrinks meanwhile. The core allows for one per cent of the ttl and two milliseconds.
+/// - Every operation is atomic, uses the store's clock, and is idempotent for the same owner.
+/// - Operations do not depend on client-side state from earlier calls.
+/// - A key held by another owner is a normal response, never a [`StoreError`].
+/// - Operations never block the thread, which may also be renewing leases.
+/// - The store's clock drifts by at most 1%. It may lag, but a lease expires early by as much as the clock
+///   catches up. The locker allows for 1% of the TTL plus 2 ms.
 ///
-/// If the store only reads and replaces bytes, implement [`Cells`](crate::store::Cells) instead.
+/// # Cancel safety
 ///
-/// Later abilities come as methods whose defaults do no harm, so a store that is complete now stays so.
-///
-/// The public suite `conformance`, with the feature `testing`, checks all of this. Run it for every store.
+/// The locker drops an operation's future if the caller is cancelled, or after a timeout of one sixth of the
+/// TTL, capped at five seconds. A request that was already sent may still take effect.
+#[doc(alias = "backend", alias = "provider")]
 pub trait Store: Send + Sync + 'static {
-    /// The store's name in errors, spans and metrics: one lower-case word.
+    /// Returns the store's name for errors, spans and metrics, as one lowercase word.
     fn name(&self) -> &'static str;
 
-    /// The prefix of all keys, unless the locker sets another. Empty by default.
+    /// Returns the key prefix to use unless the locker sets one. Empty by default.
     fn default_prefix(&self) -> &'static str {
         ""
     }
 
-    /// The ttls that the store can keep. A shorter ttl is refused, a longer one is cut to the maximum.
+    /// Returns the supported TTL range. A shorter TTL is rejected, and a longer one is clamped.
     fn ttl_range(&self) -> TtlRange {
         TtlRange::default()
     }
 
-    /// Whether the store supports `feature`. If it does not, the core refuses requests that need it, and never takes a
-    /// weaker lock instead.
+    /// Returns `true` if the store supports `feature`. The locker rejects requests that need an unsupported
+    /// feature, and never falls back to a weaker lock.
     ///
-    /// Name the features that the store has, and answer `false` to all others:
+    /// List the supported features explicitly, and return `false` for all others:
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -56,57 +58,53 @@ pub trait Store: Send + Sync + 'static {
     /// ```
     fn supports(&self, feature: Feature) -> bool;
 
-    /// Whether the store honours [`Lease::window_offset`]. By default it does not, and the core refuses requests that have
-    /// an offset.
+    /// Returns `true` if the store supports [`Lease::window_offset`]. Defaults to `false`, so the locker
+    /// rejects requests with an offset.
     fn offsets_windows(&self) -> bool {
         false
     }
 
-    /// How long lockers keep the record of a key that nobody uses, unless [`Locker::retention`](crate::Locker::retention) says
-    /// otherwise: seven days by default.
+    /// Returns the default for [`Locker::retention`](crate::Locker::retention), which is seven days unless
+    /// overridden.
     fn retention(&self) -> Duration {
         Duration::from_hours(7 * 24)
     }
 
-    /// Takes the key if it is free.
+    /// Acquires the key if it is free.
     ///
-    /// The store decides in this order:
-    /// 1. This owner holds a live lease of the key: the answer is the same token and the time left. The lease is not
-    ///    extended.
-    /// 2. This owner's lease has expired, or it was the last that had the key before the present owner, or before the key
-    ///    was free: [`Acquired::Spent`]. So the record of a held key knows two owners, and that of a free key
-    ///    the last.
-    /// 3. Another owner holds the key, and its expiry plus this request's lock delay has not passed; or a minimum hold
-    ///    keeps the key; or `once_per` forbids the grant: [`Acquired::Taken`].
-    /// 4. Otherwise the store grants the key, with `token = max(last + 1, the store's wall clock in µs, token_floor)`.
-    ///    This is the first token of the block that the request asks for. The record keeps the last, so that a floor moves
-    ///    the whole block. If the last would be 2^53 or more, the store refuses.
+    /// Apply the first rule that matches:
     ///
-    /// A remaining time above the record's own ttl means that the clock went back. It is cut to one ttl, and written back
-    /// so. Otherwise each later request would begin a ttl of its own.
+    /// 1. If this owner has a live lease, return its token and remaining time without extending it.
+    /// 2. If this owner's lease has expired, or it is the key's previous owner, return [`Acquired::Spent`]. A
+    ///    held record therefore stores two owners, and a free record stores the last one.
+    /// 3. If another owner's expiry plus this request's lock delay has not passed, or a minimum hold or
+    ///    `once_per` forbids the grant, return [`Acquired::Taken`].
+    /// 4. Otherwise grant the key with `token = max(last + 1, the store's wall clock in µs, token_floor)`.
+    ///    This is the first token of the requested block. Record the last, so that a floor moves the whole
+    ///    block. Reject the request if the last would reach 2^53.
     ///
-    /// A [mode](crate::lease::Mode) that shares the key gives each holder a lease of its own, and all of the above
-    /// holds for each. An exclusive request sees them as one lease, which lasts as long as the longest. If the holders
-    /// share the key in another way than the request asks for, the answer is [`Acquired::OtherMode`]. While an
-    /// exclusive request that [waits](crate::lease::Lease::waits) finds the key shared, the store lets no new holder
-    /// in, until that request is granted or has not been repeated for a few seconds.
+    /// A remaining time above the record's TTL means that the clock went backwards. Clamp it to one TTL and
+    /// write it back; otherwise every later request would restart the TTL.
     ///
-    /// With [`Lease::remark`] the store can tell people whom it took the key over from, and who has used up a window.
+    /// In a shared [mode](crate::lease::Mode), each holder has its own lease, and these rules apply to each.
+    /// An exclusive request treats them as one lease with the latest expiry. Return [`Acquired::OtherMode`]
+    /// for an incompatible shared mode. Once a [waiting](crate::lease::Lease::waits) exclusive request finds
+    /// the key shared, admit no new holders until it is granted or has not been repeated for a few seconds.
+    ///
+    /// Use [`Lease::remark`] to report whose lease was taken over, or who used a window.
     fn acquire(&self, lease: &Lease) -> impl Future<Output = Result<Acquired, StoreError>> + Send;
 
-    /// Takes the key if it is free, for a caller that waits and will ask again. Otherwise like
-    /// [`acquire`](Self::acquire).
+    /// Like [`acquire`](Self::acquire), but for a caller that will wait and retry. Calls `acquire` by
+    /// default.
     ///
-    /// With [`Feature::Queue`], an owner that is answered "taken" gets the last place in the key's queue, or keeps the
-    /// place that it has; the answer then says `queued`. The release of the key grants it to the first owner in the
-    /// queue in the same step, as if that owner had asked at that moment, and tells the owner's watch with
-    /// [`Wake::Granted`](super::Wake::Granted). The store passes over an owner that can no longer be told, or that has not
-    /// asked again for as long as its place is kept. [`release`](Self::release) gives up a place.
+    /// With [`Feature::Queue`], an owner that finds the key held is appended to its wait queue, or keeps its
+    /// position, and the response has `queued` set. A release atomically grants the key to the first queued
+    /// owner, as if it had just requested it, and sends [`Wake::Granted`](super::Wake::Granted) to its watch.
+    /// Skip owners that cannot be notified or whose entry has expired. An owner leaves the queue with
+    /// [`release`](Self::release).
     ///
-    /// Some waiters cannot have a place, for example those that want several keys at once. They must have a chance too,
-    /// so while they wait the key is free between two holders.
-    ///
-    /// By default the same as `acquire`.
+    /// Some waiters cannot be queued, such as those with multiple keys. To avoid starving them, leave the key
+    /// free between holders while they wait.
     fn join(
         &self,
         lease: &Lease,
@@ -132,33 +130,32 @@ pub trait Store: Send + Sync + 'static {
         async { Err(StoreError::refused("the store has no waitlist")) }
     }
 
-    /// Moves the expiry to now plus ttl if this owner holds the key and its lease has not expired. It never moves the
-    /// expiry back.
+    /// Extends this owner's live lease to one TTL from now. It never shortens a lease or creates a record.
     ///
-    /// It honours `token_floor`: the record's token becomes at least the last one of the block that begins there. It never
-    /// creates a record.
+    /// With `token_floor`, raise the record's token to at least the last token of the block that starts at
+    /// the floor.
     fn renew(&self, lease: &Lease) -> impl Future<Output = Result<Renewed, StoreError>> + Send;
 
-    /// Ends this owner's lease. With `keep`, the key stays taken until that long after the grant.
+    /// Releases this owner's lease. With `keep`, the key stays reserved until that long after the grant.
     ///
-    /// A kept key has no owner: nobody can renew or release it, and no lock delay is added.
+    /// A reserved key has no owner, so it cannot be renewed or released, and no lock delay applies.
     ///
-    /// A lease that has expired is still its owner's while nobody else has had the key: the answer is
-    /// [`Released::Released`], the key needs no lock delay any more, and it is not kept. After another grant the answer is
-    /// [`Released::NotHeld`].
+    /// An expired lease can be released until the key is granted again: return [`Released::Released`], clear
+    /// the lock delay and ignore `keep`. After another grant, return [`Released::NotHeld`].
     ///
-    /// If this ends a lease that [is unused](Lease::is_unused), a store that implements [`reopen`](Self::reopen) also
-    /// backdates the grant to just before its `once_per` window. That reopens this window and no earlier one.
+    /// If this ends a lease that [is unused](Lease::is_unused), a store that implements
+    /// [`reopen`](Self::reopen) also backdates the grant to just before its `once_per` window. That reopens
+    /// this window and no earlier one.
     fn release(
         &self,
         lease: &Lease,
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Released, StoreError>> + Send;
 
-    /// Takes all keys or none. By default it takes them one by one in the order given, and if one is refused, releases
-    /// them in reverse.
+    /// Acquires all keys or none. The default implementation acquires them in order, and releases them in
+    /// reverse if one is unavailable.
     ///
-    /// After an error the owner may hold some of the keys: the caller must release all of them.
+    /// After an error the owner may hold some of the keys, so the caller must release all of them.
     fn acquire_many(
         &self,
         leases: &[Lease],
@@ -166,7 +163,7 @@ pub trait Store: Send + Sync + 'static {
         acquire_one_by_one(self, leases)
     }
 
-    /// Releases all keys, in reverse order. It continues after a failure, and returns the first one.
+    /// Releases all keys in reverse order, continuing after errors. Returns the first error, if any.
     fn release_many(
         &self,
         leases: &[Lease],
@@ -175,11 +172,11 @@ pub trait Store: Send + Sync + 'static {
         release_one_by_one(self, leases, keep)
     }
 
-    /// Returns the record of a key; `None` if the store has none.
+    /// Returns the record of `key`, or `None` if there is none.
     fn inspect(&self, key: &str) -> impl Future<Output = Result<Option<Record>, StoreError>> + Send;
 
-    /// Returns records that are not free and whose keys begin with `prefix`, in byte order of their keys, starting
-    /// after the key `after`. There are at most `limit`; fewer only at the end of the list.
+    /// Returns up to `limit` held or reserved records whose keys start with `prefix`, in byte order, starting
+    /// after the key `after`. Only the last page may be shorter than `limit`.
     fn list(
         &self,
         prefix: &str,
@@ -187,10 +184,11 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<Record>, StoreError>> + Send;
 
-    /// Ends the lease that has this token, whatever its owner, or the minimum hold that keeps the key. The token grows
-    /// by one, and the former owner is spent. That holds for a lease that has expired, too, until the key has another owner
-    /// or was released. For a shared key, `token` is the last one given out, and all of its
-    /// leases end.
+    /// Ends the lease or minimum hold that has `token`, regardless of its owner.
+    ///
+    /// The token is incremented and the former owner becomes [spent](Acquired::Spent). This also applies to
+    /// an expired lease, until the key is released or granted again. For a shared key, `token` is the last
+    /// one issued, and all leases end.
     fn force_release(
         &self,
         key: &str,
@@ -209,25 +207,27 @@ pub trait Store: Send + Sync + 'static {
         async { Ok(Reopened::Unsupported) }
     }
 
-    /// Removes at most `limit` records that nobody holds and that have not been used for `retention`. Returns how many.
+    /// Deletes up to `limit` free records that have been unused for `retention`, and returns the number
+    /// deleted.
     fn collect(
         &self,
         retention: Duration,
         limit: usize,
     ) -> impl Future<Output = Result<usize, StoreError>> + Send;
 
-    /// Returns a stream that says when a key may be free; `None` if the store has none. A process needs one stream.
+    /// Returns a stream of notifications that keys may be free, or `None` if unsupported. Each process needs
+    /// one stream.
     ///
-    /// It is a hint: it may be late, missing or wrong. A store may leave out keys for which this handle has not
-    /// answered "taken" to a caller that [waits](Self::join) within the last few seconds.
+    /// Notifications may be late, missing or spurious. The store may omit a key unless [`join`](Self::join)
+    /// on this handle found it held within the last few seconds.
     ///
-    /// Let the stream go on after a broken connection, and send [`Wake::Missed`](super::Wake::Missed) once there is a new one.
-    /// It is not opened again after its end: waiters then ask about once a second.
+    /// After a disconnect, reconnect and send [`Wake::Missed`](super::Wake::Missed). A stream that ends is
+    /// not reopened, and waiters fall back to polling about once a second.
     fn watch(&self) -> Option<Watch> {
         None
     }
 
-    /// Reads the server's configuration, and says what it guarantees.
+    /// Checks the server's configuration and returns the guarantee that it provides.
     fn audit(&self) -> impl Future<Output = Result<Audit, StoreError>> + Send;
 }
 
@@ -277,34 +277,37 @@ pub(crate) async fn release_one_by_one<S: Store + ?Sized>(
     failure.map_or(Ok(answers), Err)
 }
 
-/// A capability that a store may lack.
+/// An optional capability of a [`Store`].
 ///
-/// A store may have been written before a feature was added here, and answer `true` to it. So a later addition to the
-/// contract is a method of [`Store`] whose default does no harm, and never a new feature alone.
+/// An older store might claim a feature that was added later. New capabilities therefore always come with a
+/// [`Store`] method that has a safe default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Feature {
-    /// [`Mode::Shared`](crate::lease::Mode::Shared).
+    /// Read-write locks: [`Mode::Shared`](crate::lease::Mode::Shared).
     Shared,
-    /// [`Mode::Permits`](crate::lease::Mode::Permits).
+    /// Semaphores: [`Mode::Permits`](crate::lease::Mode::Permits).
     Permits,
-    /// `acquire_many` is one atomic step.
+    /// [`Store::acquire_many`] is atomic.
     AtomicMany,
-    /// `keep` of [`Store::release`]: the store itself keeps a released key.
+    /// Minimum holds enforced by the store: the `keep` argument of [`Store::release`].
     Keep,
-    /// `once_per`.
+    /// At most one grant per window: [`Lease::once_per`].
     OncePer,
-    /// Blocks of tokens.
+    /// Reserving multiple tokens in one grant: [`Lease::tokens`].
     TokenBlocks,
-    /// `token_floor`.
+    /// A lower bound for tokens: [`Lease::token_floor`].
     TokenFloor,
     /// [`Store::watch`] returns a stream.
     Watch,
-    /// `acquire` is one atomic step. If it does not grant, it leaves nothing behind and nothing on its way, so the same
-    /// owner may ask again. For a store without this (a [`Quorum`](crate::store::Quorum)), the core draws a new owner for each
-    /// attempt, except after an error that is not [unknown](StoreError::is_unknown).
+    /// `acquire` is a single atomic operation. An unsuccessful attempt leaves no state or request in flight,
+    /// so the same owner may retry.
+    ///
+    /// Without this feature, as in a [`Quorum`](crate::store::Quorum), the locker generates a new owner for
+    /// each attempt, except after an error that [had no effect](StoreError::refused).
     OneStep,
-    /// [`Store::join`] keeps a queue. [`Store::watch`] tells of its grants, and sends [`Wake::Wanted`](super::Wake::Wanted).
+    /// [`Store::join`] maintains a wait queue. [`Store::watch`] delivers its grants and
+    /// [`Wake::Wanted`](super::Wake::Wanted).
     Queue,
 }
 
@@ -324,18 +327,18 @@ impl Feature {
     }
 }
 
-/// The ttls a store can keep.
+/// The range of lease durations that a store supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TtlRange {
-    /// A shorter ttl is refused.
+    /// The minimum TTL. A shorter one is rejected.
     pub min: Duration,
-    /// A longer ttl is cut to this.
+    /// The maximum TTL. A longer one is clamped.
     pub max: Duration,
 }
 
 impl TtlRange {
-    /// From `min` to `max`.
+    /// Creates an inclusive range.
     #[must_use]
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self { min, max }

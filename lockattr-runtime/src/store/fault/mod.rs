@@ -15,10 +15,11 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 
-/// Wraps a store, and makes requests fail as its [`Faults`] say. Clones share the store and the script.
+/// A store wrapper that injects the failures configured in its [`Faults`]. Clones share the store and the
+/// faults.
 ///
-/// Each request runs in a task of its own on the caller's tokio runtime. So it reaches the store even if its
-/// caller goes away, as it would over a network. On a paused runtime, delays take no time.
+/// Each request runs in a separate task on the caller's tokio runtime, so it reaches the store even if the
+/// caller is cancelled, as it would over a network. With paused time, delays complete instantly.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -33,10 +34,11 @@ use crate::lease::{
 ///
 /// let lease = Lease::new("job", Owner::random(), Duration::from_secs(10));
 /// assert!(store.acquire(&lease).await.is_err_and(|error| error.is_unknown()));
-/// // The store had granted the lease all the same.
+/// // The store granted the lease despite the error.
 /// assert!(matches!(store.acquire(&lease).await, Ok(Acquired::Granted { .. })));
 /// # }
 /// ```
+#[doc(alias = "fault_injection", alias = "chaos")]
 #[derive(Debug)]
 pub struct FaultStore<S> {
     inner: Arc<S>,
@@ -50,19 +52,19 @@ impl<S> Clone for FaultStore<S> {
 }
 
 impl<S: Store> FaultStore<S> {
-    /// Wraps `inner`, with an empty script.
+    /// Wraps `inner`, with no faults configured.
     #[must_use]
     pub fn new(inner: S) -> Self {
         Self { inner: Arc::new(inner), faults: Faults::default() }
     }
 
-    /// The script. It is shared, so a fault that is added to it takes effect at once.
+    /// Returns a handle for configuring faults. Changes take effect immediately.
     #[must_use]
     pub fn faults(&self) -> Faults {
         self.faults.clone()
     }
 
-    /// The wrapped store, without faults.
+    /// Returns the wrapped store, which bypasses fault injection.
     #[must_use]
     pub fn inner(&self) -> &S {
         &self.inner
@@ -104,10 +106,10 @@ impl<S: Store> FaultStore<S> {
                 }
                 Some(Fault::LoseAnswer) => {
                     request(inner).await?;
-                    Err(StoreError::unknown("the answer was lost"))
+                    Err(StoreError::unknown("injected fault: the response was lost"))
                 }
-                Some(Fault::LoseRequest) => Err(StoreError::unknown("the request was lost")),
-                Some(Fault::Refuse) => Err(StoreError::refused("the script refuses it")),
+                Some(Fault::LoseRequest) => Err(StoreError::unknown("injected fault: the request was lost")),
+                Some(Fault::Refuse) => Err(StoreError::refused("injected fault: the request was rejected")),
                 Some(Fault::Hang) => std::future::pending().await,
             }
         });

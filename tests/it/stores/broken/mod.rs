@@ -217,47 +217,47 @@ macro_rules! finds {
 }
 
 finds!(errors_without_end_are_told: FailsAlways, contention::eight_tasks_never_overlap, [
-    "the store `broken` breaks a rule: eight tasks never overlap",
-    "failed 100 times in a row",
+    "store `broken` violates a rule: eight tasks never overlap",
+    "100 consecutive failures",
     "the table is missing",
 ]);
 finds!(a_wrong_token_floor_is_found: FloorIsTheLast, fencing::a_token_floor_moves_the_whole_block, [
-    "breaks a rule: a token floor moves the whole block",
-    "the floor is the first of the holder's ten tokens",
+    "violates a rule: a token floor moves the whole block",
+    "a renewal should move the block of ten tokens to the floor",
     "- acquire \"floor\" by owner 1 for 600s, 10 tokens → Granted",
     "- renew \"floor\" by owner 1 for 600s, 10 tokens, token floor ",
 ]);
 finds!(a_forgotten_lease_is_found: ForgetsTheExpired, release::an_expired_lease_is_released_without_a_lock_delay, [
-    "breaks a rule: an expired lease is released without a lock delay",
+    "violates a rule: an expired lease is released without a lock delay",
     "left: NotHeld",
     "release \"late\" by owner 1 for 1s → NotHeld",
 ]);
 finds!(a_lease_that_cannot_be_forced_is_found: KeepsTheExpired, operators::an_expired_lease_can_be_forced, [
-    "breaks a rule: an expired lease can be forced",
+    "violates a rule: an expired lease can be forced",
     "force the release of (\"expired\", FencingToken(",
     "→ Changed",
 ]);
 finds!(
     an_owner_that_was_overtaken_has_not_released:
     TakesOvertakenForReleased, expiry::an_expired_holder_does_not_disturb_its_successor, [
-        "breaks a rule: an expired holder does not disturb its successor",
+        "violates a rule: an expired holder does not disturb its successor",
         "right: NotHeld",
         "→ AlreadyReleased",
     ]
 );
 finds!(a_wasted_window_is_found: WastesWindows, windows::an_unused_grant_leaves_its_window_open, [
-    "breaks a rule: an unused grant leaves its window open",
+    "violates a rule: an unused grant leaves its window open",
     "unused → Released",
 ]);
 finds!(an_offset_that_is_ignored_is_found: IgnoresOffsets, windows::an_offset_moves_the_windows_or_is_refused, [
-    "breaks a rule: an offset moves the windows or is refused",
-    "are left of a window that ends in half a day",
+    "violates a rule: an offset moves the windows or is refused",
+    "expected half a day to remain in the window",
 ]);
 
 finds!(
     version_numbers_that_begin_anew_are_found:
     cells::storage(), retention::earlier_holders_of_collected_keys_are_refused, [
-        "collected1 must be taken, but: Ok(Granted",
+        "collected1 to be held, got Ok(Granted",
         "collect (0ns, 1000)",
     ]
 );
@@ -272,19 +272,19 @@ finds!(a_whole_ttl_for_a_repeated_request_is_found:
 finds!(
     a_lease_that_ends_with_a_late_renewal_is_found:
     EndsWithTheShorterTtl, duplicates::a_shorter_renewal_that_lands_late_shortens_nothing, [
-        "must be taken, but: Ok(Granted",
+        "to be held, got Ok(Granted",
     ]
 );
 finds!(
     a_mark_that_ends_with_a_kept_keys_process_is_found:
     cells::storage(), minimum_hold::a_minimum_hold_outlasts_its_process, [
-        "kept must be taken, but: Ok(Granted",
+        "kept to be held, got Ok(Granted",
     ]
 );
 finds!(
     a_mark_that_ends_with_one_readers_process_is_found:
     cells::storage(), sharing::a_reader_stays_in_when_the_process_of_another_ends, [
-        "k must be taken, but: Ok(Granted",
+        "k to be held, got Ok(Granted",
     ]
 );
 

@@ -20,7 +20,7 @@ use crate::store::rules::ops::{Force, Reopen};
 /// How many records one request reads.
 const PAGE: usize = 1000;
 
-/// Locks on a store that only keeps bytes.
+/// An adapter that implements [`Store`] on top of [`Cells`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -32,14 +32,14 @@ const PAGE: usize = 1000;
 /// }
 /// ```
 ///
-/// A key that is free takes two requests, and one if this process was the last to use it; a renewal and a release take
-/// one. A lease does not depend on any machine's time of day. The first token of a key, minimum holds, the `lock_delay`
-/// after a crash that this process did not witness, the windows of `once_per` and [`collect`](Store::collect) use it, so the
-/// machines' clocks should differ by seconds at most.
+/// Acquiring a free key takes two requests, or one if this process used it last. A renewal or release takes
+/// one. Clones share a cache of recently seen records, so create one store per process and clone it.
 ///
-/// A key that several processes hold at once gets a second cell, `KEY:timer:HASH`, which times its crashed holders.
+/// Lease expiry does not depend on wall clocks. A key's first token, minimum holds, `once_per` windows,
+/// [`collect`](Store::collect) and the `lock_delay` after an unobserved crash do, so keep clock skew between
+/// machines within a few seconds.
 ///
-/// Clones share what this process has seen of the keys. So use one store in a process, and clones of it.
+/// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
     shared: Arc<Shared<C>>,
     /// Whether the cells have a watch.
@@ -59,7 +59,7 @@ impl<C: Cells> fmt::Debug for CellStore<C> {
 }
 
 impl<C: Cells> CellStore<C> {
-    /// A store on `cells`. It sends nothing yet.
+    /// Creates a store on top of `cells` without sending any request.
     #[must_use]
     pub fn new(cells: C) -> Self {
         Self::with_clock(cells, Clock::default())
@@ -69,7 +69,7 @@ impl<C: Cells> CellStore<C> {
         Self { shared: Arc::new(Shared::new(cells, clock)), is_watched: Arc::default() }
     }
 
-    /// The store of bytes.
+    /// Returns the underlying key-value store.
     #[must_use]
     pub fn cells(&self) -> &C {
         &self.shared.cells
@@ -135,11 +135,7 @@ impl<C: Cells> Store for CellStore<C> {
                     Ok(seen) => found.push(seen.record.shown(key.into(), seen.at)),
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);
-                        tracing::warn!(
-                            store = self.name(),
-                            why,
-                            "the list leaves out a key with an unreadable record"
-                        );
+                        tracing::warn!(store = self.name(), why, "skipping a key with an unreadable record");
                         unreadable.get_or_insert(error);
                     }
                 }

@@ -45,7 +45,7 @@ use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
 /// Clones share their connections. The [guide] says what the server must be, which rights the user needs, and what was
 /// tested.
 ///
-/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/index.html#mysql-and-mariadb
+/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/mysql/index.html
 #[derive(Clone, Debug)]
 pub struct MySqlStore(Arc<Shared>);
 

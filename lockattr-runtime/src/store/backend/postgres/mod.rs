@@ -55,7 +55,7 @@ const OTHERS: [(&str, &str); 3] =
 /// Clones share their connections. The [guide] says what the server must be, which rights the user needs, and what was
 /// tested.
 ///
-/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/index.html#postgresql
+/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/postgres/index.html
 #[derive(Clone, Debug)]
 pub struct PostgresStore(Arc<Shared>);
 

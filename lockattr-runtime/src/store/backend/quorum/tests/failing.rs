@@ -60,7 +60,7 @@ async fn a_failure_says_which_nodes_failed_and_why() {
     let text = format!("{error}: {}", why(&error));
     for part in [
         "3 of the 5 stores must grant it",
-        "number 2 (memory): the script refuses it",
+        "number 2 (memory): injected fault: the request was rejected",
         "number 3 (memory): no answer within 50ms",
         "number 4",
     ] {
