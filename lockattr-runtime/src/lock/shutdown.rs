@@ -78,6 +78,11 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
     // A request that nobody polls does not notice the end, and is not waited for as long as a release.
     settle(&after(RELEASE_TIMEOUT), |leases| leases.count().1 == 0).await;
     settle(&latest, |leases| !leases.are_going_back()).await;
+    // A place left behind would delay the next waiter.
+    for (shared, end) in latest {
+        let limit = shared.env.now().until(end).min(Duration::from_secs(1));
+        shared.within(limit, pin!(shared.places_left())).await;
+    }
     still_held
 }
 

@@ -154,3 +154,19 @@ async fn only_a_loop_on_one_free_key_checks_for_waiters_and_rarely() {
         assert!(requests <= most, "{requests} requests for {keys} keys");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_leaves_no_place_behind() {
+    let mut database = Database::new();
+    let guard = database.lock("k").acquire().await.unwrap();
+    let (exiting, wire) = database.process();
+    tokio::spawn(exiting.lock("k").wait(Wait::Forever).acquire());
+    sleep(MS * 100).await;
+    let next = wait(database.lock("k"));
+    exiting.shutdown(SECOND).await;
+    wire.cut(true);
+    sleep(MS * 100).await;
+    guard.release().await.unwrap();
+    let released = Instant::now();
+    assert!(next.await.unwrap() - released < MS * 100);
+}

@@ -25,9 +25,9 @@ use crate::store::contract::erased::ErasedStore;
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most waitlist places of a locker. Further callers retry without one.
-const MAX_PLACES: usize = 256;
+const MAX_PLACES: u16 = 256;
 /// The same for requests with several keys, thousands of which may wait for one key.
-const MAX_MULTI_KEY_PLACES: usize = 8;
+const MAX_MULTI_KEY_PLACES: u16 = 8;
 
 /// All lockers of the process, for a shutdown.
 static LOCKERS: OfProcess<Mutex<Vec<Weak<Shared>>>> = OfProcess::new();
@@ -69,8 +69,8 @@ impl Shared {
             throttle: Throttle::default(),
             others: Contention::default(),
             polling: Mutex::default(),
-            places: Arc::new(Semaphore::new(MAX_PLACES)),
-            multi_key_places: Arc::new(Semaphore::new(MAX_MULTI_KEY_PLACES)),
+            places: Arc::new(Semaphore::new(MAX_PLACES.into())),
+            multi_key_places: Arc::new(Semaphore::new(MAX_MULTI_KEY_PLACES.into())),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             collected: AtomicU64::new(0),
@@ -96,6 +96,13 @@ impl Shared {
     /// Reports how many tasks wait.
     pub(crate) fn tell_waiting(&self) {
         self.waiting.tell(self.store.name(), || self.queue.waiting());
+    }
+
+    /// Waits until all waitlist places have been given up.
+    pub(crate) async fn places_left(&self) {
+        for (room, size) in [(&self.places, MAX_PLACES), (&self.multi_key_places, MAX_MULTI_KEY_PLACES)] {
+            drop(room.acquire_many(size.into()).await);
+        }
     }
 
     pub(crate) fn is_closing(&self) -> bool {

@@ -134,12 +134,13 @@ impl Poller {
                     };
                 let sleep = env.sleep_until(env.now() + pause);
                 if listens {
-                    either(pin!(link.hinted.notified()), sleep).await
+                    either(pin!(link.hinted.notified()), sleep).await;
                 } else {
-                    sleep.await
+                    sleep.await;
                 }
                 let at = link.shared.polling.lock().reserve_poll(env.now());
-                if at > env.now() {
+                // Other keys' polls must not postpone an eviction.
+                if at > env.now() && self.suspect.is_none() {
                     env.sleep_until(at).await;
                 }
             };
@@ -213,8 +214,8 @@ impl Poller {
     fn pause_after(&self, attempts: u32, status: Option<&WaitlistStatus>) -> Duration {
         let env = &self.link.shared.env;
         let least = backoff(env.now().since(self.waiter.since));
-        let lost_race =
-            attempts == 1 && status.is_some_and(|status| matches!(status.key, KeyState::Available { .. }));
-        if lost_race { least } else { full_jitter(attempts - 1, env.random()).max(least * 4) }
+        let is_transient =
+            attempts == 1 && status.is_none_or(|status| matches!(status.key, KeyState::Available { .. }));
+        if is_transient { least } else { full_jitter(attempts - 1, env.random()).max(least * 4) }
     }
 }

@@ -71,10 +71,10 @@ pub(crate) fn step(
     let before = places.clone();
     let known =
         places.iter().position(|place| place.waiter == request.waiter).map(|index| places.remove(index));
-    let last = places.last().map_or(now, |last| now.max(last.arrival.saturating_add(1)));
+    let back = places.last().map_or(now, |place| now.max(place.arrival.saturating_add(1)));
     let ttl = request.remaining.min(PLACE_TTL);
     let own = known.filter(|place| place.expires > after(ttl / 2)).unwrap_or(Place {
-        arrival: known.map(|place| place.arrival).or(request.arrival).unwrap_or(last),
+        arrival: known.map(|place| place.arrival).or(request.arrival).unwrap_or(back),
         waiter: request.waiter,
         expires: after(ttl),
         is_shared: lease.mode != Mode::Exclusive,

@@ -1,6 +1,7 @@
 //! The MongoDB store: one document per key, in a collection of its own.
 //!
-//! Invariant: a document changes by one `findAndModify`. Either its pipeline decides on the server's clock, or its filter
+//! Invariant: a document changes by one `findAndModify` or a batched update.
+//! Either its pipeline decides on the server's clock, or its filter
 //! has the fields on which `rules::ops` has decided.
 
 mod audit;
