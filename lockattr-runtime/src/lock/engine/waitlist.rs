@@ -179,10 +179,10 @@ impl Poller {
         self.waiter.arrival = status.arrival.or(self.waiter.arrival);
         self.most_ahead = self.most_ahead.max(status.ahead);
         self.suspect.take_if(|(first, _)| status.first != Some(*first));
-        let previous = std::mem::replace(&mut self.polled, now);
+        self.polled = now;
         let holder = match &status.key {
             KeyState::Available { idle } => {
-                let left = grace(status.ahead).saturating_sub(now.since(previous).min(*idle));
+                let left = grace(status.ahead, now.since(self.waiter.since).min(*idle));
                 self.suspect = self.suspect.or(status.first.map(|first| (first, now + left)));
                 None
             }

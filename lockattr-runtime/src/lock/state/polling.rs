@@ -15,9 +15,11 @@ const SPACING: Duration = Duration::from_millis(2);
 /// Checks for waiters on keys without known contention take one part in this many of a locker's time.
 const PROBE_SHARE: u32 = 40;
 
-/// Staggered, so that the waiters behind a dead one keep their order.
-pub(crate) fn grace(ahead: u32) -> Duration {
-    GRACE + MS * 40 * ahead.saturating_sub(1).min(5)
+/// How much longer a key that has been `idle` is left to the waiters ahead, which share one grace period. Staggered, so
+/// that those behind a dead waiter keep their order.
+pub(crate) fn grace(ahead: u32, idle: Duration) -> Duration {
+    let step = MS * 40;
+    (GRACE + step * ahead.saturating_sub(1).min(5)).saturating_sub(idle).max(step)
 }
 
 /// The shortest interval between polls, which reaches its maximum within a minute.
