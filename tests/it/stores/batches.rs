@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::lease::{Acquired, Holder, Lease, Released, Renewed};
 use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, Store, StoreError, Wake};
 use mongodb::bson::doc;
 use sqlx::Executor as _;
@@ -158,6 +158,14 @@ async fn mysql() {
     let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' lock in share mode";
     a_pinned_row_is_skipped(&store, &wire, async || _ = transaction.execute(pin).await.unwrap()).await;
     requests_share_messages(&store, &wire, &"k".repeat(513)).await;
+
+    // This label fails inside the batch's transaction. If that stayed open, later grants would not be committed.
+    transaction.rollback().await.unwrap();
+    server.tell("alter table lockattr_lock modify label varbinary(1) not null").await;
+    let mut all = leases("label", 20);
+    all[19].holder = Arc::new(Holder::new("", 0, "too long"));
+    assert_eq!(granted(&store, &all).await, 19);
+    assert_eq!(server.store().await.list(&format!("{MARK}label"), None, 20).await.unwrap().len(), 19);
     a_lost_response_is_unknown(&store, &wire).await;
 }
 

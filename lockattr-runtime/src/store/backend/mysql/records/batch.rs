@@ -1,6 +1,6 @@
 //! Acquires, renews or releases many keys in one `update`.
 //!
-//! An `update` can neither skip locked rows nor return rows. So a `select` first finds the rows that are not locked, and
+//! An `update` can neither skip locked rows nor return rows. So a `select` first locks the available rows, and
 //! the `update` logs its rows in a variable: reading them back could fail after the commit, or see a later change.
 //! Variables name a key by its position in the batch, from 1.
 
@@ -112,13 +112,14 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
         }
     };
     format!(
-        "{prepare}select group_concat({position}), '' into @lockattr_ready, @lockattr_log from {rows} \
+        "{prepare}start transaction; \
+         select group_concat({position}), '' into @lockattr_ready, @lockattr_log from {rows} \
          where lock_key in ({candidates}) for update skip locked; \
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
          where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
-         select cast(@lockattr_log as char) as applied",
+         commit; select cast(@lockattr_log as char) as applied",
         ready = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_ready),{key},null)")),
     )
 }

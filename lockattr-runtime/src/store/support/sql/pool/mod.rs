@@ -209,12 +209,14 @@ where
         let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
         let mut connection = self.connection(is_urgent).await.map_err(Failed::Before)?;
         is_sent.store(true, Ordering::Relaxed);
+        let mut opens_transaction = false;
         let rows = async {
             // Operators can still inspect locks while commits are stuck.
             if urgency != Urgency::InLine && self.commits.are_stuck::<DB>(&mut connection).await? {
                 return Ok(None);
             }
             let Some(text) = text() else { return Ok(Some(Vec::new())) };
+            opens_transaction = text.contains("start transaction;");
             (&mut *connection).fetch_all(sqlx::raw_sql(AssertSqlSafe(text))).await.map(Some)
         };
         match timeout(ANSWER_TIMEOUT, rows).await {
@@ -230,6 +232,8 @@ where
             }
             Ok(Err(error)) => {
                 match error.as_database_error() {
+                    // The server has skipped the message's `commit`. Closing the connection rolls back.
+                    Some(said) if opens_transaction && !DB::ends(said) => drop(connection),
                     Some(said) if !DB::ends(said) => connection.give_back(),
                     // Whatever ended this connection has probably ended the others.
                     _ => self.idle_list.clear(),
