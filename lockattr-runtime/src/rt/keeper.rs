@@ -54,6 +54,12 @@ impl Keeper {
         Ok(keeper)
     }
 
+    /// A keeper on the test's own runtime, whose time can be paused.
+    #[cfg(all(test, any(feature = "mongodb", feature = "mysql", feature = "postgres")))]
+    pub(crate) fn on_current_runtime() -> Self {
+        Self { handle: Handle::current(), resumed: Arc::default() }
+    }
+
     fn start(thread: thread::Builder) -> io::Result<Self> {
         // The runtime comes after the thread: to drop one panics in a task of the application.
         let (give, given) = mpsc::channel::<Runtime>();

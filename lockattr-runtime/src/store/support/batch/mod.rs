@@ -6,11 +6,15 @@
 //! Invariants: those of `task` and `priority` hold for each request in a batch.
 
 mod lane;
+#[cfg(test)]
+mod tests;
 
 use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+
+use tokio::sync::Semaphore;
 
 pub(crate) use self::lane::Batch;
 use self::lane::Lane;
@@ -87,6 +91,8 @@ pub(crate) struct Batcher {
     lanes: [Arc<Lane>; 3],
     in_progress: AtomicUsize,
     threshold: AtomicUsize,
+    /// Skipped releases may wait for pinned rows, and must leave a connection to later batches.
+    skipped_releases: Semaphore,
     acquiring: Acquisitions,
     pending: Pending,
     process: Process,
@@ -99,6 +105,7 @@ impl Batcher {
             lanes: Default::default(),
             in_progress: AtomicUsize::new(0),
             threshold: AtomicUsize::new(threshold),
+            skipped_releases: Semaphore::new(threshold.div_ceil(2)),
             acquiring,
             pending: Pending::default(),
             process: Process::this(),
@@ -172,7 +179,10 @@ async fn submit(store: &impl Backend, keeper: &Keeper, verb: Verb, lease: &Lease
         store.batcher().acquiring.until_ended(lease.owner).await;
         match lane.request(&store, verb, lease.clone()).await? {
             // Not left to the caller, which may have gone.
-            None => Ok(Box::pin(store.release_alone(&lease)).await?.then(Applied::default)),
+            None => {
+                let _permit = store.batcher().skipped_releases.acquire().await;
+                Ok(Box::pin(store.release_alone(&lease)).await?.then(Applied::default))
+            }
             applied => Ok(applied),
         }
     };
