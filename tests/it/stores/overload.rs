@@ -1,6 +1,8 @@
 //! Real servers behind a slow link, and requests that are cancelled while a server stalls.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -17,15 +19,31 @@ use super::common::{TTL, eventually, lease, take};
 
 const EXPIRES: Duration = Duration::from_secs(8);
 
-/// Returns `url` through a proxy that forwards at most `chunk` bytes of requests per connection every 50 ms.
-async fn slowed(url: &str, server: SocketAddr, chunk: usize) -> String {
+/// Precedes the six digits of a key.
+const MARK: &str = "@@@@";
+
+/// The cost of a message to a server that handles 100 keys per second, batched or not. SQL has keys in hexadecimal.
+fn per_key(message: &[u8]) -> Duration {
+    let (text, hex) = (String::from_utf8_lossy(message), "40".repeat(MARK.len()));
+    let after = |mark, digits| text.split(mark).skip(1).filter_map(move |rest: &str| rest.get(..digits));
+    let keys: HashSet<_> = after(MARK, 6).chain(after(hex.as_str(), 12)).collect();
+    Duration::from_millis(10 * keys.len() as u64)
+}
+
+/// Returns `url` through a proxy that forwards up to `chunk` bytes of requests at a time, each after its `cost`.
+async fn slowed(url: &str, server: SocketAddr, chunk: usize, cost: fn(&[u8]) -> Duration) -> String {
+    let link = Arc::new(tokio::sync::Mutex::new(()));
     let forward = move |client: TcpStream, server: TcpStream| async move {
         let ((mut requests, mut client), (mut responses, mut server)) =
             (client.into_split(), server.into_split());
         tokio::spawn(async move { io::copy(&mut responses, &mut client).await });
         let mut buffer = vec![0; chunk];
         while let Ok(length @ 1..) = requests.read(&mut buffer).await {
-            sleep(Duration::from_millis(50)).await;
+            let cost = cost(&buffer[..length]);
+            if !cost.is_zero() {
+                let _busy = link.lock().await;
+                sleep(cost).await;
+            }
             server.write_all(&buffer[..length]).await?;
         }
         io::Result::Ok(())
@@ -42,7 +60,7 @@ async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
         tasks.spawn(async move {
             let mut guards = Vec::new();
             for n in 0..u32::MAX {
-                let lock = locker.lock(format!("{task}:{n}")).expires(expires);
+                let lock = locker.lock(format!("{MARK}{task}{n:05}")).expires(expires);
                 match lock.acquire().await {
                     Ok(guard) => guards.push(guard),
                     Err(error @ LockError::Store { .. }) if error.to_string().contains("overloaded") => break,
@@ -64,16 +82,22 @@ async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
 async fn postgres_rejects_the_excess() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     server.store().await;
-    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16).await, EXPIRES)
-        .await;
+    overload_costs_no_held_lock(
+        &slowed(&server.url(), server.0.place.address(), 1 << 16, per_key).await,
+        EXPIRES,
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn mysql_rejects_the_excess() {
     let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
-    overload_costs_no_held_lock(&slowed(&server.url(), server.0.place.address(), 1 << 16).await, EXPIRES)
-        .await;
+    overload_costs_no_held_lock(
+        &slowed(&server.url(), server.0.place.address(), 1 << 16, per_key).await,
+        EXPIRES,
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -83,7 +107,8 @@ async fn mongodb_rejects_the_excess() {
     take(&server.store().await, &lease("first")).await;
     let url = format!("{}&maxPoolSize=4", server.url());
     // On a busy machine this server completes only a few requests per second.
-    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16).await, 2 * EXPIRES).await;
+    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16, per_key).await, 2 * EXPIRES)
+        .await;
 }
 
 #[tokio::test]
@@ -101,8 +126,11 @@ async fn redis_rejects_the_excess() {
     warm_up.collect::<JoinSet<_>>().join_all().await;
     store.renew(&lease("alone")).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
-    overload_costs_no_held_lock(&slowed(&format!("redis://{address}"), address, 1 << 10).await, EXPIRES)
-        .await;
+    overload_costs_no_held_lock(
+        &slowed(&format!("redis://{address}"), address, 1 << 10, |_| Duration::from_millis(50)).await,
+        EXPIRES,
+    )
+    .await;
 }
 
 /// Starts `count` acquisitions and a release while the server stalls, and cancels them all.
