@@ -14,7 +14,7 @@ use crate::rows::{self, Row};
 use crate::run::run;
 use crate::{stall, table};
 
-const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
+const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --batched yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
 /// How many seeds are tried before a run that has to break something counts as one that does not.
 const TRIES: u64 = 8;
 /// The shortest stall that can explain a timing failure: a quarter of the shortest lease.
@@ -28,6 +28,8 @@ pub(crate) struct Options {
     nemesis: Option<Nemesis>,
     /// Whether to run rows with shared keys, or those without. `None` runs both.
     shared: Option<bool>,
+    /// The same for rows whose load fills batches.
+    batched: Option<bool>,
     seconds: Option<u64>,
     seed: u64,
     /// The number of rows that run at the same time. Clients mostly sleep.
@@ -53,6 +55,7 @@ impl Options {
                         Some(Nemesis::named(value).ok_or_else(|| format!("no nemesis is called {value}"))?);
                 }
                 "--shared" => options.shared = Some(value == "yes"),
+                "--batched" => options.batched = Some(value == "yes"),
                 "--seconds" => options.seconds = Some(value.parse()?),
                 "--seed" => options.seed = value.parse()?,
                 "--keep" => options.keep = value == "yes",
@@ -71,11 +74,12 @@ impl Options {
         self.store.as_ref().is_none_or(|store| *store == row.store())
             && self.nemesis.is_none_or(|nemesis| nemesis == row.nemesis)
             && self.shared.is_none_or(|shared| shared == row.shares)
+            && self.batched.is_none_or(|batched| batched == row.batches)
     }
 
     /// Runs the selected rows, prints the table, and returns whether every row did what it must.
     pub(crate) fn run(&self) -> Result<bool, Failure> {
-        let has_a_choice = self.store.is_some() || self.nemesis.is_some();
+        let has_a_choice = self.store.is_some() || self.nemesis.is_some() || self.batched.is_some();
         let is_short = !self.all && self.seconds.is_none() && self.write.is_none() && !has_a_choice;
         let mut rows = if is_short { rows::sample()? } else { rows::all() };
         rows.retain(|row| self.wants(row));

@@ -64,6 +64,8 @@ pub(crate) struct Row {
     pub(crate) nemesis: Nemesis,
     /// Whether some clients read or have permits, while others want the key alone.
     pub(crate) shares: bool,
+    /// Whether each client has so many tasks that its requests are batched.
+    pub(crate) batches: bool,
     /// The length of a short run.
     pub(crate) seconds: u64,
 }
@@ -77,7 +79,8 @@ impl fmt::Display for Row {
 impl Row {
     /// The name of the disturbance in the tables.
     pub(crate) fn disturbance(self) -> String {
-        format!("{}{}", self.nemesis.name(), if self.shares { ", shared" } else { "" })
+        let batched = if self.batches { ", batched" } else { "" };
+        format!("{}{}{batched}", self.nemesis.name(), if self.shares { ", shared" } else { "" })
     }
 
     pub(crate) fn store(self) -> String {
@@ -221,11 +224,14 @@ const OF_SHARED_KEYS: [(Kind, Nemesis, u64); 6] = [
     (Kind::Mongodb, Nemesis::Kill, 8),
 ];
 
+/// Faults that hit one request of a batch, or all of them at once.
+const OF_BATCHES: [Nemesis; 4] = [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
+
 /// The rows of the default run, by their names.
 const SAMPLE: [&str; 24] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
-    "redis calm", "postgres reply-lost", "postgres clock-forward", "postgres force", "mysql late",
+    "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
     "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
     "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
 ];
@@ -246,7 +252,7 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
 
 /// All rows.
 pub(crate) fn all() -> Vec<Row> {
-    let row = |kind, nemesis, seconds| Row { kind, nemesis, shares: false, seconds };
+    let row = |kind, nemesis, seconds| Row { kind, nemesis, shares: false, batches: false, seconds };
     let mut rows = Vec::new();
     for (nemesis, seconds) in [
         (Nemesis::Calm, 2),
@@ -293,7 +299,12 @@ pub(crate) fn all() -> Vec<Row> {
     for (nemesis, seconds) in OF_QUORUMS {
         rows.push(row(Kind::Quorum, nemesis, seconds));
     }
-    rows.extend(OF_SHARED_KEYS.map(|(kind, nemesis, seconds)| Row { kind, nemesis, shares: true, seconds }));
+    rows.extend(
+        OF_SHARED_KEYS.map(|(kind, nemesis, seconds)| Row { shares: true, ..row(kind, nemesis, seconds) }),
+    );
+    for kind in [Kind::Postgres, Kind::Mysql, Kind::Mongodb] {
+        rows.extend(OF_BATCHES.map(|nemesis| Row { batches: true, ..row(kind, nemesis, 4) }));
+    }
     for (fault, _) in Fault::ALL {
         let (nemesis, seconds) = match fault {
             Fault::EndsEarly | Fault::EndsLate => (Nemesis::Kill, 8),
@@ -302,7 +313,7 @@ pub(crate) fn all() -> Vec<Row> {
             _ => (Nemesis::Calm, 3),
         };
         let shares = matches!(fault, Fault::LetsAnybodyIn | Fault::CountsWrong);
-        rows.push(Row { kind: Kind::Broken(fault), nemesis, shares, seconds });
+        rows.push(Row { shares, ..row(Kind::Broken(fault), nemesis, seconds) });
     }
     rows
 }

@@ -19,6 +19,8 @@ use crate::stores;
 const CLIENTS: usize = 6;
 const TASKS: usize = 2;
 const KEYS: usize = 3;
+/// Clients, tasks and keys of a row with batches. Only one task per key and client talks to the store.
+const BATCHED: (usize, usize, usize) = (2, 32, 96);
 
 /// Runs `row` for `seconds`. Keeps the histories if a rule is broken that should hold.
 pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Report, Failure> {
@@ -39,6 +41,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
             .block_on(async { stores::lockers(&direct, 1, Duration::ZERO).await })?;
         Some(monitor::start(directory.path(), row.ttl(), move || async move { Ok(locker[0].clone()) })?)
     };
+    let (clients, tasks, keys) = if row.batches { BATCHED } else { (CLIENTS, TASKS, KEYS) };
     let part = Part {
         directory: directory.path().to_owned(),
         name: String::new(),
@@ -50,12 +53,12 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         ttl: row.ttl(),
         lock_delay: row.lock_delay(),
         until: (Moment::now() + Duration::from_secs(seconds)).as_nanos(),
-        keys: KEYS,
-        lockers: if inside { CLIENTS } else { 1 },
-        tasks: TASKS,
+        keys,
+        lockers: if inside { clients } else { 1 },
+        tasks,
         parent: std::process::id(),
     };
-    let clients = if inside { 1 } else { CLIENTS };
+    let clients = if inside { 1 } else { clients };
     let random = Random::new(random.next());
     let mut field = Field::new(part, &register, &history, &mut ground, random);
     for _ in 0..clients {

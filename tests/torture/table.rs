@@ -60,15 +60,19 @@ fn by_disturbance(rows: &[(Report, u64)]) -> String {
         return String::new();
     }
     let mut text = head(&[vec![String::new(), "what happens".to_owned()], stores.clone()].concat());
-    let kinds = [false, true].map(|shares| Nemesis::ALL.map(|(nemesis, name)| (nemesis, name, shares)));
-    for (nemesis, name, shares) in kinds.into_iter().flatten() {
+    let loads =
+        [(false, false, ""), (true, false, "; keys are shared"), (false, true, "; requests are batched")];
+    let kinds = loads.map(|load| Nemesis::ALL.map(|(nemesis, name)| (nemesis, name, load)));
+    for (nemesis, name, (shares, batches, note)) in kinds.into_iter().flatten() {
         let of = |store: &String| {
-            let is_it = |row: Row| (row.nemesis, row.shares) == (nemesis, shares) && row.store() == *store;
+            let is_it = |row: Row| {
+                (row.nemesis, row.shares, row.batches) == (nemesis, shares, batches) && row.store() == *store
+            };
             let runs = rows.iter().map(|(report, _)| report).filter(|report| is_it(report.row));
             runs.map(short).reduce(|first, rerun| format!("{first} in a stall; rerun: {rerun}"))
         };
         if stores.iter().any(|store| of(store).is_some()) {
-            let says = format!("{}{}", nemesis.says(), if shares { "; keys are shared" } else { "" });
+            let says = format!("{}{note}", nemesis.says());
             let mut cells = vec![format!("`{name}`"), says];
             cells.extend(stores.iter().map(|store| of(store).unwrap_or_default()));
             text += &line(&cells);
