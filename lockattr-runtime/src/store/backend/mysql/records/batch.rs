@@ -111,9 +111,10 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
             (format!("owner = {owner}"), "last_owner = owner, expires_at = null, owner = null".to_owned())
         }
     };
+    // Without a column outside the key, such as `token`, MySQL scans a small table's index and locks all of it.
     format!(
         "{prepare}start transaction; \
-         select group_concat({position}), '' into @lockattr_ready, @lockattr_log from {rows} \
+         select group_concat({position}), '', max(token) into @lockattr_ready, @lockattr_log, @lockattr_unused from {rows} \
          where lock_key in ({candidates}) for update skip locked; \
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
