@@ -58,7 +58,12 @@ pub(crate) fn canonical(key: &str) -> Cow<'_, str> {
         return Cow::Borrowed(key);
     }
     let digest = data_encoding::BASE32_NOPAD.encode(&Sha256::digest(key.as_bytes()));
-    format!("{}~{}", &key[..key.floor_char_boundary(READABLE)], digest.to_ascii_lowercase()).into()
+    format!("{}~{}", truncate(key, READABLE), digest.to_ascii_lowercase()).into()
+}
+
+/// The longest prefix of `text` that fits in `bytes`.
+pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
+    (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
 /// Whether `key` has the form in which stores keep a long key.

@@ -38,7 +38,7 @@ pub(super) async fn a_token_is_an_exact_double<S: Store>(bench: &Bench<S>) {
     assert!(token < 1 << 53, "{token}");
     // A counter would begin anew on a server that has lost its data.
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let least = now.saturating_sub(Duration::from_mins(10)).as_micros();
+    let least = now.saturating_sub(Duration::from_secs(10 * 60)).as_micros();
     assert!(u128::from(token) > least, "token {token} is less than the Unix time in microseconds");
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>
 }
 
 pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &Bench<S>) {
-    const DAY: Duration = Duration::from_hours(24);
+    const DAY: Duration = Duration::from_secs(24 * 3600);
     let store = &*bench.store;
     if !store.offsets_windows() {
         let request = Locker::new(bench.another().await).lock("nightly").once_per(DAY).window_offset(DAY / 2);
@@ -57,7 +57,7 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
         return;
     }
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let of_day = |wall: Duration| Duration::from_nanos_u128(wall.as_nanos() % DAY.as_nanos());
+    let of_day = |wall: Duration| Duration::new(wall.as_secs() % DAY.as_secs(), wall.subsec_nanos());
     let daily = |edge| Lease { once_per: Some(DAY), window_offset: of_day(edge), ..bench.lease("nightly") };
     let first = daily(wall + DAY / 2);
     take(store, &first).await;

@@ -50,7 +50,7 @@ fn texts_show_the_template_and_not_the_key() {
 #[test]
 fn a_used_window_says_who_ran_in_it_and_when_the_next_one_begins() {
     let window = UsedWindow {
-        length: Duration::from_hours(24),
+        length: Duration::from_secs(24 * 3600),
         next_in: Duration::from_secs(3 * 3600 + 7),
         last_holder: Some(Arc::new(Holder::new("web-1", 7, "bill:{month}"))),
     };

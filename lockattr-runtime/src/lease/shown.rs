@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Write as _};
 
+use crate::key::truncate;
+
 /// More of a text is not shown. A key may have 64 KiB.
 const LONGEST: usize = 255;
 
@@ -10,7 +12,7 @@ pub(crate) struct Shown<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let end = self.0.floor_char_boundary(LONGEST);
+        let end = truncate(self.0, LONGEST).len();
         for c in self.0[..end].chars() {
             if c.is_control() {
                 write!(f, "{}", c.escape_debug())?;

@@ -108,7 +108,7 @@ impl Locker {
     /// # use lockattr::{Locker, LockError, lease::Reopened, store::MemoryStore};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
     /// # let locker = Locker::new(MemoryStore::new());
-    /// let daily = || locker.lock("billing").once_per(Duration::from_hours(24));
+    /// let daily = || locker.lock("billing").once_per(Duration::from_secs(24 * 3600));
     /// daily().acquire().await?.release().await?;
     /// assert_eq!(locker.reopen("billing").await?, Reopened::Reopened);
     /// assert!(daily().try_acquire().await?.is_some());

@@ -10,7 +10,7 @@ use crate::error::LockError;
 use crate::time::Moment;
 
 /// How often a locker looks for old records, at most. Records stay for no less.
-const EVERY: Duration = Duration::from_hours(1);
+const EVERY: Duration = Duration::from_secs(3600);
 /// Most records of one step, and how many steps follow each other without a pause.
 const BATCH: usize = 1_000;
 const IN_A_ROW: usize = 100;

@@ -84,7 +84,8 @@ fn durations_out_of_bounds_are_refused() {
     async fn go(expires: Duration, wait: i64) -> Result<(), LockError> {
         Ok(())
     }
-    for (expires, wait) in [(Duration::ZERO, 0), (Duration::from_hours(25), 0), (Duration::from_secs(1), -1)]
+    for (expires, wait) in
+        [(Duration::ZERO, 0), (Duration::from_secs(25 * 3600), 0), (Duration::from_secs(1), -1)]
     {
         assert!(
             matches!(run(go(expires, wait)), Err(LockError::InvalidOptions { .. })),
@@ -127,8 +128,8 @@ fn a_window_has_one_call() {
     assert_eq!(run(yearly(1)).unwrap(), Some(1));
     assert_eq!(run(yearly(1)).unwrap(), None);
     assert_eq!(run(yearly(2)).unwrap(), Some(2));
-    run(given(Duration::from_hours(24 * 366))).unwrap();
-    assert!(run(given(Duration::from_hours(24 * 366))).unwrap_err().is_busy());
+    run(given(Duration::from_secs(24 * 366 * 3600))).unwrap();
+    assert!(run(given(Duration::from_secs(24 * 366 * 3600))).unwrap_err().is_busy());
     assert!(matches!(run(given(Duration::ZERO)), Err(LockError::InvalidOptions { .. })));
 }
 

@@ -58,7 +58,7 @@ async fn dine<S: Store + Clone>(store: S, meals: u64) {
         })
         .collect();
     for philosopher in philosophers {
-        timeout(Duration::from_mins(2), philosopher).await.expect("no task waits for ever").unwrap();
+        timeout(Duration::from_secs(2 * 60), philosopher).await.expect("no task waits for ever").unwrap();
     }
     assert_eq!(table.meals.load(Ordering::SeqCst), KEYS.len() * usize::try_from(meals).unwrap());
 }
@@ -125,7 +125,7 @@ fn sit_down(sets: &[Guest], one_by_one: bool) {
             })
             .collect();
         for task in tasks {
-            timeout(Duration::from_mins(5), task).await.expect("no task waits for ever").unwrap();
+            timeout(Duration::from_secs(5 * 60), task).await.expect("no task waits for ever").unwrap();
         }
         for key in KEYS {
             lockers[0].lock(key).run(async |_| ()).await.expect("no key is left held");

@@ -12,8 +12,8 @@ use crate::diag::Errors;
 use crate::value::{self, Amount};
 
 const SHORTEST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_hours(24);
-const LONGEST_WINDOW: Duration = Duration::from_hours(366 * 24);
+const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const LONGEST_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Setting> {
     let mut settings = Vec::new();

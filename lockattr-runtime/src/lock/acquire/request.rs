@@ -20,10 +20,10 @@ const MOST_KEYS: usize = 64;
 /// A record has the label, and each request that takes a key sends it. The key itself may be much longer.
 const LONGEST_LABEL: usize = 255;
 const SHORTEST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_hours(24);
+const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// Shortest window of `once_per`: some stores count in milliseconds.
 const SHORTEST_WINDOW: Duration = Duration::from_millis(1);
-const LONGEST_WINDOW: Duration = Duration::from_hours(366 * 24);
+const LONGEST_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// A checked request.
 pub(crate) struct Request<'a> {
@@ -71,7 +71,7 @@ impl<'a> Request<'a> {
         check_window(locker, &first, options, names.len())?;
         // Not every store takes all control characters, and whoever reads the record would obey them.
         let mut label = options.label.as_deref().unwrap_or(first.template()).replace(char::is_control, " ");
-        label.truncate(label.floor_char_boundary(LONGEST_LABEL));
+        label.truncate(key::truncate(&label, LONGEST_LABEL).len());
         let keys = names.iter().map(|name| locker.store_key(name.key())).collect();
         let host = &locker.shared.host;
         Ok(Self {

@@ -64,7 +64,7 @@ impl LockBuilder {
     ///
     /// let locker = Locker::new(MemoryStore::new());
     /// let invoice = locker.lock("invoice:7").options(patient.clone()).acquire().await?;
-    /// let report = locker.lock("report").options(patient).max_hold(Duration::from_mins(5)).acquire().await?;
+    /// let report = locker.lock("report").options(patient).max_hold(Duration::from_secs(5 * 60)).acquire().await?;
     /// # assert!(invoice.remaining() < Duration::from_secs(11) && report.is_held());
     /// # Ok(()) }
     /// ```
@@ -142,7 +142,7 @@ impl LockBuilder {
     /// # use lockattr::{Locker, LockError, store::MemoryStore};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
     /// let locker = Locker::new(MemoryStore::new());
-    /// let yearly = || locker.lock("billing").once_per(Duration::from_hours(366 * 24)).try_acquire();
+    /// let yearly = || locker.lock("billing").once_per(Duration::from_secs(366 * 24 * 3600)).try_acquire();
     /// assert!(yearly().await?.is_some());
     /// assert!(yearly().await?.is_none());
     /// # Ok(()) }
@@ -168,8 +168,8 @@ impl LockBuilder {
     /// # let locker = Locker::new(MemoryStore::new());
     /// let midnight_job = locker
     ///     .lock("billing")
-    ///     .once_per(Duration::from_hours(24))
-    ///     .window_offset(Duration::from_hours(12));
+    ///     .once_per(Duration::from_secs(24 * 3600))
+    ///     .window_offset(Duration::from_secs(12 * 3600));
     /// assert!(midnight_job.try_acquire().await?.is_some());
     /// # Ok(()) }
     /// ```

@@ -17,7 +17,7 @@ async fn a_locker_collects_at_most_once_an_hour() {
 
 #[tokio::test(start_paused = true)]
 async fn records_stay_for_as_long_as_the_locker_says() {
-    const HOUR: Duration = Duration::from_hours(1);
+    const HOUR: Duration = Duration::from_secs(3600);
     let new = || Locker::simulated(store(), &SimMachine::new(1));
     for (locker, hours) in [
         (new().retention(2 * HOUR), 2),

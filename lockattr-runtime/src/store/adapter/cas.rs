@@ -200,7 +200,10 @@ pub(crate) async fn acquire<S: Records>(records: &S, lease: &Lease) -> Result<Ac
 /// `lease`, with its window truncated to the store's resolution.
 fn in_whole_units<S: Records>(lease: &Lease) -> Lease {
     let unit = S::WINDOW.as_nanos();
-    let once_per = lease.once_per.map(|window| Duration::from_nanos_u128(window.as_nanos() / unit * unit));
+    let once_per = lease.once_per.map(|window| {
+        let excess = u64::try_from(window.as_nanos() % unit).unwrap_or_default();
+        window.saturating_sub(Duration::from_nanos(excess))
+    });
     Lease { once_per, ..lease.clone() }
 }
 

@@ -153,7 +153,7 @@ impl Store for MemoryStore {
 
     /// No request comes later than this within a process, and its memory is to follow the keys in use.
     fn retention(&self) -> Duration {
-        Duration::from_hours(1)
+        Duration::from_secs(3600)
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

@@ -67,7 +67,7 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the default for [`Locker::retention`](crate::Locker::retention), which is seven days unless
     /// overridden.
     fn retention(&self) -> Duration {
-        Duration::from_hours(7 * 24)
+        Duration::from_secs(7 * 24 * 3600)
     }
 
     /// Acquires the key if it is free.

@@ -109,7 +109,7 @@ async fn the_log_says_that_the_store_works_again_when_it_grants_again() {
 #[tokio::test]
 async fn an_unconfirmed_grant_leaves_its_window_open() {
     let (_primary, replica, store) = servers().await;
-    let yearly = |locker: &Locker| locker.lock("job").once_per(Duration::from_hours(366 * 24));
+    let yearly = |locker: &Locker| locker.lock("job").once_per(Duration::from_secs(366 * 24 * 3600));
     replica.pause().unwrap();
     let first = Locker::new(store.clone());
     let error = yearly(&first).try_acquire().await.unwrap_err();

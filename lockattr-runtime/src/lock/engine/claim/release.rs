@@ -20,7 +20,7 @@ use crate::store::contract::Feature;
 /// So many loops at a time may ask the store as often as they like.
 const MANY: usize = 100;
 /// How long to keep trying to reopen a window, which stays used after its lease has expired.
-const REOPEN_FOR: Duration = Duration::from_hours(1);
+const REOPEN_FOR: Duration = Duration::from_secs(3600);
 
 impl Claim {
     /// Sends one release. If that fails, or an earlier request may still arrive, dropping the lease sends more.

@@ -26,7 +26,7 @@ const TOLD: Duration = Duration::from_secs(1);
 /// How long the store keeps a place in its queue for a waiter that does not ask again.
 const STAYS: Duration = Duration::from_secs(3);
 /// A waiter for the next window asks this often whether the current one has been reopened.
-const REOPENED: Duration = Duration::from_mins(1);
+const REOPENED: Duration = Duration::from_secs(60);
 /// A longer wait is logged, and sends at most two requests a second. What a crash left behind has usually expired by then.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(60);
 /// From this attempt on, the pauses do not grow any more.

@@ -20,6 +20,7 @@ use super::format::{self, Written};
 use super::records::{Shared, Version};
 use super::{Cell, Cells, Change};
 use crate::error::StoreError;
+use crate::key::truncate;
 use crate::lease::Holder;
 use crate::store::adapter::cas::{Records as _, Replaced, Seen};
 use crate::store::rules::clock::Reading;
@@ -58,7 +59,7 @@ pub(super) fn stamp<V>(seen: &Seen<Version<V>>, after: &Entry) -> (Uuid, Moment)
 }
 
 fn timer_key(key: &str) -> String {
-    let prefix = &key[..key.floor_char_boundary(PREFIX_BYTES)];
+    let prefix = truncate(key, PREFIX_BYTES);
     format!("{prefix}:timer:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 

@@ -57,7 +57,7 @@ async fn a_majority_that_refuses_for_good_ends_the_wait() {
                 nodes.store(MemoryStore::new())
             }
         });
-        let locker = Locker::new(nodes.open().unwrap()).lock_delay(Duration::from_hours(30 * 24));
+        let locker = Locker::new(nodes.open().unwrap()).lock_delay(Duration::from_secs(30 * 24 * 3600));
         let waiting = locker.lock("k").wait(crate::Wait::Forever).acquire();
         let answer = tokio::time::timeout(Duration::from_secs(10), waiting).await.expect("it waits for ever");
         assert!(matches!(answer, Err(LockError::Store { .. })), "{answer:?}");

@@ -194,7 +194,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("lockattr-{}.db", Owner::random().as_uuid()));
         let store = SqliteStore::open(&path).await.expect("the directory may be written");
         let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
-        let yearly = Lease { once_per: Some(Duration::from_hours(366 * 24)), ..lease.clone() };
+        let yearly = Lease { once_per: Some(Duration::from_secs(366 * 24 * 3600)), ..lease.clone() };
         for (lease, keep, expected) in [(&lease, None, 1), (&yearly, None, 2), (&lease, Some(lease.ttl), 2)] {
             store.acquire(lease).await.expect("it answers");
             if keep.is_some() {

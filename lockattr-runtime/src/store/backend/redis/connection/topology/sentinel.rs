@@ -84,7 +84,7 @@ impl Sentinels {
         }
         let (mut answers, mut failure) = (Vec::<(T, usize)>::new(), None);
         while let Some(answer) = asked.join_next().await {
-            match answer.map_err(|error| error.to_string()).flatten() {
+            match answer.unwrap_or_else(|error| Err(error.to_string())) {
                 Ok(answer) => {
                     let known = answers.iter().position(|(known, _)| *known == answer);
                     let at = known.unwrap_or(answers.len());

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::store::support::credentials::Giver;
 
-pub(crate) const HOUR: Duration = Duration::from_hours(1);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 /// The longest and the usual time that records stay. Lockers ask for older ones by default, and get none removed: the server
 /// does that, except where it evicts.
-pub(crate) const RETENTION: Duration = Duration::from_hours(7 * 24);
+pub(crate) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Clone)]
 pub(crate) struct Config {
