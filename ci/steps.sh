@@ -176,8 +176,12 @@ nextest() {
         "${detached[@]}" cargo nextest run --locked --workspace --all-features --no-tests=fail "$@"
 }
 
-# The features that the code asks for. `tests/it/features.rs` looks at all.
-features() { grep -rhoE 'feature = "[a-z0-9-]+"' src lockattr-runtime/src | cut -d '"' -f 2 | sort -u; }
+# The features that the code asks for. `tests/it/features.rs` looks at all. Those that leave a choice to the
+# application count as their usual variant here, and `ci/consumers.sh` builds them.
+features() {
+    grep -rhoE 'feature = "[a-z0-9-]+"' src lockattr-runtime/src | cut -d '"' -f 2 |
+        sed -E 's/-(core|no-provider|system)$//' | sort -u
+}
 
 nothing_runs_on() {
     local still

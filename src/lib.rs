@@ -18,7 +18,7 @@ pub use lockattr_runtime::{
 #[doc(alias = "mutex", alias = "rwlock", alias = "semaphore", alias = "synchronized")]
 pub use lockattr_macros::distributed_lock;
 pub use lockattr_runtime::Moment;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", feature = "sqlite-system"))]
 pub use lockattr_runtime::PinTransaction;
 #[cfg(feature = "testing")]
 pub use lockattr_runtime::{SimMachine, conformance, testing};
@@ -26,11 +26,11 @@ pub use lockattr_runtime::{SimMachine, conformance, testing};
 // Drivers whose types appear in the public API.
 #[cfg(feature = "etcd")]
 pub use lockattr_runtime::etcd_client;
-#[cfg(feature = "mongodb")]
+#[cfg(any(feature = "mongodb", feature = "mongodb-core"))]
 pub use lockattr_runtime::mongodb;
 #[cfg(feature = "redis")]
 pub use lockattr_runtime::redis;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", feature = "sqlite-system"))]
 pub use lockattr_runtime::sqlx;
 pub use lockattr_runtime::uuid;
 #[cfg(feature = "zookeeper")]

@@ -5,7 +5,13 @@
 
 // Each is named here, because the documentation shows which feature an item needs where this crate says it.
 
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(
+    feature = "mongodb",
+    feature = "mongodb-core",
+    feature = "mysql",
+    feature = "postgres",
+    feature = "redis"
+))]
 pub use lockattr_runtime::store::Credentials;
 pub use lockattr_runtime::store::{
     Audit, Cell, CellStore, Cells, Change, Feature, Finding, Level, MemoryStore, Quorum, QuorumOptions,
@@ -15,7 +21,7 @@ pub use lockattr_runtime::store::{
 pub use lockattr_runtime::store::{Etcd, EtcdOptions, EtcdStore};
 #[cfg(feature = "testing")]
 pub use lockattr_runtime::store::{Fault, FaultStore, Faults, Verb};
-#[cfg(feature = "mongodb")]
+#[cfg(any(feature = "mongodb", feature = "mongodb-core"))]
 pub use lockattr_runtime::store::{MongoDbOptions, MongoDbStore};
 #[cfg(feature = "mysql")]
 pub use lockattr_runtime::store::{MySqlOptions, MySqlStore};
@@ -23,7 +29,7 @@ pub use lockattr_runtime::store::{MySqlOptions, MySqlStore};
 pub use lockattr_runtime::store::{PostgresOptions, PostgresStore};
 #[cfg(feature = "redis")]
 pub use lockattr_runtime::store::{RedisOptions, RedisStore};
-#[cfg(feature = "sqlite")]
+#[cfg(any(feature = "sqlite", feature = "sqlite-system"))]
 pub use lockattr_runtime::store::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]
 pub use lockattr_runtime::store::{ZooKeeper, ZooKeeperOptions, ZooKeeperStore};

@@ -13,7 +13,7 @@ mod lock;
 mod macro_support;
 mod observe;
 mod options;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 mod pin;
 mod registry;
 mod rt;
@@ -32,7 +32,7 @@ pub use lock::{
 #[doc(hidden)]
 pub use macro_support::private as __private;
 pub use options::{LockOptions, OnLost, Wait};
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub use pin::PinTransaction;
 pub use registry::{install, installed};
 #[cfg(feature = "testing")]
@@ -42,11 +42,11 @@ pub use time::Moment;
 // The drivers whose types stand in the API, in the version that fits.
 #[cfg(feature = "etcd")]
 pub use etcd_client;
-#[cfg(feature = "mongodb")]
+#[cfg(feature = "mongodb-core")]
 pub use mongodb;
 #[cfg(feature = "redis")]
 pub use redis;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub use sqlx;
 pub use uuid;
 #[cfg(feature = "zookeeper")]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) use self::state::IsKept;
 pub(crate) use self::state::{Grant, HandoffBudget, HeldState, Origin};
 use self::validity::Standing;

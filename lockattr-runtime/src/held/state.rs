@@ -231,7 +231,7 @@ impl HeldState {
 
     /// A transaction of the application keeps the lease from everybody else, or may do so at any time if that is not
     /// certain. `is_kept` asks the store.
-    #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub(crate) fn pin(&self, is_kept: IsKept, is_certain: bool) {
         *self.is_kept.lock() = Some(is_kept);
         let now = self.env.now();

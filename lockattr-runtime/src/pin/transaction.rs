@@ -62,7 +62,7 @@ impl Held {
     /// This method is not cancel safe. If the future is dropped, the lock may or may not be pinned, so roll
     /// back.
     // The documentation of `lockattr` sees the condition of an item, and not that of its module.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub async fn pin(&self, transaction: &mut impl PinTransaction) -> Result<(), LockError> {
         transaction.keep(self).await
     }

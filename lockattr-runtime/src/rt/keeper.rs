@@ -55,7 +55,7 @@ impl Keeper {
     }
 
     /// A keeper on the test's own runtime, whose time can be paused.
-    #[cfg(all(test, any(feature = "mongodb", feature = "mysql", feature = "postgres")))]
+    #[cfg(all(test, any(feature = "mongodb-core", feature = "mysql", feature = "postgres")))]
     pub(crate) fn on_current_runtime() -> Self {
         Self { handle: Handle::current(), resumed: Arc::default() }
     }

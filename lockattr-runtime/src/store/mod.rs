@@ -22,7 +22,7 @@ pub use adapter::cells::{Cell, CellStore, Cells, Change};
 #[cfg(feature = "etcd")]
 pub use backend::etcd::{Etcd, EtcdOptions, EtcdStore};
 pub use backend::memory::MemoryStore;
-#[cfg(feature = "mongodb")]
+#[cfg(feature = "mongodb-core")]
 pub use backend::mongodb::{MongoDbOptions, MongoDbStore};
 #[cfg(feature = "mysql")]
 pub use backend::mysql::{MySqlOptions, MySqlStore};
@@ -31,7 +31,7 @@ pub use backend::postgres::{PostgresOptions, PostgresStore};
 pub use backend::quorum::{Quorum, QuorumOptions};
 #[cfg(feature = "redis")]
 pub use backend::redis::{RedisOptions, RedisStore};
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-system")]
 pub use backend::sqlite::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]
 pub use backend::zookeeper::{ZooKeeper, ZooKeeperOptions, ZooKeeperStore};
@@ -40,5 +40,5 @@ pub use contract::{
 };
 #[cfg(feature = "testing")]
 pub use fault::{Fault, FaultStore, Faults, Verb};
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub use support::credentials::Credentials;

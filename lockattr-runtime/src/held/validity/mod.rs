@@ -174,7 +174,7 @@ impl Validity {
     }
 
     /// The application has a statement that may pin the lease at any time.
-    #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub(crate) fn may_be_pinned(&mut self) {
         self.pin.perhaps();
     }

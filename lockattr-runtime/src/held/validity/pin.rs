@@ -27,7 +27,7 @@ pub(super) struct Pin {
 }
 
 impl Pin {
-    #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub(super) fn perhaps(&mut self) {
         self.by_statement = true;
     }

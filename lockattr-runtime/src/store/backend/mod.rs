@@ -3,7 +3,7 @@
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
 pub(crate) mod memory;
-#[cfg(feature = "mongodb")]
+#[cfg(feature = "mongodb-core")]
 pub(crate) mod mongodb;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
@@ -12,7 +12,7 @@ pub(crate) mod postgres;
 pub(crate) mod quorum;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-system")]
 pub(crate) mod sqlite;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;

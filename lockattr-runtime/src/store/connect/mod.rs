@@ -61,12 +61,12 @@ fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
             "memory" if matches!(rest, "" | "//") => erase(MemoryStore::new()),
             "quorum" => return Err(setup("a quorum is made of stores, and a quorum cannot be one of them")),
             "memory" => return Err(setup("the URL of the memory store is `memory:` and nothing more")),
-            #[cfg(feature = "etcd-tls")]
+            #[cfg(feature = "etcd-tls-no-provider")]
             "etcds" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
             #[cfg(feature = "etcd")]
             "etcd" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
             // Where a build lacks `mongodb+srv:`, the store itself says so.
-            #[cfg(feature = "mongodb")]
+            #[cfg(feature = "mongodb-core")]
             "mongodb" | "mongodb+srv" => erase(super::backend::mongodb::MongoDbStore::connect(url).await?),
             #[cfg(feature = "mysql")]
             "mysql" | "mariadb" => erase(super::backend::mysql::MySqlStore::connect(url).await?),
@@ -77,7 +77,7 @@ fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
             scheme if super::backend::redis::is_ours(scheme) => {
                 erase(super::backend::redis::RedisStore::connect(url).await?)
             }
-            #[cfg(feature = "sqlite")]
+            #[cfg(feature = "sqlite-system")]
             "sqlite" => {
                 let (options, path) = super::backend::sqlite::read_url(rest).map_err(setup)?;
                 erase(options.open(path).await?)
@@ -141,8 +141,8 @@ mod tests {
         feature = "mongodb-srv",
         feature = "mysql",
         feature = "postgres",
-        feature = "redis-tls",
-        feature = "sqlite",
+        feature = "redis-tls-no-provider",
+        feature = "sqlite-system",
         feature = "zookeeper"
     ))]
     fn read(url: &str) -> Result<(), LockError> {
@@ -162,8 +162,8 @@ mod tests {
         feature = "mongodb-srv",
         feature = "mysql",
         feature = "postgres",
-        feature = "redis-tls",
-        feature = "sqlite",
+        feature = "redis-tls-no-provider",
+        feature = "sqlite-system",
         feature = "zookeeper"
     ))]
     #[test]
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "sqlite")]
+    #[cfg(feature = "sqlite-system")]
     #[tokio::test]
     async fn wrong_sqlite_urls_are_explained() {
         for (url, word) in [
@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "sqlite")]
+    #[cfg(feature = "sqlite-system")]
     #[tokio::test]
     async fn a_password_in_a_sqlite_url_is_not_shown() {
         for url in [

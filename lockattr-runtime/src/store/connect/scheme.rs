@@ -6,14 +6,14 @@ use crate::error::LockError;
 pub(super) const SCHEMES: [(Option<&str>, bool, &[&str]); 11] = [
     (None, true, &["memory", "quorum"]),
     (Some("etcd"), cfg!(feature = "etcd"), &["etcd"]),
-    (Some("etcd-tls"), cfg!(feature = "etcd-tls"), &["etcds"]),
-    (Some("mongodb"), cfg!(feature = "mongodb"), &["mongodb"]),
+    (Some("etcd-tls"), cfg!(feature = "etcd-tls-no-provider"), &["etcds"]),
+    (Some("mongodb"), cfg!(feature = "mongodb-core"), &["mongodb"]),
     (Some("mongodb-srv"), cfg!(feature = "mongodb-srv"), &["mongodb+srv"]),
     (Some("mysql"), cfg!(feature = "mysql"), &["mysql", "mariadb"]),
     (Some("postgres"), cfg!(feature = "postgres"), &["postgres", "postgresql"]),
     (Some("redis"), cfg!(feature = "redis"), &REDIS),
-    (Some("redis-tls"), cfg!(feature = "redis-tls"), &REDISS),
-    (Some("sqlite"), cfg!(feature = "sqlite"), &["sqlite"]),
+    (Some("redis-tls"), cfg!(feature = "redis-tls-no-provider"), &REDISS),
+    (Some("sqlite"), cfg!(feature = "sqlite-system"), &["sqlite"]),
     (Some("zookeeper"), cfg!(feature = "zookeeper"), &["zookeeper", "zookeepers"]),
 ];
 

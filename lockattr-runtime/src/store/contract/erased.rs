@@ -1,6 +1,6 @@
 //! The store contract behind `dyn`, so that a locker has one type for every store, and knows whether it answers.
 
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 use std::any::Any;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::rt::future::Boxed;
 
 pub(crate) trait ErasedStore: Send + Sync {
     /// The store itself, for those who know its type.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any;
     /// Whether it answers.
     fn reach(&self) -> &Health;
@@ -76,7 +76,7 @@ struct Erased<S> {
 }
 
 impl<S: Store> ErasedStore for Erased<S> {
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {
         &self.store
     }

@@ -3,7 +3,7 @@
 mod audit;
 pub(crate) mod erased;
 pub(crate) mod health;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) mod pin;
 pub(crate) mod store;
 pub(crate) mod waitlist;

@@ -23,7 +23,7 @@ pub(crate) enum Clock {
     #[default]
     Machine,
     /// The wall clock for both, where processes share no better clock.
-    #[cfg(feature = "sqlite")]
+    #[cfg(feature = "sqlite-system")]
     Wall,
     #[cfg(feature = "testing")]
     Given(Read),
@@ -34,7 +34,7 @@ impl Clock {
         let wall = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         match self {
             Self::Machine => Reading { now: Moment::now(), wall: wall() },
-            #[cfg(feature = "sqlite")]
+            #[cfg(feature = "sqlite-system")]
             Self::Wall => {
                 let wall = wall();
                 Reading { now: Moment::default() + wall, wall }

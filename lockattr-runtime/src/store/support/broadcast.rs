@@ -148,10 +148,10 @@ impl Broadcast {
     /// Tells every watcher that some hints were missed.
     #[cfg(any(
         feature = "etcd",
-        feature = "mongodb",
+        feature = "mongodb-core",
         feature = "postgres",
         feature = "redis",
-        feature = "sqlite",
+        feature = "sqlite-system",
         feature = "zookeeper"
     ))]
     pub(crate) fn miss(&self) {
@@ -169,9 +169,9 @@ impl Broadcast {
     /// A stream of hints for a store that has no queue.
     #[cfg(any(
         feature = "etcd",
-        feature = "mongodb",
+        feature = "mongodb-core",
         feature = "postgres",
-        feature = "sqlite",
+        feature = "sqlite-system",
         feature = "zookeeper",
         test
     ))]

@@ -109,7 +109,7 @@ impl fmt::Debug for Giver {
     }
 }
 
-#[cfg(all(test, feature = "mongodb"))]
+#[cfg(all(test, feature = "mongodb-core"))]
 mod tests {
     use std::future::Ready;
 

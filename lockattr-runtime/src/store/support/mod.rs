@@ -2,20 +2,20 @@
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod audit;
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres"))]
 pub(crate) mod batch;
 pub(crate) mod broadcast;
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) mod credentials;
 #[cfg(any(
     feature = "etcd",
-    feature = "mongodb",
+    feature = "mongodb-core",
     feature = "postgres",
-    feature = "sqlite",
+    feature = "sqlite-system",
     feature = "zookeeper"
 ))]
 pub(crate) mod listener;
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres"))]
 pub(crate) mod priority;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod sql;
@@ -26,11 +26,11 @@ pub(crate) mod sql;
 pub(crate) mod task;
 #[cfg(any(
     feature = "etcd",
-    feature = "mongodb",
+    feature = "mongodb-core",
     feature = "mysql",
     feature = "postgres",
     feature = "redis",
-    feature = "sqlite",
+    feature = "sqlite-system",
     feature = "zookeeper"
 ))]
 pub(crate) mod url;

@@ -56,7 +56,7 @@ pub(super) fn settings(address: &Address, is_secure: bool) -> Result<ConnectOpti
     if is_secure { secured(settings, &address.parameters) } else { Ok(settings) }
 }
 
-#[cfg(feature = "etcd-tls")]
+#[cfg(feature = "etcd-tls-no-provider")]
 fn secured(settings: ConnectOptions, files: &[(String, String)]) -> Result<ConnectOptions, String> {
     use etcd_client::{Certificate, Identity, TlsOptions};
 
@@ -82,7 +82,7 @@ fn secured(settings: ConnectOptions, files: &[(String, String)]) -> Result<Conne
     Ok(settings.with_tls(tls))
 }
 
-#[cfg(not(feature = "etcd-tls"))]
+#[cfg(not(feature = "etcd-tls-no-provider"))]
 fn secured(_: ConnectOptions, _: &[(String, String)]) -> Result<ConnectOptions, String> {
     Err("`etcds:` needs the Cargo feature `etcd-tls` of lockattr, which this build does not have; add it to the \
          dependency's `features`"

@@ -25,8 +25,10 @@ impl MongoDbOptions {
                 }
             }
         }
-        if cfg!(not(feature = "mongodb-srv")) && url.starts_with("mongodb+srv:") {
-            return Err("`mongodb+srv:` needs the Cargo feature `mongodb-srv` of lockattr, which this build does not have; \
+        // The application may have enabled the driver's `dns-resolver` itself. Parsing does not query DNS.
+        if url.starts_with("mongodb+srv:") && ConnectionString::parse("mongodb+srv://db.example.net").is_err()
+        {
+            return Err("`mongodb+srv:` needs the Cargo feature `mongodb-srv` of lockattr, or `dns-resolver` of mongodb; \
                         the long form, `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`, names the \
                         same servers without it"
                 .to_owned());

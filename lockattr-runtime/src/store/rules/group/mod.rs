@@ -250,7 +250,7 @@ fn left(before: &Holder, after: &Holder) -> Option<Group> {
 }
 
 /// Whether a caller that waits for a permit may have one now.
-#[cfg(any(test, feature = "sqlite"))]
+#[cfg(any(test, feature = "sqlite-system"))]
 pub(crate) fn has_place(entry: &Entry, now: Moment) -> bool {
     Group::of(entry, now).is_some_and(|group| {
         let taken = group.members.iter().filter(|member| member.expires > now).count();

@@ -6,7 +6,7 @@
 //! Invariant: no URL names a server, a database, a table or a protection that is not used. Errors and the log show names
 //! of parameters, and no values.
 
-#[cfg(any(feature = "mongodb", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "redis"))]
 mod clients;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod driver;
@@ -14,7 +14,7 @@ mod driver;
 mod hosts;
 pub(crate) mod split;
 
-#[cfg(any(feature = "mongodb", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "redis"))]
 pub(crate) use self::clients::leave_out;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) use self::driver::{Driver, Other, host_is_missing, read_by};
@@ -25,7 +25,7 @@ pub(crate) use self::hosts::Address;
 ///
 /// The driver ignores a parameter that it does not know. A misspelt parameter of ours must not be ignored like
 /// that.
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres"))]
 pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
     check_user(url)?;
     let (place, query) = split::at_query(url);
@@ -44,7 +44,7 @@ pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), S
 
 /// Refuses a URL whose password has a `/` or a `#` that is not encoded. The user would be taken for the host, and the digits
 /// at the password's beginning for the port, which errors show. A database's name may have an `@`, but no `/` or `:` after it.
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn check_user(url: &str) -> Result<(), String> {
     let (_, place) = url.split_once("://").unwrap_or_default();
     let (place, _) = split::at_query(place);
@@ -106,13 +106,13 @@ pub(crate) fn unknown(takes: &str) -> String {
 
 /// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`
 /// that is not encoded.
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 fn may_be_password(rest: &str) -> bool {
     rest.contains('@') || rest.to_ascii_lowercase().contains("pass")
 }
 
 /// Logs the names of parameters that are not used, if all of `rest` are parameters.
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
     let parameters = names.collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() && !may_be_password(rest) {
@@ -121,13 +121,13 @@ fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
 }
 
 /// A parameter's name as the drivers read it.
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 fn name_of(name: &str) -> String {
     decoded(name).unwrap_or_else(|| name.to_owned())
 }
 
 /// A parameter's name in lower case and without `-` and `_`: programs differ in how they write it.
-#[cfg(any(feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 fn plain(name: &str) -> String {
     name_of(name).to_ascii_lowercase().replace(['-', '_'], "")
 }

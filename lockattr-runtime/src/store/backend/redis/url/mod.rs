@@ -58,7 +58,7 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
-    if matches!(server, "rediss" | "valkeys") && !cfg!(feature = "redis-tls") {
+    if matches!(server, "rediss" | "valkeys") && !cfg!(feature = "redis-tls-no-provider") {
         return Err(format!(
             "`{scheme}:` needs the Cargo feature `redis-tls` of lockattr, which this build does not have; add it to \
              the dependency's `features`"
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn no_url_names_a_database_that_is_not_used() {
         let schemes: &[&str] =
-            if cfg!(feature = "redis-tls") { &["redis", "rediss"] } else { &["redis", "valkey"] };
+            if cfg!(feature = "redis-tls-no-provider") { &["redis", "rediss"] } else { &["redis", "valkey"] };
         for scheme in schemes {
             let read = |rest: &str| {
                 let place = named(&format!("{scheme}://:hunter2@host:6379{rest}"))?;
@@ -226,7 +226,7 @@ mod tests {
             assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")), "{url}");
             assert_eq!(place.to_string(), "a:7000 and b:6379", "{url}");
         }
-        #[cfg(feature = "redis-tls")]
+        #[cfg(feature = "redis-tls-no-provider")]
         for (url, is_checked) in [("rediss+cluster://a,b", true), ("valkeys+cluster://a,b#insecure", false)] {
             let place = named(url).unwrap();
             let redis::ConnectionAddr::TcpTls { insecure, .. } = place.settings().addr() else {
@@ -274,7 +274,7 @@ mod tests {
                 "{why}"
             );
         }
-        assert_eq!(named("rediss://host").is_ok(), cfg!(feature = "redis-tls"));
-        assert_eq!(named("rediss+sentinel://host/mymaster").is_ok(), cfg!(feature = "redis-tls"));
+        assert_eq!(named("rediss://host").is_ok(), cfg!(feature = "redis-tls-no-provider"));
+        assert_eq!(named("rediss+sentinel://host/mymaster").is_ok(), cfg!(feature = "redis-tls-no-provider"));
     }
 }
