@@ -96,6 +96,35 @@ fn a_blocked_runtime_holds_up_no_release_of_its_main_task() {
     assert!(started.elapsed() < Duration::from_secs(2));
 }
 
+#[test]
+fn tasks_outside_the_workers_do_not_wait_for_a_blocked_worker() {
+    let server = Server::start(&[]);
+    let runtime = runtime(1);
+    let locker = Locker::new(runtime.block_on(server.store()));
+    let cycle = || {
+        let request = locker.lock("job");
+        async move { request.acquire().await?.release().await }
+    };
+    let started = Instant::now();
+    while connection_in_use(&server).is_none() {
+        on(&runtime, cycle()).unwrap();
+        assert!(started.elapsed() < TTL, "the runtime has no connection of its own");
+    }
+    let ((blocks, is_blocked), (unblock, unblocked)) = (channel(), channel());
+    let worker = runtime.spawn(async move {
+        blocks.send(()).unwrap();
+        unblocked.recv_timeout(TTL)
+    });
+    is_blocked.recv().unwrap();
+
+    let (handle, work) = (runtime.handle().clone(), cycle());
+    runtime.block_on(runtime.spawn_blocking(move || handle.block_on(work))).unwrap().unwrap();
+    let local = tokio::task::LocalSet::new();
+    local.block_on(&runtime, local.spawn_local(cycle())).unwrap().unwrap();
+    unblock.send(()).expect("the worker is still blocked");
+    runtime.block_on(worker).unwrap().unwrap();
+}
+
 /// The waiter's turn comes while nothing on its runtime can hear of it.
 #[test]
 fn a_blocked_runtime_keeps_no_key_from_others() {

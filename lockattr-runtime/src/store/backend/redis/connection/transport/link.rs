@@ -176,7 +176,10 @@ impl Link {
     }
 
     pub(super) async fn subscribe(&self, channels: &[&str]) -> Result<(), RedisError> {
-        self.connection.clone().subscribe(channels).await?;
+        // One command per channel: before 1.8, the driver takes a second confirmation for the next request's response.
+        for channel in channels {
+            self.connection.clone().subscribe(channel).await?;
+        }
         self.listening.store(true, Ordering::Release);
         Ok(())
     }

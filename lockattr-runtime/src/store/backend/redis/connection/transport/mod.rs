@@ -17,3 +17,4 @@ mod replicas;
 pub(crate) mod request;
 pub(crate) mod waiters;
 mod watchdog;
+mod worker;

@@ -7,13 +7,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
-use tokio::runtime::{Handle, RuntimeFlavor, RuntimeMetrics, worker_index};
+use tokio::runtime::{Handle, RuntimeFlavor, RuntimeMetrics};
 use tokio::time::{sleep, timeout};
 
 use super::link::{Link, Place};
 use super::node::Node;
 use super::waiters::{LOOK, Waiters};
 use super::watchdog::watch_over;
+use super::worker;
 use crate::store::backend::redis::codec;
 use crate::store::contract::Wake;
 use crate::time::Moment;
@@ -84,7 +85,7 @@ pub(crate) fn nearest(node: &Arc<Node>, keepers: Arc<Link>) -> Arc<Link> {
         cfg!(panic = "unwind")
             && runtime.runtime_flavor() == RuntimeFlavor::MultiThread
             // Other threads, such as that of `main`, would wait until a worker is free.
-            && worker_index().is_some()
+            && worker::is_current()
     });
     // A server without a name could not be told from another one.
     let Some(handle) = runtime.filter(|_| !keepers.run.is_empty()) else { return keepers };
