@@ -103,8 +103,8 @@ impl RedisStore {
     ///
     /// * `redis://user:password@host:6379/0`: only the host is required; the number is the database.
     /// * `rediss://…`: the same over TLS, with the feature `redis-tls`. The system's certificates decide which
-    ///   servers are trusted. The first connection sets the process's default `CryptoProvider` of rustls to `ring`,
-    ///   unless the application has set one: an application that wants another sets it before.
+    ///   servers are trusted. The first TLS connection installs ring as rustls's default `CryptoProvider` if there is
+    ///   none. Use the feature `redis-tls-no-provider` to avoid that.
     /// * `redis+unix:///run/redis.sock?db=0&user=name&pass=password`: a socket on this machine.
     /// * `redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`: the primary that these Sentinels watch by the
     ///   name `mymaster`. `sentinel_username=` and `sentinel_password=` after a `?` are for the Sentinels, the others for the

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::address::{listed, moved};
 use crate::rt::future::Boxed;
+use crate::store::backend::redis::connection::transport::dial;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
 use crate::store::backend::redis::error;
 
@@ -136,7 +137,7 @@ impl Discovery for Sentinels {
 
 async fn ask(client: &Client, question: &str, name: &str) -> Result<Value, RedisError> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+    let mut connection = dial::connect(client, &config).await?;
     connection.send_packed_command(redis::cmd("SENTINEL").arg(question).arg(name)).await?.extract_error()
 }
 

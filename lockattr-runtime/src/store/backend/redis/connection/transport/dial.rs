@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, PushInfo, RedisError};
 use tokio::time::timeout;
 
@@ -81,7 +82,7 @@ impl Dialer {
     async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, number: u64) -> Opened {
         let address = client.get_connection_info().addr();
         let opened = async {
-            let connection = client.get_multiplexed_async_connection_with_config(config).await?;
+            let connection = connect(client, config).await?;
             let mut link = Link::new(connection, number);
             let server = ServerInfo::of(&link).await?;
             server.run().clone_into(&mut link.run);
@@ -108,13 +109,20 @@ impl Dialer {
     }
 }
 
-/// rustls panics if more than one provider is built in and the process has chosen none. The application's own
-/// choice stays.
-#[cfg(feature = "redis-tls")]
-#[allow(deprecated, reason = "newer versions of rustls prefer a provider that needs more tools to build")]
-pub(super) fn provide_cryptography() {
-    if rustls::crypto::CryptoProvider::get_default().is_none() {
-        // This fails if another thread was faster, which is fine.
+/// Connects to a server or a Sentinel.
+pub(crate) async fn connect(
+    client: &Client,
+    config: &AsyncConnectionConfig,
+) -> Result<MultiplexedConnection, RedisError> {
+    // The driver uses rustls's default provider, and panics if two are compiled in and neither is installed.
+    #[cfg(feature = "redis-tls")]
+    if matches!(client.get_connection_info().addr(), ConnectionAddr::TcpTls { .. }) {
+        // Has no effect if a provider is already installed.
+        #[allow(
+            deprecated,
+            reason = "newer versions of rustls prefer a provider that needs more tools to build"
+        )]
         rustls::crypto::ring::default_provider().install_default().ok();
     }
+    client.get_multiplexed_async_connection_with_config(config).await
 }

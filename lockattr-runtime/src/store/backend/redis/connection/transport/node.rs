@@ -185,8 +185,6 @@ impl Node {
 
     /// Opens the connection that the keeper serves.
     async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, String> {
-        #[cfg(feature = "redis-tls")]
-        super::dial::provide_cryptography();
         let number = self.next_number();
         let weak = Arc::downgrade(self);
         let (link, server) = self.dialer.open(number, move |push| received(&weak, number, &push)).await?;
