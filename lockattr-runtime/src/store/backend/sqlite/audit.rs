@@ -7,6 +7,16 @@ use super::records::{self, Here};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
+/// Why SQLite is outdated, and how to upgrade it.
+const UPGRADE: &str = if cfg!(feature = "sqlite") {
+    "it is bundled with `libsqlite3-sys`, which `Cargo.lock` or another dependency (such as sqlx 0.8 or an older rusqlite) \
+     keeps below 0.37: run `cargo update libsqlite3-sys`, and if that changes nothing, upgrade the crate that \
+     `cargo tree --invert libsqlite3-sys` or `Cargo.lock` shows to depend on it"
+} else {
+    "upgrade the system's SQLite library, or bundle one with lockattr's `sqlite` feature; if another dependency already \
+     bundles it, upgrade that crate until `libsqlite3-sys` is 0.37 or later"
+};
+
 impl File {
     /// Says what the file system, SQLite and the connection's settings guarantee.
     pub(super) async fn audit(&self, handle: &mut Handle, here: &Here<'_>) -> Result<Audit, StoreError> {
@@ -50,8 +60,7 @@ impl File {
             findings.push(Finding::new(
                 Level::None,
                 format!(
-                    "SQLite {version} may damage the file if two processes begin its log again at the same time; \
-                     `cargo update libsqlite3-sys` brings 3.51.3 or later"
+                    "SQLite {version} can corrupt a file that several processes write, which 3.51.3 fixes; {UPGRADE}"
                 ),
             ));
         }
