@@ -65,10 +65,15 @@ alone() {
 
 # The oldest compiler that is promised, from where it can be had without rustup too.
 oldest() {
-    local version
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-    if [ ! -d "$servers/rust=$version" ]; then ci/server.sh "rust=$version"; fi
-    PATH=$servers/rust=$version/bin:$PATH cargo check "${all[@]}" --target-dir "$target/oldest"
+    use_oldest_rust Cargo.toml
+    # The SQL stores need the CLI's compiler.
+    cargo check --locked --target-dir "$target/oldest" --package lockattr \
+        --features etcd-tls,metrics,mongodb-srv,redis-tls,testing,zookeeper
+}
+
+oldest_for_cli() {
+    use_oldest_rust lockattr-cli/Cargo.toml
+    cargo check "${all[@]}" --target-dir "$target/oldest"
 }
 
 # Known vulnerabilities, licences and sources of the dependencies; see deny.toml.
@@ -90,6 +95,8 @@ sea_orm() {
 
 # One of the other lock libraries is built with it.
 openssl() { pkg-config --exists openssl || install libssl-dev pkg-config; }
+
+system_sqlite() { pkg-config --exists sqlite3 || install libsqlite3-dev pkg-config; }
 
 # MySQL's store on MySQL: the other tests have MariaDB.
 newer_mysql() {
@@ -127,10 +134,16 @@ only=("$@")
 has_run=
 # What takes minutes comes first, so that it does not fail after hours.
 step "dependencies" 600 dependencies
-step "oldest compiler" 1800 oldest
+step "oldest compiler, library" 1800 oldest
+step "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
+step "consumers, system SQLite" 300 system_sqlite
+step "consumers, with minimal versions" 3600 ci/consumers.sh
 step "packages" 1800 packages
 step "each feature alone" 3600 alone
 step "SeaORM" 1800 sea_orm
+step "workflow" 300 ci/platforms.sh workflow
+step "macOS" 1800 ci/platforms.sh macos
+step "Windows" 3600 ci/platforms.sh windows
 step "other libraries, OpenSSL" 300 openssl
 step "other libraries, format" 60 cargo fmt --manifest-path benches/peers/Cargo.toml --check
 step "other libraries, clippy" 1800 \

@@ -43,6 +43,15 @@ install() {
         apt-get install --yes --quiet --no-install-recommends "$@"
 }
 
+# Puts the compiler that a manifest names as its `rust-version` first on the path.
+use_oldest_rust() {
+    local rust
+    rust=rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$1")
+    if [ ! -d "$servers/$rust" ]; then ci/server.sh "$rust"; fi
+    PATH=$servers/$rust/bin:$PATH
+    rustc --version
+}
+
 # Says what `tools` and `ci/server.sh` are going to install.
 say_what_is_missing() {
     local packages

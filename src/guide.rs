@@ -34,6 +34,7 @@ pages! {
     }
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
+    compatibility: "docs/compatibility.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md"
     troubleshooting: "docs/troubleshooting.md"

@@ -4,18 +4,25 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The features, each with the crates that it brings. None of these crates comes without a feature.
-const FEATURES: [(&str, &[&str]); 14] = [
+const FEATURES: [(&str, &[&str]); 18] = [
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
-    ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),
-    ("mongodb", &["mongodb", "bson", "rustls", "tokio-rustls", "tokio-macros"]),
-    ("mongodb-srv", &["mongodb", "bson", "rustls", "tokio-rustls", "tokio-macros", "hickory-resolver"]),
+    ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
+    ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),
+    ("mongodb", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
+    ("mongodb-core", &["mongodb", "tokio-macros"]),
+    (
+        "mongodb-srv",
+        &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros", "hickory-resolver"],
+    ),
     ("mysql", &["sqlx", "sqlx-mysql"]),
-    ("mysql-tls", &["sqlx", "sqlx-mysql", "rustls"]),
+    ("mysql-tls", &["sqlx", "sqlx-mysql", "rustls", "ring"]),
     ("postgres", &["sqlx", "sqlx-postgres"]),
-    ("postgres-tls", &["sqlx", "sqlx-postgres", "rustls"]),
+    ("postgres-tls", &["sqlx", "sqlx-postgres", "rustls", "ring"]),
     ("redis", &["redis"]),
-    ("redis-tls", &["redis", "rustls", "tokio-rustls"]),
+    ("redis-tls", &["redis", "rustls", "ring", "tokio-rustls"]),
+    ("redis-tls-no-provider", &["redis", "rustls", "tokio-rustls"]),
     ("sqlite", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
+    ("sqlite-system", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("zookeeper", &["zookeeper-client", "async-io"]),
     ("metrics", &["metrics"]),
     ("testing", &["tokio-macros"]),

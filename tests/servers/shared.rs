@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::parent_id;
 
+use rustix::fs::{FlockOperation, flock};
+
 use super::{Failure, Place, Program, Server};
 
 /// The file with the port of a shared server. It exists once the server is ready.
@@ -43,7 +45,7 @@ pub(crate) struct FileLock(File);
 impl Drop for FileLock {
     fn drop(&mut self) {
         // Closing is not enough while a forked child has the file open.
-        self.0.unlock().ok();
+        flock(&self.0, FlockOperation::Unlock).ok();
     }
 }
 
@@ -53,7 +55,7 @@ pub(crate) fn lock(name: &str) -> io::Result<FileLock> {
     fs::create_dir_all(&directory)?;
     let file =
         File::options().read(true).write(true).create(true).truncate(false).open(directory.join(name))?;
-    file.lock()?;
+    flock(&file, FlockOperation::LockExclusive)?;
     Ok(FileLock(file))
 }
 

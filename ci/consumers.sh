@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Runs the applications in tests/consumers against real servers. Each is built with its `rust-version`, and with
+# lockattr's dependencies at the lowest versions that Cargo.toml allows.
+#
+#   ci/consumers.sh minimal   only this application
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=ci/tools.sh
+source ci/tools.sh
+
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/consumers CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
+copy=$CARGO_TARGET_DIR/source
+rm -rf "$copy"
+mkdir -p "$copy"
+tar -c --exclude target ./*.md benches/stores docs examples lockattr-* src tests | tar -x -C "$copy"
+
+# Prints Cargo.toml with the matching workspace dependencies pinned to their minimum. `-Z direct-minimal-versions` would
+# raise each minimum to what the most demanding driver needs, also for applications without that driver.
+pin() {
+    sed -E '/^\[workspace.dependencies\]/,/^$/ {
+        s/^(('"$1"') = (\{ version = )?)"(>=)?([0-9.]+)[^"]*"/\1"=\5.0.0"/
+        s/"=([0-9]+\.[0-9]+\.[0-9]+)[.0]*"/"=\1"/
+    }' Cargo.toml
+}
+
+if [ $# = 0 ]; then set -- minimal bson2 aws-lc; fi
+for name in "$@"; do (
+    # The applications select the drivers; `absent` must not appear in the build.
+    case $name in
+        minimal) pinned='[a-z0-9-]+' absent='aws-lc-rs v' ;;
+        bson2) pinned='mongodb|tokio' absent='bson v3' ;;
+        aws-lc) pinned='etcd-client|sqlx|zookeeper-client' absent='ring v|libsqlite3-sys .*bundled' ;;
+        *) echo "there is no application named $name" && exit 2 ;;
+    esac
+    pin "$pinned" >"$copy/Cargo.toml"
+    use_oldest_rust "tests/consumers/$name/Cargo.toml"
+    cd "$copy/tests/consumers/$name"
+    cargo tree --package lockattr-runtime --package lockattr-macros --depth 1
+    crates=$(cargo tree --prefix none --format '{p} {f}')
+    if grep -E "^($absent)" <<<"$crates"; then
+        echo "$name must build without these crates"
+        exit 1
+    fi
+    cargo run
+) done
