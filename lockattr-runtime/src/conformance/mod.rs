@@ -73,6 +73,7 @@ mod any;
 mod bench;
 mod cancel;
 mod child;
+mod concurrent;
 mod contention;
 mod duplicates;
 mod exclusion;
@@ -291,6 +292,9 @@ suite! {
         a_request_that_arrives_after_later_owners_is_undone;
         a_store_out_of_reach_is_never_busy;
         lockers_of_many_tasks_never_overlap;
+    }
+    concurrent {
+        concurrent_requests_get_their_own_responses;
     }
     contention {
         eight_tasks_never_overlap;
