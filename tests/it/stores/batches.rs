@@ -98,6 +98,7 @@ async fn requests_share_messages(store: &impl Store, wire: &Wire, bad_key: &str)
     for _new_then_existing in 0..2 {
         let all = leases("key", KEYS);
         assert_eq!(wire.batched(granted(store, &all)).await, KEYS);
+        assert_eq!(wire.batched(released(store, &leases("key", KEYS))).await, 0, "other owners");
         assert_eq!(wire.batched(renewed(store, &all)).await, KEYS);
         assert_eq!(wire.batched(released(store, &all)).await, KEYS);
         assert_eq!(granted(store, &all[..20]).await, 0, "a late duplicate revived its lease");

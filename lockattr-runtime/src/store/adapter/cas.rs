@@ -136,9 +136,9 @@ pub(crate) trait Records: Sync {
         async { Ok(None) }
     }
 
-    /// Ends a lease. Returns whether it was this owner's.
-    fn give_back(&self, _lease: &Lease) -> impl Future<Output = Result<bool, StoreError>> + Send {
-        async { Ok(false) }
+    /// Ends a lease. Returns `None` if the outcome has to be read from the record.
+    fn give_back(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Released>, StoreError>> + Send {
+        async { Ok(None) }
     }
 }
 
@@ -222,9 +222,12 @@ pub(crate) async fn release<S: Records>(
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
-    if lease.mode == Mode::Exclusive && keep.is_none() && !lease.is_unused && records.give_back(lease).await?
+    if lease.mode == Mode::Exclusive
+        && keep.is_none()
+        && !lease.is_unused
+        && let Some(released) = records.give_back(lease).await?
     {
-        return Ok(Released::Released);
+        return Ok(released);
     }
     let unused = lease.is_unused.then(|| in_whole_units::<S>(lease));
     step(records, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await

@@ -264,8 +264,8 @@ impl<C: Cells> Records for &Shared<C> {
         }
     }
 
-    async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         let answer = self.at_once(&lease.key, Release(lease, None)).await?;
-        Ok(answer == Some(Released::Released))
+        Ok(answer.filter(|answer| *answer == Released::Released))
     }
 }

@@ -21,7 +21,7 @@ use self::lane::Lane;
 use super::priority::{Acquisitions, Urgency};
 use super::task::Pending;
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Owner};
+use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 
@@ -47,14 +47,23 @@ impl Verb {
     }
 }
 
-/// The result of a request that a batch has applied. A release uses neither field.
+/// The result of a request that a batch has applied.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Applied {
     pub(crate) last_token: u64,
     pub(crate) remaining: Duration,
+    is_not_held: bool,
 }
 
 impl Applied {
+    /// A release whose owner the record does not mention. Cancelled calls cause many, which would delay real releases if
+    /// each were sent alone.
+    pub(crate) const NOT_HELD: Self = Self { last_token: 0, remaining: Duration::ZERO, is_not_held: true };
+
+    pub(crate) fn new(last_token: u64, remaining: Duration) -> Self {
+        Self { last_token, remaining, is_not_held: false }
+    }
+
     pub(crate) fn grant(self, lease: &Lease) -> Acquired {
         let first = self.last_token.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
         Acquired::Granted { token: FencingToken::new(first), remaining: self.remaining }
@@ -157,14 +166,15 @@ pub(crate) async fn route<'a>(
     Ok(submit(store, &keeper, verb, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
 }
 
-/// Releases a lease, in a batch if the store is busy. Returns whether it was this owner's.
-pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<bool, StoreError> {
+/// Releases a lease, in a batch if the store is busy. Returns `None` if the record has to be read.
+pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<Option<Released>, StoreError> {
     let (_in_progress, is_batched) = store.batcher().enter(lease);
     if !is_batched {
-        return store.release_alone(lease).await;
+        return Ok(store.release_alone(lease).await?.then_some(Released::Released));
     }
     let keeper = Keeper::get().map_err(StoreError::refused)?;
-    Ok(submit(store, &keeper, Verb::Release, lease).await?.is_some())
+    let applied = submit(store, &keeper, Verb::Release, lease).await?;
+    Ok(applied.map(|applied| if applied.is_not_held { Released::NotHeld } else { Released::Released }))
 }
 
 async fn submit(store: &impl Backend, keeper: &Keeper, verb: Verb, lease: &Lease) -> lane::Outcome {

@@ -112,9 +112,7 @@ impl Backend for Simulated {
         for (index, lease) in leases.iter().enumerate() {
             let fate = if self.below(5) == 0 { Fate::Skipped } else { Fate::Applied };
             self.record(lease, verb, if is_lost { Fate::Unknown } else { fate });
-            applied.extend(
-                (fate == Fate::Applied).then_some((index, Applied { last_token: 1, remaining: lease.ttl })),
-            );
+            applied.extend((fate == Fate::Applied).then_some((index, Applied::new(1, lease.ttl))));
         }
         if is_lost { Err(StoreError::unknown("no response")) } else { Ok(applied) }
     }

@@ -83,7 +83,11 @@ async fn renew(records: &Records, leases: &[Lease]) -> Response {
 
 /// Reads first: afterwards, the next holder may already have erased the evidence that a lease was its owner's.
 async fn release(records: &Records, leases: &[Lease]) -> Response {
-    let mut held = owned(records, leases).await?;
+    // A grant that no majority has yet must be released too.
+    let found = read(records, leases, ReadConcern::local()).await?;
+    let (mut held, mut others): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|(index, found)| found.entry.owner == Some(leases[*index].owner));
+    others.retain(|(index, found)| found.entry.last_owner != Some(leases[*index].owner));
     let releases: Vec<_> = held.iter().map(|(index, _)| leases[*index].clone()).collect();
     if !held.is_empty()
         && update(records, vec![statement(&releases, queries::give_back)], "nModified").await? < held.len()
@@ -91,28 +95,38 @@ async fn release(records: &Records, leases: &[Lease]) -> Response {
         let left = owned(records, leases).await.map_err(error::after_write)?;
         held.retain(|(index, _)| left.iter().all(|(other, _)| other != index));
     }
-    Ok(held.into_iter().map(|(index, _)| (index, Applied::default())).collect())
+    let not_held = others.into_iter().map(|(index, _)| (index, Applied::NOT_HELD));
+    Ok(held.into_iter().map(|(index, _)| (index, Applied::default())).chain(not_held).collect())
 }
 
 /// The leases that are live after a write.
 async fn live(records: &Records, leases: &[Lease]) -> Response {
-    let applied = |(index, found): (usize, Found)| {
-        Some((index, Applied { last_token: found.entry.token, remaining: found.left()? }))
-    };
+    let applied =
+        |(index, found): (usize, Found)| Some((index, Applied::new(found.entry.token, found.left()?)));
     Ok(owned(records, leases).await.map_err(error::after_write)?.into_iter().filter_map(applied).collect())
 }
 
 /// The valid records that belong to the owners of `leases`.
 async fn owned(records: &Records, leases: &[Lease]) -> Result<Vec<(usize, Found)>, StoreError> {
+    let mut found = read(records, leases, ReadConcern::majority()).await?;
+    found.retain(|(index, found)| found.entry.owner == Some(leases[*index].owner));
+    Ok(found)
+}
+
+/// The valid records of the keys of `leases`.
+async fn read(
+    records: &Records,
+    leases: &[Lease],
+    concern: ReadConcern,
+) -> Result<Vec<(usize, Found)>, StoreError> {
     let pipeline = vec![doc! {"$match": filter(leases)}, queries::with_now()];
-    let found = documents(records, pipeline, leases.len(), ReadConcern::majority()).await;
-    let own = |document: &Document| {
+    let found = documents(records, pipeline, leases.len(), concern).await;
+    let valid = |document: &Document| {
         let key = document.get_str("_id").ok()?;
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
-        let found = Found::read(key, document).ok()?;
-        (found.entry.owner == Some(leases[index].owner)).then_some((index, found))
+        Some((index, Found::read(key, document).ok()?))
     };
-    Ok(found.map_err(|error| error::of_read(&error))?.iter().filter_map(own).collect())
+    Ok(found.map_err(|error| error::of_read(&error))?.iter().filter_map(valid).collect())
 }
 
 fn filter(leases: &[Lease]) -> Document {

@@ -11,7 +11,7 @@ use super::codec::Found;
 use super::queries::{self, Args, WHOLE, binary, date, integer, millis_up, step};
 use super::{MAX_TIME, MongoDbStore, error};
 use crate::error::StoreError;
-use crate::lease::{Lease, Owner};
+use crate::lease::{Lease, Owner, Released};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
@@ -93,7 +93,7 @@ impl Records for (&MongoDbStore, Urgency) {
         Ok(own(*self, Verb::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
     }
 
-    async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         release(self.0, lease).await
     }
 }
@@ -116,7 +116,7 @@ async fn own(
     let document = document.map_err(|error| if is_unknown { error::after_unknown(error) } else { error })?;
     let found = document.map(|document| Found::read(&lease.key, &document)).transpose()?;
     let own = found.filter(|found| found.entry.owner == Some(lease.owner));
-    Ok(own.and_then(|found| Some(Applied { last_token: found.entry.token, remaining: found.left()? })))
+    Ok(own.and_then(|found| Some(Applied::new(found.entry.token, found.left()?))))
 }
 
 /// Creates a free record if there is none. The first version of the store takes a record that was granted in a window for one

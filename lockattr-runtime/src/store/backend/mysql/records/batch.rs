@@ -38,7 +38,9 @@ impl Backend for MySqlStore {
         };
         let Some(row) = rows.last() else { return Ok(Vec::new()) };
         let log: &str = row.try_get("applied").map_err(unreadable)?;
-        log.split_terminator(',').map(|entry| applied(entry, batch.leases()).ok_or_else(unexpected)).collect()
+        let not_held: Option<&str> = row.try_get("not_held").map_err(unreadable)?;
+        let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
+        entries.map(|entry| applied(entry, batch.leases()).ok_or_else(unexpected)).collect()
     }
 
     async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
@@ -48,13 +50,15 @@ impl Backend for MySqlStore {
 }
 
 fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
-    let (position, token) = entry.split_once(':')?;
-    let index = position.parse::<usize>().ok()?.checked_sub(1)?;
+    let mut fields = entry.split(':');
+    let index = fields.next()?.parse::<usize>().ok()?.checked_sub(1)?;
+    let Some(token) = fields.next() else { return Some((index, Applied::NOT_HELD)) };
     let last_token = u64::try_from(token.parse::<i64>().ok()?).unwrap_or_default();
-    Some((index, Applied { last_token, remaining: leases.get(index)?.ttl }))
+    Some((index, Applied::new(last_token, leases.get(index)?.ttl)))
 }
 
-/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns `position:token,` for each changed row.
+/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns `position:token,` for each changed row, and
+/// the positions of the releases that have nothing to release.
 fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
@@ -111,16 +115,21 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
             (format!("owner = {owner}"), "last_owner = owner, expires_at = null, owner = null".to_owned())
         }
     };
+    let not_held = match verb {
+        Verb::Release => format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
+        Verb::Acquire | Verb::Renew => "null".to_owned(),
+    };
     // Without a column outside the key, such as `token`, MySQL scans a small table's index and locks all of it.
     format!(
         "{prepare}start transaction; \
-         select group_concat({position}), '', max(token) into @lockattr_ready, @lockattr_log, @lockattr_unused from {rows} \
+         select group_concat({position}), '', {not_held}, max(token) \
+         into @lockattr_ready, @lockattr_log, @lockattr_not_held, @lockattr_unused from {rows} \
          where lock_key in ({candidates}) for update skip locked; \
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
          where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
-         commit; select cast(@lockattr_log as char) as applied",
+         commit; select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held",
         ready = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_ready),{key},null)")),
     )
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::queries::{self, DONE, EPOCH, bytes, columns, lock, make, since_1970, uuid};
 use super::{MySqlStore, done, error, unexpected};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Owner};
+use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::News;
@@ -89,7 +89,7 @@ impl Records for (&MySqlStore, Urgency) {
         Ok((done(&rows, "done")? > 0).then_some(lease.ttl))
     }
 
-    async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         release(self.0, lease).await
     }
 }

@@ -43,12 +43,10 @@ impl Backend for PostgresStore {
 
 fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
     let key: &str = row.try_get(0).map_err(unreadable)?;
-    let token: i64 = row.try_get(1).map_err(unreadable)?;
+    let token: Option<i64> = row.try_get(1).map_err(unreadable)?;
     let index = leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| unexpected())?;
-    Ok((
-        index,
-        Applied { last_token: u64::try_from(token).unwrap_or_default(), remaining: leases[index].ttl },
-    ))
+    let Some(token) = token else { return Ok((index, Applied::NOT_HELD)) };
+    Ok((index, Applied::new(u64::try_from(token).unwrap_or_default(), leases[index].ttl)))
 }
 
 /// An array literal, which the server parses much faster than a `values` list.
@@ -62,7 +60,8 @@ fn texts(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
     format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
 }
 
-/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns the key and token of each changed row.
+/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns the key and token of each changed row, and
+/// the key alone for a release that has nothing to release.
 fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> String {
     let table = table.quoted();
     let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
@@ -71,7 +70,7 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
         array(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
         array(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
     ];
-    let mut inserted = String::new();
+    let mut others = String::new();
     let (condition, changes) = match verb {
         Verb::Acquire => {
             columns.extend([
@@ -81,7 +80,7 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
                 texts(leases, |lease| &lease.holder.label) + " as label",
             ]);
             let token = format!("(extract(epoch from {CLOCK}) * 1000000)::bigint + a.tokens - 1");
-            inserted = format!(
+            others = format!(
                 ", inserted as (insert into {table} (lock_key, owner, token, ttl_us, expires_at, granted_at, \
                    idle_since, host, pid, label) \
                  select a.lock_key, a.owner, {token}, a.ttl, {end}, {CLOCK}, {end}, a.host, a.pid, a.label \
@@ -104,10 +103,17 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
             format!("l.owner = a.owner and l.expires_at > {CLOCK} and l.expires_at <= {end}"),
             format!("expires_at = {end}, idle_since = {end}, ttl_us = a.ttl"),
         ),
-        Verb::Release => (
-            "l.owner = a.owner".to_owned(),
-            format!("owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}"),
-        ),
+        Verb::Release => {
+            others = format!(
+                " select a.lock_key, null::bigint{told} from \"the batch\" a where not exists (select from {table} l \
+                 where l.lock_key = a.lock_key and a.owner in (l.owner, l.last_owner) offset 0) union all",
+                told = if notifies { ", ''" } else { "" },
+            );
+            (
+                "l.owner = a.owner".to_owned(),
+                format!("owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}"),
+            )
+        }
     };
     // The quoted names cannot shadow the user's table.
     format!(
@@ -115,7 +121,7 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
          \"locked rows\" as (select a.* from \"the batch\" a, lateral (select from {table} l \
            where l.lock_key = a.lock_key and {condition} for no key update skip locked) one), \
          \"updated rows\" as (update {table} l set {changes} from \"locked rows\" a where l.lock_key = a.lock_key \
-           returning l.lock_key, l.token{told}){inserted} select * from \"updated rows\"",
+           returning l.lock_key, l.token{told}){others} select * from \"updated rows\"",
         begin = queries::alone(LONGEST_WAIT_TO_RENEW),
         columns = columns.join(", "),
         told = queries::told(notifies && verb == Verb::Release),

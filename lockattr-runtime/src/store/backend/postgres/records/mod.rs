@@ -195,7 +195,7 @@ impl Records for (&PostgresStore, Urgency) {
         Ok((!rows.is_empty()).then_some(lease.ttl))
     }
 
-    async fn give_back(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         release(self.0, lease).await
     }
 }
