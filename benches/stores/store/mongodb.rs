@@ -23,14 +23,17 @@ pub(crate) async fn connect(url: &str) -> Result<MongoDb, error::Error> {
 
 impl ByHand for MongoDb {
     async fn acquire(&self, lease: &Lease) {
-        let step = self.0.find_one_and_update(doc! {"_id": &*lease.key}, pipelines::take(lease));
+        let step =
+            self.0.find_one_and_update(doc! {"_id": &*lease.key}, pipelines::for_one(lease, pipelines::take));
         let found =
             step.upsert(true).return_document(ReturnDocument::After).await.expect("the server answers");
         assert_eq!(found.expect("a document").get("owner"), Some(&pipelines::binary(lease.owner)));
     }
 
     async fn release(&self, lease: &Lease) {
-        let step = self.0.find_one_and_update(doc! {"_id": &*lease.key}, pipelines::give_back(lease.owner));
+        let step = self
+            .0
+            .find_one_and_update(doc! {"_id": &*lease.key}, pipelines::for_one(lease, pipelines::give_back));
         step.return_document(ReturnDocument::Before).await.expect("the server answers").expect("a document");
     }
 }

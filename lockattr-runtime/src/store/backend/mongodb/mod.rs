@@ -60,7 +60,7 @@ const BATCH: usize = 1000;
 /// Clones share one client. The [guide] says what the server and the collection must be, which rights the user needs,
 /// and what was tested.
 ///
-/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/index.html#mongodb
+/// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/mongodb/index.html
 #[derive(Clone, Debug)]
 pub struct MongoDbStore {
     connection: Arc<Connection>,
