@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use super::{Applied, Backend, MAX_SIZE, Verb};
+use super::{Applied, Backend, Verb};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
@@ -64,10 +64,11 @@ impl Lane {
         outcome.await.map_err(|_| interrupted())?
     }
 
-    async fn drain(self: Arc<Self>, store: impl Backend, verb: Verb) {
+    async fn drain<B: Backend>(self: Arc<Self>, store: B, verb: Verb) {
         while self.keeps_draining() {
             let batch = Arc::new(Batch {
                 verb,
+                capacity: B::MAX_SIZE,
                 lane: Arc::clone(&self),
                 leases: OnceLock::new(),
                 replies: Mutex::default(),
@@ -75,7 +76,7 @@ impl Lane {
             });
             let sending = tokio::spawn(Arc::clone(&batch).send(store.clone()));
             let is_filled = timeout(CONNECTION_PATIENCE, batch.filled.notified()).await.is_ok();
-            if is_filled && self.0.lock().queue.len() < MAX_SIZE {
+            if is_filled && self.0.lock().queue.len() < B::MAX_SIZE {
                 timeout(RESPONSE_PATIENCE, sending).await.ok();
             }
         }
@@ -91,6 +92,7 @@ impl Lane {
 /// Requests of one verb that are sent together.
 pub(crate) struct Batch {
     pub(crate) verb: Verb,
+    capacity: usize,
     lane: Arc<Lane>,
     leases: OnceLock<Vec<Lease>>,
     /// In arrival order, each with its index in `leases`. A repeated key has none, and counts as skipped.
@@ -111,7 +113,7 @@ impl Batch {
         self.leases.get_or_init(|| {
             let (mut state, mut replies) = (self.lane.0.lock(), self.replies.lock());
             let mut by_key = BTreeMap::new();
-            while by_key.len() < MAX_SIZE
+            while by_key.len() < self.capacity
                 && let Some((_, (lease, caller, reply))) = state.queue.pop_first()
             {
                 if caller.is_gone() {

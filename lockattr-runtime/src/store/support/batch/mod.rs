@@ -25,8 +25,6 @@ use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 
-/// The most requests in a batch.
-pub(crate) const MAX_SIZE: usize = 256;
 /// A longer holder description is sent alone, so that a batch stays within the servers' message limits.
 const MAX_HOLDER_BYTES: usize = 1024;
 
@@ -75,6 +73,9 @@ pub(crate) type Response = Result<Vec<(usize, Applied)>, StoreError>;
 
 /// What a backend provides.
 pub(crate) trait Backend: Clone + Send + Sync + 'static {
+    /// The most requests in a batch.
+    const MAX_SIZE: usize = 256;
+
     fn batcher(&self) -> &Batcher;
 
     /// Sends a batch. An error goes to all its requests, so one that a single key may have caused must not be returned.

@@ -146,7 +146,7 @@ async fn every_request_learns_its_own_outcome_under_faults() {
         assert_eq!(Arc::strong_count(&store.0), 1, "a task keeps the idle store alive");
         largest = largest.max(store.1.lock().largest);
     }
-    assert_eq!(largest, MAX_SIZE);
+    assert_eq!(largest, Simulated::MAX_SIZE);
 }
 
 #[tokio::test(start_paused = true)]

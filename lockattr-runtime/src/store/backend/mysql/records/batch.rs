@@ -13,12 +13,16 @@ use crate::lease::Lease;
 use crate::store::backend::mysql::queries::{self, CLOCK, EPOCH, bytes, since_1970, uuid};
 use crate::store::backend::mysql::{MySqlStore, done, error, unexpected, unreadable};
 use crate::store::rules::entry::LARGEST_TOKEN;
-use crate::store::support::batch::{Applied, Backend, Batch, Batcher, MAX_SIZE, Response, Verb};
+use crate::store::support::batch::{Applied, Backend, Batch, Batcher, Response, Verb};
 use crate::store::support::sql::{Table, Urgency, micros};
 
-const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit the default `group_concat_max_len`");
+const _: () =
+    assert!(MySqlStore::MAX_SIZE * 4 <= 1024, "positions must fit the default `group_concat_max_len`");
 
 impl Backend for MySqlStore {
+    /// `field` searches linearly, so a larger batch costs more per key.
+    const MAX_SIZE: usize = 96;
+
     fn batcher(&self) -> &Batcher {
         &self.0.connections.batcher
     }
@@ -64,7 +68,7 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
     };
-    let all = keys.join(",");
+    let (all, count) = (keys.join(","), keys.len());
     let position = format!("field(lock_key, {all})");
     let value = |of: fn(&Lease) -> String| {
         let values: Vec<_> = leases.iter().map(of).collect();
@@ -84,11 +88,12 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
             // Rows that others hold are not even locked briefly, which would fail their renewals.
             candidates = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_held),null,{key})"));
             prepare = format!(
-                "select coalesce(group_concat({position}), ''), group_concat(if(expires_at is null, null, {position})) \
-                 into @lockattr_found, @lockattr_held from {rows} where lock_key in ({all}); \
+                "select count(*) = {count}, coalesce(group_concat({position}), ''), \
+                   group_concat(if(expires_at is null, null, {position})) \
+                 into @lockattr_all, @lockattr_found, @lockattr_held from {rows} where lock_key in ({all}); \
                  insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
                  select k, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from ({asked}) `the batch` \
-                 where not find_in_set(n, @lockattr_found) on duplicate key update pid = pid; ",
+                 where not @lockattr_all and not find_in_set(n, @lockattr_found) on duplicate key update pid = pid; ",
                 table = table.quoted(),
                 asked = each_key(" union all ", &|n, key| format!("select {n} n,{key} k")),
             );
@@ -122,14 +127,16 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
     // Without a column outside the key, such as `token`, MySQL scans a small table's index and locks all of it.
     format!(
         "{prepare}start transaction; \
-         select group_concat({position}), '', {not_held}, max(token) \
-         into @lockattr_ready, @lockattr_log, @lockattr_not_held, @lockattr_unused from {rows} \
+         select count(*) = {count}, group_concat({position}), '', {not_held}, max(token) \
+         into @lockattr_all, @lockattr_ready, @lockattr_log, @lockattr_not_held, @lockattr_unused from {rows} \
          where lock_key in ({candidates}) for update skip locked; \
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
          where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
          commit; select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held",
-        ready = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_ready),{key},null)")),
+        ready = each_key(",", &|n, key| format!(
+            "if(@lockattr_all or find_in_set('{n}',@lockattr_ready),{key},null)"
+        )),
     )
 }
