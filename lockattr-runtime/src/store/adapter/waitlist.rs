@@ -127,7 +127,7 @@ fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
 pub(crate) async fn update<S: Records>(
     records: &S,
     lease: &Lease,
-    request: WaitlistRequest,
+    mut request: WaitlistRequest,
     seen: Vec<Seen<S::Version>>,
 ) -> Result<WaitlistStatus, StoreError> {
     let Ok([lock, mut list]) = <[_; 2]>::try_from(seen) else {
@@ -141,6 +141,8 @@ pub(crate) async fn update<S: Records>(
         if after == list.record {
             return Ok(status);
         }
+        // Losing the race for the record must not cost the place.
+        request.arrival = status.arrival.or(request.arrival);
         let key = key_of(&lease.key);
         match records.replace(&key, &list, &after, None).await? {
             Replaced::Done => return Ok(status),
