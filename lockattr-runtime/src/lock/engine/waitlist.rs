@@ -132,16 +132,18 @@ impl Poller {
                         attempts += 1;
                         (self.pause_after(attempts, status.as_ref()), true)
                     };
-                let sleep = env.sleep_until(env.now() + pause);
+                let sleep = pin!(async {
+                    env.sleep_until(env.now() + pause).await;
+                    let at = link.shared.polling.lock().reserve_poll(env.now());
+                    // Other keys' polls must not postpone an eviction.
+                    if at > env.now() && self.suspect.is_none() {
+                        env.sleep_until(at).await;
+                    }
+                });
                 if listens {
                     either(pin!(link.hinted.notified()), sleep).await;
                 } else {
                     sleep.await;
-                }
-                let at = link.shared.polling.lock().reserve_poll(env.now());
-                // Other keys' polls must not postpone an eviction.
-                if at > env.now() && self.suspect.is_none() {
-                    env.sleep_until(at).await;
                 }
             };
             if until(pin!(pause), &mut dropped).await.is_some() {
