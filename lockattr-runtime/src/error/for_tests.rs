@@ -40,6 +40,7 @@ impl LockError {
             locked: Locked::plain(key),
             step: Step::Acquire,
             store: "test",
+            retryable: source.is_retryable(),
             source: Arc::new(source),
         }
     }

@@ -44,13 +44,14 @@ impl LockError {
     }
 
     /// Returns `true` if the call may succeed later in this process: the lock was busy, the wait queue was
-    /// full, or the store failed.
+    /// full, or the store is down, starting, overloaded or failing over.
     ///
-    /// This includes store failures that need an operator, such as a wrong password. Limit the number of
-    /// retries, and see [`StoreError::is_lasting`](crate::store::StoreError::is_lasting).
+    /// Returns `false` for a store failure that needs an operator: a wrong password, a missing permission,
+    /// database or table, a bad certificate, or an unsupported server or configuration. A wrong address looks
+    /// like an outage, so limit your retries anyway.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        matches!(self, Self::Busy { .. } | Self::QueueFull { .. } | Self::Store { .. })
+        matches!(self, Self::Busy { .. } | Self::QueueFull { .. } | Self::Store { retryable: true, .. })
     }
 
     /// Returns the HTTP status code for a request that failed with this error.

@@ -81,6 +81,9 @@ pub enum LockError {
         // A raw name: `thiserror` would take the field for the error's `source()`, and printers of error chains would
         // repeat it.
         r#source: Arc<StoreError>,
+        // A copy of `source.is_retryable()`, because a `const fn` cannot dereference an `Arc`.
+        #[doc(hidden)]
+        retryable: bool,
     },
     /// The caller already holds this key, so waiting for it would deadlock.
     #[error(
@@ -200,6 +203,12 @@ impl fmt::Debug for LockError {
 impl LockError {
     /// A step for `what` at the store of the name `store` has failed.
     pub(crate) fn of_store(what: &str, step: Step, store: &'static str, source: StoreError) -> Self {
-        Self::Store { locked: Locked::plain(what), step, store, source: Arc::new(source) }
+        Self::Store {
+            locked: Locked::plain(what),
+            step,
+            store,
+            retryable: source.is_retryable(),
+            source: Arc::new(source),
+        }
     }
 }

@@ -22,6 +22,7 @@ pub(crate) enum Duty {
 pub struct StoreError {
     unknown: bool,
     lasting: bool,
+    retryable: bool,
     fails: Duty,
     source: Box<dyn Error + Send + Sync>,
 }
@@ -33,21 +34,47 @@ impl StoreError {
     /// `source` is a string or an error that describes the problem and how to fix it. Its message should not
     /// repeat its own causes.
     pub fn refused(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self { unknown: false, lasting: false, fails: Duty::Answer, source: source.into() }
+        Self { unknown: false, lasting: false, retryable: true, fails: Duty::Answer, source: source.into() }
     }
 
     /// Creates an error for an operation that may have been applied, as after a timeout, a broken connection
     /// or a lost response. See [`refused`](Self::refused) for `source`.
     pub fn unknown(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self { unknown: true, lasting: false, fails: Duty::Answer, source: source.into() }
+        Self { unknown: true, lasting: false, retryable: true, fails: Duty::Answer, source: source.into() }
     }
 
     /// Marks the error as permanent until an operator intervenes, for example to create a table or grant a
     /// permission. The locker returns such an error immediately instead of retrying until the wait times out.
+    /// Implies [`not_retryable`](Self::not_retryable).
     #[doc(alias = "permanent")]
     #[must_use]
     pub fn lasting(self) -> Self {
-        Self { lasting: true, ..self }
+        Self { lasting: true, retryable: false, ..self }
+    }
+
+    /// Makes [`LockError::is_retryable`](super::LockError::is_retryable) return `false` for this error.
+    ///
+    /// Unlike with [`lasting`](Self::lasting), an acquisition keeps trying until its wait times out. Use this
+    /// for a rejected password or certificate, which may be in the middle of a rotation.
+    #[must_use]
+    pub fn not_retryable(self) -> Self {
+        self.not_retryable_if(true)
+    }
+
+    pub(crate) fn not_retryable_if(self, is_permanent: bool) -> Self {
+        Self { retryable: self.retryable && !is_permanent, ..self }
+    }
+
+    /// Copies the retry classification of the error that this one replaces.
+    pub(crate) fn retried_like(self, original: &Self) -> Self {
+        Self { lasting: original.lasting, retryable: original.retryable, ..self }
+    }
+
+    /// Returns `false` if the error is marked [`lasting`](Self::lasting) or
+    /// [`not_retryable`](Self::not_retryable).
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        self.retryable
     }
 
     /// Says that the store fails at `duty`, and still does what comes before that.
@@ -61,7 +88,7 @@ impl StoreError {
         self.fails
     }
 
-    /// Returns `true` if retrying cannot succeed until an operator intervenes.
+    /// Returns `true` if the error is marked [`lasting`](Self::lasting).
     #[must_use]
     pub const fn is_lasting(&self) -> bool {
         self.lasting

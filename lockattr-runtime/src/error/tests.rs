@@ -25,7 +25,7 @@ fn all() -> Vec<LockError> {
 }
 
 fn failed(step: Step, source: StoreError) -> LockError {
-    LockError::Store { locked: Locked::plain("a:1"), step, store: "memory", source: Arc::new(source) }
+    LockError::of_store("a:1", step, "memory", source)
 }
 
 /// An error as drivers have them: its text repeats its cause.

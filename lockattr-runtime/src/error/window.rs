@@ -14,10 +14,8 @@ pub(crate) const MAY_BE_USED: &str = "this attempt may have used the `once_per` 
     reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
 
 /// Adds that warning to the last failure of an acquisition, and keeps its chain of causes.
-pub(crate) fn window_may_be_used(failure: Arc<StoreError>) -> StoreError {
-    let is_lasting = failure.is_lasting();
-    let error = StoreError::unknown(MayBeUsed(failure));
-    if is_lasting { error.lasting() } else { error }
+pub(crate) fn window_may_be_used(failure: &Arc<StoreError>) -> StoreError {
+    StoreError::unknown(MayBeUsed(Arc::clone(failure))).retried_like(failure)
 }
 
 #[derive(Debug)]

@@ -260,6 +260,7 @@ impl Guard {
                 Err(self.hold.lost_error(LossCause::NotOurs))
             }
             Err(failure) => Err(LockError::Store {
+                retryable: failure.is_retryable(),
                 locked: self.hold.locked().clone(),
                 step: Step::Release,
                 store: self.shared.store.name(),

@@ -94,5 +94,11 @@ async fn why_not(held: &Held, store: &'static str) -> LockError {
 }
 
 fn failed(held: &Held, store: &'static str, source: StoreError) -> LockError {
-    LockError::Store { locked: held.locked().clone(), step: Step::Pin, store, source: Arc::new(source) }
+    LockError::Store {
+        locked: held.locked().clone(),
+        step: Step::Pin,
+        store,
+        retryable: source.is_retryable(),
+        source: Arc::new(source),
+    }
 }

@@ -23,14 +23,30 @@ pub(super) async fn take(store: &impl Store, lease: &Lease) -> FencingToken {
     }
 }
 
-/// The error for a server that cannot be used. It must not contain the password in the URL, `hunter2`.
+/// The message of a permanent failure.
 #[track_caller]
 pub(super) fn refusal<S>(opened: Result<S, LockError>) -> String {
+    let error = store_error(opened);
+    assert!(!error.is_retryable(), "must not be retryable: {error}");
+    error.to_string()
+}
+
+/// The message of a failure that may be temporary.
+#[track_caller]
+pub(super) fn outage<S>(opened: Result<S, LockError>) -> String {
+    let error = store_error(opened);
+    assert!(error.is_retryable(), "must be retryable: {error}");
+    error.to_string()
+}
+
+/// The error for a server that cannot be used. It must not contain the password in the URL, `hunter2`.
+#[track_caller]
+fn store_error<S>(opened: Result<S, LockError>) -> LockError {
     match opened {
         Ok(_) => panic!("the server was accepted"),
         Err(error @ LockError::Store { .. }) => {
             assert!(!format!("{error} {error:?}").contains("hunter2"), "{error:?}");
-            error.to_string()
+            error
         }
         Err(error) => panic!("{error}"),
     }
@@ -55,7 +71,7 @@ pub(super) async fn eventually<T>(mut ask: impl AsyncFnMut() -> Result<T, StoreE
 /// What a user without the right `missing` is told, at the start or when a request needs it.
 pub(super) async fn complaint(opened: Result<impl Store, LockError>, missing: &str) -> String {
     match opened {
-        Err(error) => error.to_string(),
+        Err(_) => refusal(opened),
         Ok(store) => {
             let error = use_all(&store).await.expect_err(missing);
             assert!(!error.is_unknown() && error.is_lasting(), "{error:?}");
@@ -71,6 +87,7 @@ pub(super) async fn a_missing_table_fails_at_once(store: impl Store) {
         let started = Instant::now();
         let error = locker.lock("job").wait(TTL).acquire().await.unwrap_err();
         assert!(matches!(error, LockError::Store { .. }) && started.elapsed() < TTL / 2, "{error}");
+        assert!(!error.is_retryable(), "{error}");
         error.to_string()
     };
     let (first, second) = (fails().await, fails().await);

@@ -21,6 +21,8 @@ mod model;
 pub(crate) mod mongodb;
 #[cfg(all(unix, feature = "mysql"))]
 pub(crate) mod mysql;
+#[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis"))]
+mod outages;
 #[cfg(all(
     unix,
     feature = "mongodb",

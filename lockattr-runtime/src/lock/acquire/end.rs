@@ -94,13 +94,13 @@ impl Acquisition<'_> {
             || self.is_window_in_doubt
             || self.lease.as_ref().is_some_and(Claim::may_waste_window);
         if is_in_doubt && self.request.options.once_per.is_some() {
-            return self.store_failed(Arc::new(window_may_be_used(source)));
+            return self.store_failed(Arc::new(window_may_be_used(&source)));
         }
         self.store_failed(source)
     }
 
     pub(super) fn store_failed(&self, source: Arc<StoreError>) -> LockError {
         let (locked, store) = (self.request.names[0].clone(), self.locker.shared.store.name());
-        LockError::Store { locked, step: Step::Acquire, store, source }
+        LockError::Store { locked, step: Step::Acquire, store, retryable: source.is_retryable(), source }
     }
 }

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
 use super::clusters;
-use super::common::{self, refusal};
+use super::common::{self, outage, refusal};
 use crate::servers::{Program, Server, etcd::Etcd, free_port};
 
 const TTL: Duration = Duration::from_secs(2);
@@ -246,7 +246,7 @@ async fn tls_is_checked_against_the_authority_that_the_url_names() {
     let store = store(&format!("etcds://{address}?ca={file}")).await;
     common::use_all(&store).await.unwrap();
     refusal(EtcdStore::connect(&format!("etcds://{address}")).await);
-    refusal(EtcdStore::connect(&format!("etcd://{address}")).await);
+    outage(EtcdStore::connect(&format!("etcd://{address}")).await);
     let missing = EtcdStore::connect(&format!("etcds://{address}?ca=/nowhere.pem")).await.unwrap_err();
     assert!(missing.to_string().contains("/nowhere.pem"), "{missing}");
 }

@@ -23,6 +23,10 @@ async fn refusal(url: &str) -> String {
     common::refusal(MongoDbStore::connect(url).await)
 }
 
+async fn outage(url: &str) -> String {
+    common::outage(MongoDbStore::connect(url).await)
+}
+
 async fn tell(database: &Database, command: Document) -> Document {
     database.run_command(command).await.unwrap()
 }
@@ -171,9 +175,9 @@ async fn a_password_that_changes_is_asked_for_anew() {
 #[tokio::test]
 async fn a_missing_server_is_reported_within_seconds() {
     let started = Instant::now();
-    let text = refusal("mongodb://ann:hunter2@127.0.0.1:1/app").await;
+    let text = outage("mongodb://ann:hunter2@127.0.0.1:1/app").await;
     assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
-    let text = refusal("mongodb://ann:hunter2@no-such-host.invalid/app").await;
+    let text = outage("mongodb://ann:hunter2@no-such-host.invalid/app").await;
     assert!(text.contains("resolved"), "{text}");
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
@@ -233,7 +237,7 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
     };
     let mut of_set = secondary.clone();
     let address = saying(secondary);
-    let text = refusal(&format!("mongodb://{address}/?directConnection=true")).await;
+    let text = outage(&format!("mongodb://{address}/?directConnection=true")).await;
     assert!(text.contains("not the primary") && text.contains("directConnection"), "{text}");
 
     of_set.insert("hosts", vec![address.to_string()]);
@@ -242,7 +246,7 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
     of_set.insert("hosts", vec![listener.to_string()]);
     of_set.insert("me", listener.to_string());
     let listener = saying(of_set);
-    let text = refusal(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
+    let text = outage(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
     assert!(text.contains("no primary") || text.contains("can be written to"), "{text}");
 
     let old = saying(doc! {
@@ -261,7 +265,7 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
     let text = refusal(&format!("mongodb://ann:hunter2@{web}/")).await;
     assert!(text.contains("is it a MongoDB server"), "{text}");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let text = refusal(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
+    let text = outage(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
     assert!(text.contains("no MongoDB server can be used"), "{text}");
     assert!(started.elapsed() < Duration::from_secs(12), "{:?}", started.elapsed());
 }
@@ -279,10 +283,10 @@ async fn tls_works_and_its_absence_is_reported() {
     use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
     let text = refusal(&format!("{url}&tls=true")).await;
     assert!(text.contains("certificate"), "{text}");
-    let text = refusal(&url).await;
+    let text = outage(&url).await;
     assert!(text.contains("wants TLS"), "{text}");
     let plain = Server::start();
-    let text = refusal(&format!("{}&tls=true", plain.url())).await;
+    let text = outage(&format!("{}&tls=true", plain.url())).await;
     assert!(text.contains("wants TLS"), "{text}");
 }
 

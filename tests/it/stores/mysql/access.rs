@@ -15,6 +15,10 @@ async fn refusal(url: &str) -> String {
     common::refusal(MySqlStore::connect(url).await)
 }
 
+async fn outage(url: &str) -> String {
+    common::outage(MySqlStore::connect(url).await)
+}
+
 /// Makes a user who has a password, and only these rights on the table.
 async fn user(server: &Server, name: &str, rights: &str) {
     let grant = if rights.is_empty() {
@@ -138,7 +142,7 @@ async fn read_only_servers_are_not_used() {
     let job = lease("job");
     store.acquire(&job).await.unwrap();
     server.tell("set global read_only = 1").await;
-    let text = refusal(&server.url()).await;
+    let text = outage(&server.url()).await;
     assert!(text.contains("read-only") && text.contains("primary"), "{text}");
     for error in [
         store.acquire(&lease("other")).await.unwrap_err(),
@@ -179,7 +183,7 @@ async fn a_password_that_changes_is_followed() {
     })
     .await;
     let options = MySqlOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
-    let text = common::refusal(options.connect(&server.url_as("ann", "hunter3")).await);
+    let text = common::outage(options.connect(&server.url_as("ann", "hunter3")).await);
     assert!(text.contains("the vault is sealed"), "{text}");
 }
 
@@ -206,7 +210,7 @@ async fn a_server_whose_time_nobody_may_set_works() {
 
 #[tokio::test]
 async fn a_missing_server_is_reported_at_once() {
-    let text = refusal("mysql://ann:hunter2@127.0.0.1:1/app").await;
+    let text = outage("mysql://ann:hunter2@127.0.0.1:1/app").await;
     assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
 }
 

@@ -19,6 +19,10 @@ async fn refusal(url: &str) -> String {
     common::refusal(PostgresStore::connect(url).await)
 }
 
+async fn outage(url: &str) -> String {
+    common::outage(PostgresStore::connect(url).await)
+}
+
 /// Makes a user who has a password, and only these rights on the table.
 async fn user(server: &Server, name: &str, rights: &str) {
     let file = server.0.place.directory.join("data/pg_hba.conf");
@@ -136,7 +140,7 @@ async fn a_locked_table_is_not_taken_for_a_missing_one() {
     let mut other = server.pool().await.begin().await.unwrap();
     other.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
     let opened = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
-    let text = common::refusal(opened);
+    let text = common::outage(opened);
     assert!(text.contains("locked") && !text.contains("may not create"), "{text}");
 }
 
@@ -159,7 +163,7 @@ fn no_line_of_a_file_with_passwords_is_logged() {
         log::set_logger(&Printed).unwrap();
         log::set_max_level(log::LevelFilter::Warn);
         let opened = run(PostgresStore::connect("postgres://ann@127.0.0.1:1/app"));
-        log::warn!("{}", common::refusal(opened));
+        log::warn!("{}", common::outage(opened));
         return;
     }
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -201,7 +205,7 @@ async fn a_password_that_changes_is_followed() {
     .await;
     let options =
         PostgresOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
-    let text = common::refusal(options.connect(&server.url_as("ann", "hunter3")).await);
+    let text = common::outage(options.connect(&server.url_as("ann", "hunter3")).await);
     assert!(text.contains("the vault is sealed"), "{text}");
 }
 
@@ -253,7 +257,7 @@ async fn a_transaction_that_the_server_ends_changes_nothing() {
 
 #[tokio::test]
 async fn a_missing_server_is_reported_at_once() {
-    let text = refusal("postgres://ann:hunter2@127.0.0.1:1/app").await;
+    let text = outage("postgres://ann:hunter2@127.0.0.1:1/app").await;
     assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
 }
 

@@ -22,6 +22,10 @@ async fn refusal(url: &str) -> String {
     common::refusal(RedisStore::connect(url).await)
 }
 
+async fn outage(url: &str) -> String {
+    common::outage(RedisStore::connect(url).await)
+}
+
 /// Makes a user who has only these rights.
 fn user(server: &Server, name: &str, rights: &[&str]) {
     let mut command = vec!["ACL", "SETUSER", name, "reset", "on", ">hunter2", "~lockattr:*", "resetchannels"];
@@ -92,7 +96,7 @@ async fn a_user_without_dangerous_commands_can_lock() {
     assert!(audit.level == Level::None && audit.findings[0].text.contains("+info"), "{audit:?}");
     let port = Server::start_with_port(&[]).port().to_string();
     server.tell(&["REPLICAOF", "127.0.0.1", &port]);
-    assert!(refusal(&server.url_as("ann", "hunter2")).await.contains("replica"));
+    assert!(outage(&server.url_as("ann", "hunter2")).await.contains("replica"));
 }
 
 #[tokio::test]
@@ -306,7 +310,7 @@ async fn a_replica_is_not_used() {
     let port = primary.port().to_string();
     // If a replica accepted locks, nobody else would see them.
     let replica = Server::start(&["--replicaof", "127.0.0.1", &port, "--replica-read-only", "no"]);
-    let text = refusal(&replica.url()).await;
+    let text = outage(&replica.url()).await;
     assert!(text.contains("replica of 127.0.0.1"), "{text}");
     primary.store().await;
 }

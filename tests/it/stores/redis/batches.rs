@@ -72,7 +72,7 @@ async fn each_request_has_its_own_answer() {
     for (n, answer) in granted.iter().enumerate() {
         match (n, answer) {
             (1, Ok(Acquired::Taken { .. })) | (0 | 3.., Ok(Acquired::Granted { .. })) => {}
-            (2, Err(why)) => assert!(why.contains("something else, not a lock"), "{why}"),
+            (2, Err(why)) => assert!(why.contains("did not write"), "{why}"),
             other => panic!("{other:?}"),
         }
     }

@@ -189,7 +189,8 @@ async fn keys_of_others_are_neither_taken_nor_shown_nor_removed() {
     assert_eq!(binary, redis::Value::Int(1));
     for key in ["text", "hash", "empty"] {
         let error = store.acquire(&lease(key)).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("something else"), "{key}: {error:?}");
+        assert!(!error.is_unknown() && why(&error).contains("did not write"), "{key}: {error:?}");
+        assert!(!error.is_retryable(), "{key}: {error:?}");
     }
     let many = [lease("free"), lease("hash")];
     assert!(!store.acquire_many(&many).await.unwrap_err().is_unknown());

@@ -1,12 +1,14 @@
 //! Passwords that change while the program runs.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use lockattr::Locker;
 use lockattr::lease::Acquired;
-use lockattr::store::{Credentials, RedisOptions, Store};
+use lockattr::store::{Credentials, QuorumOptions, RedisOptions, Store};
 
 use super::server::Server;
-use crate::stores::common::{eventually, lease, refusal, use_all};
+use crate::stores::common::{eventually, lease, outage, refusal, use_all};
 
 #[tokio::test]
 async fn a_password_that_changes_is_followed() {
@@ -37,5 +39,52 @@ async fn a_password_that_changes_is_followed() {
         RedisOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "old")) });
     assert!(refusal(options.connect(&server.url()).await).contains("password"));
     let options = RedisOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
-    assert!(refusal(options.connect(&server.url()).await).contains("the vault is sealed"));
+    assert!(outage(options.connect(&server.url()).await).contains("the vault is sealed"));
+}
+
+#[tokio::test]
+async fn renewals_and_waiters_outlast_a_rejected_password() {
+    let server = Server::start(&[]);
+    let allow =
+        |password| server.tell(&["ACL", "SETUSER", "ann", "reset", "on", password, "~*", "&*", "+@all"]);
+    let rejections = async || {
+        server.tell(&["ACL", "LOG", "RESET"]);
+        while server.ask::<Vec<redis::Value>>(&["ACL", "LOG"]).is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    allow(">hunter2");
+    let locker = Locker::connect(&server.url_as("ann", "hunter2")).await.unwrap();
+    let guard = locker.lock("held").expires(Duration::from_secs(6)).acquire().await.unwrap();
+    let expiry = || server.ask::<String>(&["HGET", "lockattr:held", "expires"]);
+    allow(">hunter3");
+    server.tell(&["CLIENT", "KILL", "USER", "ann"]);
+    let before = expiry();
+    // Only the renewal has a reason to reconnect.
+    rejections().await;
+    assert!(refusal(locker.inspect("held").await).contains("password"));
+
+    let (waiter, ()) = tokio::join!(locker.lock("free").wait(Duration::from_secs(30)).acquire(), async {
+        rejections().await;
+        allow(">hunter2");
+    });
+    waiter.unwrap();
+    while expiry() == before {
+        assert!(guard.is_held());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_quorum_is_retryable_while_a_majority_can_recover() {
+    let mut servers = [(); 3].map(|()| Server::start(&[]));
+    let urls = [servers[0].url(), servers[1].url_as("ann", "hunter2"), servers[2].url_as("ann", "hunter2")];
+    let acquire = async || {
+        let quorum = QuorumOptions::new().node_timeout(Duration::from_secs(2)).connect(&urls).await.unwrap();
+        Locker::new(quorum).lock("job").wait(Duration::from_millis(300)).acquire().await
+    };
+    assert!(refusal(acquire().await).contains("password"));
+    servers[2].kill();
+    outage(acquire().await);
 }

@@ -169,11 +169,13 @@ async fn what_is_wrong_with_sentinels_is_named() {
     assert!(refused(&named("lock")).await.contains("no primary that is named `lock`"));
     assert!(refused(&format!("redis+sentinel://{address}/locks")).await.contains("password"));
     assert!(refused(&format!("redis://{address}")).await.contains("redis+sentinel://"));
-    let text = refused("redis+sentinel://:hunter2@127.0.0.1:1/locks").await;
-    assert!(text.contains("the Sentinel at 127.0.0.1:1") && text.contains("refused"), "{text}");
-    let other = Server::start_with_port(&[]);
+    let mut other = Server::start_with_port(&[]);
     let text = refused(&format!("redis+sentinel://127.0.0.1:{}/locks", other.port())).await;
     assert!(text.contains("no Sentinel"), "{text}");
+    let down = format!("127.0.0.1:{}", other.port());
+    other.kill();
+    let text = common::outage(RedisStore::connect(&format!("redis+sentinel://:hunter2@{down}/locks")).await);
+    assert!(text.contains(&format!("the Sentinel at {down}")) && text.contains("refused"), "{text}");
 
     // Sentinels have users and passwords of their own.
     Redis::ask(address, &["ACL", "SETUSER", "default", "resetpass", ">other:@", "on"]).unwrap();

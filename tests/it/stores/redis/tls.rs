@@ -35,6 +35,10 @@ async fn refusal(url: &str) -> String {
     common::refusal(RedisStore::connect(url).await)
 }
 
+async fn outage(url: &str) -> String {
+    common::outage(RedisStore::connect(url).await)
+}
+
 fn texts(options: &[String]) -> Vec<&str> {
     options.iter().map(String::as_str).collect()
 }
@@ -47,7 +51,7 @@ async fn tls_works_and_its_absence_is_reported() {
 
     let text = refusal(&format!("rediss://localhost:{port}")).await;
     assert!(text.contains("certificate is not trusted"), "{text}");
-    let text = refusal(&format!("redis://:hunter2@localhost:{port}")).await;
+    let text = outage(&format!("redis://:hunter2@localhost:{port}")).await;
     assert!(text.contains("begins with `rediss`"), "{text}");
 }
 
@@ -80,6 +84,6 @@ async fn the_nodes_of_a_cluster_are_used_over_tls() {
 #[tokio::test]
 async fn tls_to_a_server_without_it_is_reported() {
     let server = Server::start_with_port(&[]);
-    let text = refusal(&format!("rediss://:hunter2@127.0.0.1:{}", server.port())).await;
+    let text = outage(&format!("rediss://:hunter2@127.0.0.1:{}", server.port())).await;
     assert!(text.contains("TLS"), "{text}");
 }

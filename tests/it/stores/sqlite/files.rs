@@ -330,6 +330,7 @@ async fn a_file_that_is_locked_while_it_is_opened_is_a_store_failure() {
     let mut shell = raw(&path).await;
     shell.execute("begin immediate").await.unwrap();
     let error = SqliteOptions::new().busy_timeout(Duration::from_millis(100)).open(&path).await.unwrap_err();
+    assert!(error.is_retryable(), "{error}");
     assert!(
         matches!(error, LockError::Store { .. }) && error.to_string().contains("another process"),
         "{error}"
@@ -396,6 +397,7 @@ async fn a_missing_table_or_a_damaged_record_is_an_error_and_never_a_lock_that_i
     let started = std::time::Instant::now();
     let error = Locker::new(store).lock("k").wait(wait).acquire().await.unwrap_err();
     assert!(error.to_string().contains("no such table") && started.elapsed() < wait / 2, "{error}");
+    assert!(!error.is_retryable(), "{error}");
 }
 
 #[tokio::test]

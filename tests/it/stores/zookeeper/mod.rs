@@ -110,7 +110,7 @@ async fn a_key_whose_server_was_away_is_free_in_time() {
     tokio::time::sleep(TTL * 2).await;
     server.kill().unwrap();
     while started.elapsed() < TTL * 3 {
-        store.release(&held, None).await.unwrap_err();
+        assert!(store.release(&held, None).await.unwrap_err().is_retryable());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     server.start_again().unwrap();

@@ -71,16 +71,18 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
         (Some(NAME), Some(number)) if number.parse::<u32>().is_ok() => {
             return Err(StoreError::refused(format!(
                 "the key's record has format {number}, but this version reads format {NUMBER}; upgrade lockattr"
-            )));
+            )).not_retryable());
         }
         _ => {
             return Err(StoreError::refused(
                 "the key contains data that lockattr did not write; use a different key or prefix",
-            ));
+            )
+            .not_retryable());
         }
     }
     words_of(text).ok_or_else(|| {
         StoreError::refused("the key's record is corrupt; delete it once no process holds the lock")
+            .not_retryable()
     })
 }
 

@@ -122,7 +122,8 @@ impl<C: Cells> Shared<C> {
         let Cell { bytes, version, age, is_marked } = self.cells.read(name).await?;
         let written = format::read(&bytes)?;
         if written.record.token > 0 {
-            return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock"));
+            return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock")
+                .not_retryable());
         }
         let (now, span) = (self.clock.read().now, written.record.ttl);
         let watched = self.memory.see(name, &written, now).clock.read(now).since(written.at);

@@ -12,7 +12,7 @@ use etcd_client::{Client, ConnectOptions, Error};
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::error::{Meaning, is_outdated, meaning, of_request, text};
+use super::error::{Meaning, is_outdated, is_permanent, meaning, of_request, text};
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
@@ -133,6 +133,7 @@ impl Connection {
         let this = Arc::clone(self);
         let asked = async move {
             let (mut why, members) = (String::new(), this.members.len());
+            let mut permanent = 0;
             for round in 0..2 * members {
                 queues::check_caller()?;
                 let (member, asked) = (this.current(), Instant::now());
@@ -144,7 +145,10 @@ impl Connection {
                     Ok(Err(error)) if meaning(&error) == Meaning::Refused => {
                         return Err(of_request(&error));
                     }
-                    Ok(Err(error)) => why = format!("{}: {}", this.members[member].address, text(&error)),
+                    Ok(Err(error)) => {
+                        permanent += usize::from(is_permanent(&error));
+                        why = format!("{}: {}", this.members[member].address, text(&error));
+                    }
                     Err(_) => {
                         why = format!("{}: no answer within {patience:?}", this.members[member].address);
                     }
@@ -154,7 +158,7 @@ impl Connection {
                     break;
                 }
             }
-            Err(StoreError::refused(why))
+            Err(StoreError::refused(why).not_retryable_if(permanent == 2 * members))
         };
         self.queues.run(&self.process, asked).await
     }
@@ -210,7 +214,8 @@ impl Connection {
         if granted.id() == 0 || granted.ttl() < seconds {
             return Err(StoreError::refused(format!(
                 "the server did not grant a lease of {seconds} s; use etcd 3.4 or later"
-            )));
+            ))
+            .not_retryable());
         }
         Ok(granted.id())
     }

@@ -22,8 +22,9 @@ pub(super) enum Meaning {
 /// The codes of gRPC with which etcd refuses a request: invalid argument, not found, permission denied, resource
 /// exhausted, failed precondition, out of range, unimplemented, unauthenticated. The driver has the same codes for some
 /// connections that broke, but only its own statuses have a cause.
-const REFUSALS: [i32; 8] = [3, 5, DENIED, 8, 9, 11, 12, 16];
+const REFUSALS: [i32; 8] = [3, 5, DENIED, 8, 9, 11, UNIMPLEMENTED, 16];
 const DENIED: i32 = 7;
+const UNIMPLEMENTED: i32 = 12;
 /// etcd looks at its quota before a change, and again while it makes the change. Then it says this though it is done.
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -88,10 +89,26 @@ pub(super) fn is_denied(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == DENIED)
 }
 
+/// Whether the login, a certificate or the kind of server is wrong. An expired token is not: the driver replaces it.
+pub(super) fn is_permanent(error: &Error) -> bool {
+    match error {
+        Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => true,
+        Error::GRpcStatus(status) if status.code() as i32 == UNIMPLEMENTED => true,
+        // These share their status codes with transient failures.
+        _ => {
+            let text = text(error).to_ascii_lowercase();
+            ["etcdserver: authentication", "etcdserver: user name", "certificate", "unknownca"]
+                .iter()
+                .any(|words| text.contains(words))
+        }
+    }
+}
+
 pub(super) fn of_request(error: &Error) -> StoreError {
     match meaning(error) {
         Meaning::Unknown => StoreError::unknown(text(error)),
         Meaning::Refused if is_denied(error) => StoreError::refused(text(error)).lasting(),
         Meaning::NotSent | Meaning::Refused => StoreError::refused(text(error)),
     }
+    .not_retryable_if(is_permanent(error))
 }

@@ -32,13 +32,13 @@ impl Found {
                 return Err(StoreError::refused(
                     "the MongoDB collection has a collation, which treats different keys as one; give the store a \
                      collection of its own, without a collation",
-                ));
+                ).not_retryable());
             }
         }
         found(document).ok_or_else(|| {
             StoreError::refused(
                 "its document in MongoDB has something else, not a lock; give the store a collection of its own",
-            )
+            ).not_retryable()
         })
     }
 

@@ -86,13 +86,13 @@ pub(super) fn of_request(error: &Error) -> StoreError {
         return unconfirmed(concern.code, &concern.code_name);
     }
     if is_logged_out(error) {
-        return StoreError::refused(BadLogin::Forgotten);
+        return StoreError::refused(BadLogin::Forgotten).not_retryable();
     }
     if let Some((code, code_name)) = code(error) {
         return of_server(code, code_name);
     }
     match &*error.kind {
-        ErrorKind::Authentication { .. } => StoreError::refused(BadLogin::Refused),
+        ErrorKind::Authentication { .. } => StoreError::refused(BadLogin::Refused).not_retryable(),
         ErrorKind::ServerSelection { message, .. } => of_selection(message),
         // The driver also reports this for a request on its way, when it gives the server up.
         ErrorKind::ConnectionPoolCleared { .. } => {
@@ -103,15 +103,18 @@ pub(super) fn of_request(error: &Error) -> StoreError {
         }
         ErrorKind::InvalidTlsConfig { .. } => StoreError::refused(
             "the TLS settings of the connection to MongoDB cannot be used; check the files that they name",
-        ),
+        )
+        .not_retryable(),
         ErrorKind::IncompatibleServer { .. } => {
-            StoreError::refused("the MongoDB server is too old or too new for this driver")
+            StoreError::refused("the MongoDB server is too old or too new for this driver").not_retryable()
         }
         ErrorKind::InvalidArgument { .. } => {
             StoreError::refused("the driver of MongoDB does not accept the settings of the client")
+                .not_retryable()
         }
         ErrorKind::Shutdown => {
             StoreError::refused("the client of MongoDB was shut down by the application; make a new store")
+                .not_retryable()
         }
         ErrorKind::Io(error) => StoreError::unknown(format!(
             "the connection to the MongoDB server broke before its answer came ({})",
@@ -180,12 +183,12 @@ fn of_server(code: i32, code_name: &str) -> StoreError {
             "the MongoDB user does not have all the rights it needs, or the URL names no user: it needs {RIGHTS}"
         ))
         .lasting(),
-        AUTHENTICATION_FAILED => StoreError::refused(BadLogin::Refused),
+        AUTHENTICATION_FAILED => StoreError::refused(BadLogin::Refused).not_retryable(),
         ON_A_VIEW | ON_A_TIME_SERIES | NOT_VALID => StoreError::refused(format!(
             "the MongoDB collection is a view or a time series, or has rules for its documents ({}); give the store a \
              collection of its own",
             name(code_name, code)
-        )),
+        )).not_retryable(),
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
             "other callers changed the same lock each time this request was tried; if that goes on, the MongoDB \
              collection has a collation or a unique index that a collection of the store must not have",
@@ -194,7 +197,7 @@ fn of_server(code: i32, code_name: &str) -> StoreError {
             "the MongoDB server does not support a request of the store ({}); is it older than 4.4, or a server \
              other than MongoDB?",
             name(code_name, code)
-        )),
+        )).not_retryable(),
         _ => StoreError::unknown(format!("the MongoDB server failed: {}", name(code_name, code))),
     }
 }
@@ -205,12 +208,23 @@ fn of_selection(message: &str) -> StoreError {
     // seems to have no primary then.
     let text = message.to_ascii_lowercase();
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
-        StoreError::refused(BadLogin::Refused)
+        StoreError::refused(BadLogin::Refused).not_retryable()
     } else if is_electing(message) {
         StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment"))
     } else {
-        StoreError::refused(out_of_reach(message))
+        StoreError::refused(out_of_reach(message)).not_retryable_if(is_misconfigured(message))
     }
+}
+
+/// Whether the version, the replica set's name, or every server's certificate or protocol is wrong.
+fn is_misconfigured(message: &str) -> bool {
+    if message.contains(" wire version ") {
+        return true;
+    }
+    let Some((_, servers)) = message.split_once("Address:") else {
+        return message.contains("ReplicaSetNoPrimary");
+    };
+    servers.split("Address:").all(|server| server.contains("certificate") || server.contains("wire protocol"))
 }
 
 /// Whether a member that could become the primary answers. The driver may still believe that there is one.
@@ -265,7 +279,7 @@ fn name(code_name: &str, code: i32) -> String {
 /// The error of a request that was tried before, perhaps with an effect.
 pub(super) fn after_unknown(error: StoreError) -> StoreError {
     match std::error::Error::source(&error) {
-        Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()),
+        Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()).retried_like(&error),
         _ => error,
     }
 }

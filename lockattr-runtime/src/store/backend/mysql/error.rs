@@ -45,6 +45,14 @@ impl Server for MySql {
         of_connecting(error)
     }
 
+    fn rejects_login(error: &dyn DatabaseError) -> bool {
+        // Access denied, an unknown database, a blocked host, an expired or locked account, or TLS required.
+        matches!(
+            number(error),
+            1044 | 1045 | 1698 | 1251 | 1049 | 1129 | 1130 | 1820 | 1862 | 3118 | 4151 | 3159
+        )
+    }
+
     fn is_greeted(refusal: &dyn DatabaseError) -> bool {
         // With `secure_timestamp`, MariaDB lets nobody set the time.
         number(refusal) == NOT_WITH_THIS_OPTION
@@ -109,6 +117,8 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
     let text = explained(number, said.message(), table);
     match number {
         _ if is_lasting(number) => StoreError::refused(text).lasting(),
+        // An unknown database, syntax or function.
+        1049 | 1064 | 1305 => StoreError::refused(text).not_retryable(),
         _ if is_refusal(number) => StoreError::refused(text),
         _ => StoreError::unknown(text),
     }

@@ -140,7 +140,7 @@ impl MySqlStore {
         if product.contains("TiDB") {
             return Err(StoreError::refused(
                 "the server is TiDB, which speaks MySQL's protocol, but lacks what the locks need; use another store",
-            ));
+            ).not_retryable());
         }
         let is_read_only: &str = row.try_get("is_read_only").map_err(unreadable)?;
         if !matches!(is_read_only, "0" | "OFF") {
@@ -156,7 +156,8 @@ impl MySqlStore {
                 self.0.table.plain(),
                 engine.unwrap_or("of a view"),
                 self.0.table.quoted(),
-            ))),
+            ))
+            .not_retryable()),
         }
     }
 }

@@ -67,6 +67,20 @@ impl Server for Postgres {
         of_connecting(error)
     }
 
+    fn rejects_login(error: &dyn DatabaseError) -> bool {
+        match error.code().as_deref() {
+            // The login, the database, or a setting in the URL.
+            Some("28000" | "28P01" | "3D000" | NO_RIGHT | "42704" | "22023") => true,
+            // PgBouncer uses this code for outages too.
+            Some("08P01") => {
+                ["authentication failed", "no such ", "config error", "SSL required", "unsupported startup"]
+                    .iter()
+                    .any(|words| error.message().contains(words))
+            }
+            _ => false,
+        }
+    }
+
     fn ends(error: &dyn DatabaseError) -> bool {
         // Either the server ends the session, or another server may be the primary by now, or an administrator mends a setting
         // that counts only for new sessions.

@@ -158,7 +158,7 @@ impl PostgresStore {
         if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
             return Err(StoreError::refused(format!(
                 "the server is {name}, which speaks PostgreSQL's protocol, but lacks what the locks need; use another store"
-            )));
+            )).not_retryable());
         }
         let rows = self.run(Urgency::InLine, queries::SERVER.to_owned()).await?;
         let row = rows.first().ok_or_else(unexpected)?;
@@ -168,7 +168,7 @@ impl PostgresStore {
             ));
         }
         if row.try_get::<i64, _>("version").map_err(unreadable)? < OLDEST {
-            return Err(StoreError::refused("the PostgreSQL server is older than version 11"));
+            return Err(StoreError::refused("the PostgreSQL server is older than version 11").not_retryable());
         }
         if row.try_get("is_read_only").map_err(unreadable)? {
             warn!("the PostgreSQL user's transactions are read-only: locks can be listed, and not acquired");

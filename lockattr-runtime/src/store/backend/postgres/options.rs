@@ -220,7 +220,7 @@ impl PostgresStore {
             "the schema that the URL names after its `?` was ignored so far, and the locks are in the schema `{used}`: to \
              go on with them, leave it out or write `lockattr_table={used}.{name}`; `lockattr_table=` with the other \
              schema is right once no older process runs"
-        )))
+        )).not_retryable())
     }
 
     pub(super) async fn create(&self) -> Result<(), StoreError> {

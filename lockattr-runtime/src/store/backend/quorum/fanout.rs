@@ -46,17 +46,19 @@ impl Quorum {
     /// The failure of a request if too few nodes have answered, or too few as needed.
     pub(super) fn failure<T>(&self, answers: &Answers<T>, what: &str) -> StoreError {
         let mut text = format!("{} of the {} stores must {what}", self.majority(), self.nodes.len());
-        let (mut is_unknown, mut lasting) = (false, 0);
+        let (mut is_unknown, mut lasting, mut permanent) = (false, 0, 0);
         for (number, (node, answer)) in (1_usize..).zip(self.nodes.iter().zip(answers)) {
             if let Err(error) = answer {
                 is_unknown |= error.is_unknown();
                 lasting += usize::from(error.is_lasting());
+                permanent += usize::from(!error.is_retryable());
                 text.extend(["; number ", &number.to_string(), " (", node.name(), "): ", &why(error)]);
             }
         }
         let error = if is_unknown { StoreError::unknown(text) } else { StoreError::refused(text) };
         // The others are no majority.
-        if lasting > self.nodes.len() - self.majority() { error.lasting() } else { error }
+        let spare = self.nodes.len() - self.majority();
+        if lasting > spare { error.lasting() } else { error.not_retryable_if(permanent > spare) }
     }
 
     /// The answers, if a majority has answered.

@@ -13,7 +13,8 @@ use crate::lease::{Acquired, FencingToken, Lease, Mode, Remarks};
 impl Quorum {
     pub(super) async fn grant(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         if lease.mode != Mode::Exclusive || lease.once_per.is_some() {
-            return Err(StoreError::refused("a quorum keeps only exclusive leases, without `once_per`"));
+            return Err(StoreError::refused("a quorum keeps only exclusive leases, without `once_per`")
+                .not_retryable());
         }
         // A node may remark that a holder has not given the key back, who could not reach this node alone.
         let lease = &Lease { remarks: Remarks::default(), ..lease.clone() };
@@ -38,11 +39,9 @@ impl Quorum {
             Verdict::Spent => Ok(Acquired::Spent),
             Verdict::Failed => {
                 let failure = self.failure(&answers, "grant it");
-                let is_lasting = failure.is_lasting();
                 // If no node did anything, the same owner may ask again.
                 let did_any = answers.iter().any(votes::may_hold);
-                let failure = if did_any { StoreError::unknown(why(&failure)) } else { failure };
-                Err(if is_lasting { failure.lasting() } else { failure })
+                Err(if did_any { StoreError::unknown(why(&failure)).retried_like(&failure) } else { failure })
             }
         };
         self.undo(lease, &answers).await;

@@ -112,7 +112,8 @@ pub(super) fn acquired(answer: &Value, leases: &[Lease]) -> Result<AcquiredMany,
         -2 => Err(not_ours()),
         -3 => Err(StoreError::refused(
             "the next fencing token would be above 2^53, and Redis cannot count further exactly",
-        )),
+        )
+        .not_retryable()),
         _ => Err(unexpected()),
     }
 }
@@ -200,9 +201,7 @@ pub(super) fn scanned(answer: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreE
 }
 
 pub(super) fn not_ours() -> StoreError {
-    StoreError::refused(
-        "its key in Redis has something else, not a lock; give the locker a prefix of its own",
-    )
+    StoreError::refused(super::error::FOREIGN_VALUE).not_retryable()
 }
 
 /// The answer to a request for a single lease.

@@ -82,9 +82,7 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
         }
         "MISCONF" => "the Redis server takes no writes, because it cannot save its data to disk".to_owned(),
         "BUSY" => "the Redis server is busy with a script that takes too long".to_owned(),
-        "WRONGTYPE" => {
-            "its key in Redis has something else, not a lock; give the locker a prefix of its own".to_owned()
-        }
+        "WRONGTYPE" => FOREIGN_VALUE.to_owned(),
         "MOVED" | "ASK" => {
             "the key belongs to another node of the Redis Cluster; with `redis+cluster:` the store uses all".to_owned()
         }
@@ -96,18 +94,36 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
         "NOAUTH" | "WRONGPASS" => PASSWORD.to_owned(),
         _ => format!("the Redis server says: {code} {}", without_script(&detail)),
     };
+    let is_permanent =
+        matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
+            || detail.starts_with("unknown command");
     if !NOTHING_DONE.contains(&code.as_str()) {
-        return StoreError::unknown(text);
+        return StoreError::unknown(text).not_retryable_if(is_permanent);
     }
-    StoreError::refused(text).failing_at(match code.as_str() {
+    StoreError::refused(text).not_retryable_if(is_permanent).failing_at(match code.as_str() {
         "OOM" => Duty::Grant,
         "MISCONF" | "NOREPLICAS" => Duty::Renew,
         _ => Duty::Answer,
     })
 }
 
+pub(super) const FOREIGN_VALUE: &str = "the Redis key contains data that lockattr did not write; use a prefix that \
+    nothing else writes to, such as the default `lockattr:`. To replace an existing lock, follow \
+    `lockattr::guide::recipes::migration`";
+
 const PASSWORD: &str =
     "the Redis server does not accept the user name and password, or needs them and got none";
+
+/// Whether connecting will keep failing until the client or the server is reconfigured.
+pub(super) fn is_permanent(error: &RedisError) -> bool {
+    use redis::ErrorKind::{AuthenticationFailed, InvalidClientConfig, RESP3NotSupported};
+
+    // rustls reports a failed handshake as `InvalidData`.
+    matches!(io_kind(error), Some(ErrorKind::InvalidData | ErrorKind::PermissionDenied))
+        || matches!(error.kind(), AuthenticationFailed | InvalidClientConfig | RESP3NotSupported)
+        || ["DB index", "SELECT is not allowed"].iter().any(|words| detail(error).contains(words))
+        || !of_request(error, None).is_retryable()
+}
 
 /// Why connecting failed.
 pub(super) fn of_connecting(error: &RedisError) -> String {
@@ -243,7 +259,7 @@ mod tests {
         assert!(!is_misplaced(&server("ERR", "something else")));
         let wrong_type =
             "Error running script (call to f_64): @user_script:23: WRONGTYPE Operation against a key";
-        assert!(text(&of_request(&server("ERR", wrong_type), None)).contains("a prefix of its own"));
+        assert!(text(&of_request(&server("ERR", wrong_type), None)).contains(FOREIGN_VALUE));
     }
 
     #[test]

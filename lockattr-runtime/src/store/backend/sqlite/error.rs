@@ -6,6 +6,7 @@ pub(super) const ERROR: i64 = 1;
 const BUSY: i64 = 5;
 const LOCKED: i64 = 6;
 pub(super) const READONLY: i64 = 8;
+const CORRUPT: i64 = 11;
 const FULL: i64 = 13;
 pub(super) const CANTOPEN: i64 = 14;
 const CONSTRAINT: i64 = 19;
@@ -16,7 +17,8 @@ pub(super) const NOTADB: i64 = 26;
 /// For an error before anything can be committed: closing the connection rolls back.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn nothing_done(error: sqlx::Error) -> StoreError {
-    let refused = StoreError::refused(error.to_string());
+    let refused = StoreError::refused(error.to_string())
+        .not_retryable_if(matches!(code(&error), Some(READONLY | CORRUPT | NOTADB)));
     // The table is not there, or has another shape.
     if code(&error) == Some(ERROR) { refused.lasting() } else { refused }
 }
@@ -30,7 +32,8 @@ pub(super) fn is_busy(error: &sqlx::Error) -> bool {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn perhaps_done(error: sqlx::Error) -> StoreError {
     match code(&error) {
-        Some(BUSY | LOCKED | READONLY | FULL | CONSTRAINT) => StoreError::refused(error.to_string()),
+        Some(READONLY) => StoreError::refused(error.to_string()).not_retryable(),
+        Some(BUSY | LOCKED | FULL | CONSTRAINT) => StoreError::refused(error.to_string()),
         _ => StoreError::unknown(error.to_string()),
     }
 }

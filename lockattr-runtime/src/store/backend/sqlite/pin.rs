@@ -75,7 +75,8 @@ fn explained(error: sqlx::Error) -> StoreError {
         // SQLite's answer if a read-only connection is to attach a file for writing.
         Some(error::ERROR) if error.to_string().contains("access mode") => StoreError::refused(
             "the transaction's connection may only read, but it needs the lock file's write lock",
-        ),
+        )
+        .not_retryable(),
         _ => error::nothing_done(error),
     }
 }

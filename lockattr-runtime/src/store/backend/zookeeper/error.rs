@@ -29,6 +29,9 @@ pub(super) fn of(error: &Error) -> StoreError {
              what is there has to be its own",
         )
         .lasting(),
+        Error::AuthFailed | Error::InvalidAcl | Error::Unimplemented | Error::BadArguments(_) => {
+            StoreError::refused(error.clone()).not_retryable()
+        }
         error if is_unknown(error) => StoreError::unknown(error.clone()),
         error => StoreError::refused(error.clone()),
     }

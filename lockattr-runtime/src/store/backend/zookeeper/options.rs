@@ -106,7 +106,7 @@ async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<
         return Err(StoreError::refused(
             "this process was forked from one that had used ZooKeeper, whose driver does not work in both; use it only \
              after the fork, or start the child as a program of its own",
-        ));
+        ).not_retryable());
     }
     let connection = match Connection::new(connector, hosts.join(",")).await {
         Ok(connection) => connection,

@@ -177,7 +177,8 @@ pub(crate) fn tokens(record: &Entry, lease: &Lease, at: Reading) -> Result<(u64,
     if last > LARGEST_TOKEN {
         return Err(StoreError::refused(
             "the fencing token would reach the limit of 2^53; check the store's clock",
-        ));
+        )
+        .not_retryable());
     }
     Ok((first, last))
 }

@@ -12,7 +12,7 @@ use crate::store::rules::group::{Group, wait_beside, wait_for_turn};
 /// `entry` must be settled.
 pub(crate) fn acquire(entry: &mut Entry, lease: &Lease, at: Reading) -> Result<Acquired, StoreError> {
     if lease.once_per.is_some() {
-        return Err(StoreError::refused("`once_per` requires an exclusive lock"));
+        return Err(StoreError::refused("`once_per` requires an exclusive lock").not_retryable());
     }
     let group = Group::of(entry, at.now);
     let refusal = match &group {

@@ -93,7 +93,7 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
 pub(crate) fn copy_error(error: &StoreError) -> StoreError {
     let why = error.source().map(ToString::to_string).unwrap_or_default();
     let copy = if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) };
-    if error.is_lasting() { copy.lasting() } else { copy }
+    copy.retried_like(error)
 }
 
 /// The batching state of one store.

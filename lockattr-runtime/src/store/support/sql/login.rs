@@ -2,10 +2,8 @@
 
 use sqlx::{ConnectOptions as _, Database, Pool};
 
-use super::Server;
+use super::server::{Options, Server};
 use crate::store::support::credentials::Giver;
-
-pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>::Options;
 
 /// Where the settings come from.
 pub(crate) enum Settings<DB: Database> {

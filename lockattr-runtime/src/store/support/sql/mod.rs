@@ -11,11 +11,13 @@ mod commits;
 mod login;
 mod pool;
 mod rows;
+mod server;
 mod table;
 
 pub(crate) use self::login::{Login, Settings};
-pub(crate) use self::pool::{Failed, Pool, Server};
+pub(crate) use self::pool::Pool;
 pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
+pub(crate) use self::server::{Failed, Server};
 pub(crate) use self::table::Table;
 pub(crate) use super::priority::Urgency;
 #[cfg(feature = "postgres")]

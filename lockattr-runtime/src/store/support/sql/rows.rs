@@ -91,7 +91,7 @@ impl Row {
 }
 
 fn damaged(error: impl std::fmt::Display) -> StoreError {
-    StoreError::refused(format!("a record of the table cannot be read: {error}"))
+    StoreError::refused(format!("a record of the table cannot be read: {error}")).not_retryable()
 }
 
 fn unsigned(number: i64) -> u64 {

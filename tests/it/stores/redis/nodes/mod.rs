@@ -19,7 +19,7 @@ use super::server::{self, lease};
 use crate::servers::cluster::{self, Cluster};
 use crate::servers::redis::Redis;
 use crate::servers::{Program, Server};
-use crate::stores::common::{self, eventually, refusal, told};
+use crate::stores::common::{self, eventually, outage, refusal, told};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -213,7 +213,7 @@ async fn a_node_that_was_removed_is_not_asked_for_the_others() {
         take(&new, place).await;
     }
     let removed = format!("redis+cluster://{}", cluster.nodes[0].place.address());
-    let text = refusal(RedisStore::connect(&removed).await);
+    let text = outage(RedisStore::connect(&removed).await);
     assert!(text.contains("belongs to no Redis Cluster"), "{text}");
 }
 

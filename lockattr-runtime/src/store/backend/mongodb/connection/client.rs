@@ -122,7 +122,8 @@ impl ClientCache {
             if credential.username.is_none() {
                 return Err(StoreError::refused(
                     "the program gives a password for MongoDB without a user, and the URL names none",
-                ));
+                )
+                .not_retryable());
             }
         }
         let client = Client::with_options(settings).map_err(|error| error::of_request(&error))?;

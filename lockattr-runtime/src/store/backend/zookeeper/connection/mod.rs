@@ -185,7 +185,7 @@ impl Connection {
             return Err(StoreError::refused(
                 "a member of ZooKeeper allows only shorter sessions than the one that was asked first; all members need \
                  the same `maxSessionTimeout`",
-            ));
+            ).not_retryable());
         }
         self.know(&client);
         Ok(Monitored::start(client, self.longest_pause()))

@@ -14,20 +14,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use sqlx::error::DatabaseError;
-use sqlx::{AssertSqlSafe, Connection as _, Database, Executor};
+use sqlx::{AssertSqlSafe, Connection as _, Executor};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::idle::{IdleList, InUse, NotOpen};
 use super::commits::Commits;
-use super::login::{Login, Options};
-use crate::error::StoreError;
+use super::login::Login;
+use super::server::{Failed, Options, Server};
 use crate::lease::Lease;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
-use crate::store::support::batch::{Batch, Batcher, Response};
+use crate::store::support::batch::{Batch, Batcher};
 use crate::store::support::priority::{Acquisitions, Urgency};
 use crate::store::support::task::{self, Inherited, Pending, check_fork, unless_cancelled};
 
@@ -41,42 +40,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(1);
 /// Longer than the core's own five seconds, so the core has gone on by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// What differs between the servers.
-pub(crate) trait Server: Database + Sized {
-    /// The server's name in errors.
-    const PRODUCT: &'static str;
-    /// The first statements on a new connection.
-    const GREETING: Option<&'static str>;
-    /// Returns a row for each session whose commit has been waiting for five seconds or more.
-    const STUCK_COMMITS: &'static str;
-
-    /// Whether the connection can be used although the server refused the last part of the greeting.
-    fn is_greeted(refusal: &dyn DatabaseError) -> bool;
-
-    /// Changes settings that the store does not want.
-    fn adapt(options: Options<Self>) -> Options<Self>;
-
-    /// Sets the password and, if there is one, the user.
-    fn log_in(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
-
-    /// Explains why no connection could be made.
-    fn of_connecting(error: &sqlx::Error) -> String;
-
-    /// Whether the connection should not be used again after this answer.
-    fn ends(error: &dyn DatabaseError) -> bool;
-}
-
-/// How a request failed.
-#[derive(Debug)]
-pub(crate) enum Failed {
-    /// The request was not sent.
-    Before(String),
-    /// The server or the connection reported an error.
-    Said(sqlx::Error),
-    /// No answer came.
-    Silent,
-}
 
 pub(crate) struct Pool<DB: Server> {
     login: Login<DB>,
@@ -207,7 +170,7 @@ where
         is_sent: &AtomicBool,
     ) -> Result<Vec<DB::Row>, Failed> {
         let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
-        let mut connection = self.connection(is_urgent).await.map_err(Failed::Before)?;
+        let mut connection = self.connection(is_urgent).await?;
         is_sent.store(true, Ordering::Relaxed);
         let mut opens_transaction = false;
         let rows = async {
@@ -250,39 +213,35 @@ where
 
     /// An idle connection or a new one. If the server refuses a new one, the first that another request of this store
     /// gives back: a server that has no connection left must not keep a lock from being renewed or given back.
-    async fn connection(&self, is_urgent: bool) -> Result<InUse<DB::Connection>, String> {
+    async fn connection(&self, is_urgent: bool) -> Result<InUse<DB::Connection>, Failed> {
         let end = Instant::now() + ANSWER_TIMEOUT;
         loop {
             if let Some(idle) = self.idle_list.idle() {
                 return Ok(idle);
             }
-            let options = self.login.options().await?;
+            let options = self.login.options().await.map_err(Failed::Before)?;
             let error = match timeout(CONNECT_TIMEOUT, Self::connect(&options)).await {
                 Ok(Ok(connection)) if task::is_cancelled() => {
                     self.idle_list.add(connection).give_back();
-                    return Err(task::CANCELLED.to_owned());
+                    return Err(Failed::Before(task::CANCELLED.to_owned()));
                 }
                 Ok(Ok(connection)) => return Ok(self.idle_list.add(connection)),
                 Ok(Err(error)) => error,
                 Err(_) => {
-                    return Err(format!(
+                    return Err(Failed::Before(format!(
                         "the {} server does not answer a new connection within five seconds",
                         DB::PRODUCT
-                    ));
+                    )));
                 }
             };
-            let why = DB::of_connecting(&error);
-            match error {
-                sqlx::Error::Database(_) => {}
-                sqlx::Error::Io(_) => {
-                    return Err(format!("the {} server cannot be reached: {why}", DB::PRODUCT));
-                }
-                _ => return Err(why),
+            let why = Failed::of_connecting::<DB>(&error);
+            if error.as_database_error().is_none() {
+                return Err(why);
             }
             match timeout_at(end, self.idle_list.next(is_urgent)).await {
                 Ok(Ok(connection)) if task::is_cancelled() => {
                     connection.give_back();
-                    return Err(task::CANCELLED.to_owned());
+                    return Err(Failed::Before(task::CANCELLED.to_owned()));
                 }
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(NotOpen::Closed)) => {}
@@ -313,35 +272,6 @@ async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, Failed> {
              requests"
                 .to_owned(),
         )),
-    }
-}
-
-impl Failed {
-    /// The server's error, if the server reported one.
-    pub(crate) fn database_error(&self) -> Option<&dyn DatabaseError> {
-        let Self::Said(error) = self else { return None };
-        error.as_database_error()
-    }
-
-    /// A batch that the server has rejected skips all its requests, because one key may be the cause.
-    pub(crate) fn of_batch(self, explain: impl FnOnce(Self) -> StoreError) -> Response {
-        let is_from_server = self.database_error().is_some();
-        let error = explain(self);
-        if is_from_server && !error.is_unknown() { Ok(Vec::new()) } else { Err(error) }
-    }
-
-    /// Returns the server's error. If the server reported none, fails with what that means for the request.
-    pub(crate) fn said<DB: Server>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
-        let server = format!("the {} server", DB::PRODUCT);
-        Err(match self {
-            Self::Said(sqlx::Error::Database(said)) => return Ok(said),
-            Self::Said(sqlx::Error::Io(_)) => {
-                StoreError::unknown(format!("the connection to {server} broke before its answer came"))
-            }
-            Self::Said(_) => StoreError::unknown(format!("{server}'s answer cannot be read")),
-            Self::Before(why) => StoreError::refused(why),
-            Self::Silent => StoreError::unknown(format!("{server} did not answer within ten seconds")),
-        })
     }
 }
 

@@ -23,6 +23,7 @@ use crate::error::StoreError;
 use crate::rt::future::Boxed;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::connection::transport::config::Config;
+use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request::{self, Answer};
@@ -235,7 +236,7 @@ impl Discovery for Seeds {
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
-    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, String>> {
+    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         let mut addresses = self.addresses.clone();
         for (host, port) in self.cluster.upgrade().map(|cluster| cluster.addresses()).unwrap_or_default() {
             let node = moved(configured, host.to_string(), port);
@@ -251,7 +252,7 @@ impl Discovery for Seeds {
             let (link, server) = opened?;
             if link.ask(&slots::question()).await.is_ok_and(|answer| Slots::read(&answer, "").is_none()) {
                 let why = "it belongs to no Redis Cluster at the moment; give the addresses of nodes that do";
-                return Err(why.to_owned());
+                return Err(ConnectError::transient(why));
             }
             Ok((link, server))
         })

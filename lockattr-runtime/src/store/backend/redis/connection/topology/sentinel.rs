@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::address::{listed, moved};
 use crate::rt::future::Boxed;
+use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
 use crate::store::backend::redis::connection::transport::dial;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
 use crate::store::backend::redis::error;
@@ -35,7 +36,7 @@ impl Sentinels {
     }
 
     /// Host and port of the primary.
-    async fn primary(&self) -> Result<(String, u16), String> {
+    async fn primary(&self) -> Result<(String, u16), ConnectError> {
         self.named().await.map(|(primary, _)| primary)
     }
 
@@ -47,7 +48,7 @@ impl Sentinels {
         })
     }
 
-    async fn named(&self) -> Result<((String, u16), usize), String> {
+    async fn named(&self) -> Result<((String, u16), usize), ConnectError> {
         self.most("GET-MASTER-ADDR-BY-NAME", |answer| redis::from_redis_value(answer).ok()).await
     }
 
@@ -59,6 +60,7 @@ impl Sentinels {
         })
         .await
         .map(|(count, _)| count)
+        .map_err(|error| error.why)
     }
 
     /// What most of the Sentinels say, and how many. Waits for all of them only if they do not agree.
@@ -66,7 +68,7 @@ impl Sentinels {
         &self,
         question: &'static str,
         read: fn(Value) -> Option<T>,
-    ) -> Result<(T, usize), String> {
+    ) -> Result<(T, usize), ConnectError> {
         let mut asked = JoinSet::new();
         for client in &self.clients {
             let (client, name) = (client.clone(), self.name.clone());
@@ -75,17 +77,21 @@ impl Sentinels {
                 let why = match answer {
                     Ok(Ok(answer)) => match read(answer) {
                         Some(answer) => return Ok(answer),
-                        None => format!("it watches no primary that is named `{name}`"),
+                        None => {
+                            ConnectError::permanent(format!("it watches no primary that is named `{name}`"))
+                        }
                     },
-                    Ok(Err(error)) => why(&error),
-                    Err(_) => format!("it does not answer within {PATIENCE:?}"),
+                    Ok(Err(error)) => {
+                        ConnectError { why: why(&error), is_permanent: error::is_permanent(&error) }
+                    }
+                    Err(_) => ConnectError::transient(format!("it does not answer within {PATIENCE:?}")),
                 };
-                Err(format!("the Sentinel at {}: {why}", client.get_connection_info().addr()))
+                Err(why.context(&format!("the Sentinel at {}", client.get_connection_info().addr())))
             });
         }
         let (mut answers, mut failure) = (Vec::<(T, usize)>::new(), None);
         while let Some(answer) = asked.join_next().await {
-            match answer.unwrap_or_else(|error| Err(error.to_string())) {
+            match answer.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string()))) {
                 Ok(answer) => {
                     let known = answers.iter().position(|(known, _)| *known == answer);
                     let at = known.unwrap_or(answers.len());
@@ -97,11 +103,11 @@ impl Sentinels {
                         return Ok(answers.swap_remove(at));
                     }
                 }
-                Err(why) => failure = failure.or(Some(why)),
+                Err(why) => failure = Some(why.after(failure)),
             }
         }
         let most = answers.into_iter().max_by_key(|(_, count)| *count);
-        most.ok_or_else(|| failure.unwrap_or_else(|| "no Sentinel is named".to_owned()))
+        most.ok_or_else(|| failure.unwrap_or_else(|| ConnectError::permanent("no Sentinel is named")))
     }
 }
 
@@ -109,7 +115,7 @@ impl Discovery for Sentinels {
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
-    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, String>> {
+    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         Box::pin(async move {
             let (host, port) = self.primary().await?;
             Ok(vec![moved(configured, host, port)])
@@ -119,9 +125,13 @@ impl Discovery for Sentinels {
     fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
         // During a fail-over the Sentinels may still name the former primary.
         let opened = opened.and_then(|(link, server)| {
-            if server.is_replica() { Err("it is a replica now".to_owned()) } else { Ok((link, server)) }
+            if server.is_replica() {
+                Err(ConnectError::transient("it is a replica now"))
+            } else {
+                Ok((link, server))
+            }
         });
-        Box::pin(ready(opened.map_err(|why| format!("they name {address}: {why}"))))
+        Box::pin(ready(opened.map_err(|why| why.context(&format!("they name {address}")))))
     }
 
     fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {

@@ -7,10 +7,10 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, PushInfo, RedisError};
 use tokio::time::timeout;
 
+use super::connect_error::ConnectError;
 use super::discovery::{Discovery, Opened};
 use super::info::ServerInfo;
 use super::link::Link;
-use crate::store::backend::redis::error;
 use crate::store::support::credentials::{Credentials, Giver};
 
 /// How many requests fit into the queue of a connection. Further senders wait.
@@ -43,7 +43,7 @@ impl Dialer {
             .set_pipeline_buffer_size(QUEUE)
             .set_push_sender(received);
         let login = match &self.giver {
-            Some(giver) => Some(giver.ask().await?),
+            Some(giver) => Some(giver.ask().await.map_err(ConnectError::transient)?),
             None => None,
         };
         let reached = async {
@@ -58,10 +58,10 @@ impl Dialer {
                 let one = if clients.len() == 1 { one.await } else { self.in_time(ONE_OF_MANY, one).await };
                 match one {
                     Ok(found) => return Ok(found),
-                    Err(why) => failure = failure.or(Some(why)),
+                    Err(why) => failure = Some(why.after(failure)),
                 }
             }
-            Err(failure.unwrap_or_else(|| "no server is named".to_owned()))
+            Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is named")))
         };
         self.in_time(CONNECT, reached).await
     }
@@ -69,14 +69,16 @@ impl Dialer {
     async fn in_time<T>(
         &self,
         limit: Duration,
-        opening: impl Future<Output = Result<T, String>>,
-    ) -> Result<T, String> {
+        opening: impl Future<Output = Result<T, ConnectError>>,
+    ) -> Result<T, ConnectError> {
         let tls = match self.settings.addr() {
             ConnectionAddr::TcpTls { .. } => "; if it does not speak TLS, use `redis:`",
             _ => "",
         };
         let opened = timeout(limit, opening).await;
-        opened.unwrap_or_else(|_| Err(format!("it does not answer within {limit:?}{tls}")))
+        opened.unwrap_or_else(|_| {
+            Err(ConnectError::transient(format!("it does not answer within {limit:?}{tls}")))
+        })
     }
 
     async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, number: u64) -> Opened {
@@ -89,12 +91,12 @@ impl Dialer {
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))
         };
-        let opened = opened.await.map_err(|error| error::of_connecting(&error));
+        let opened = opened.await.map_err(ConnectError::from);
         self.discovery.verify(address, opened).await
     }
 
     /// The clients to try for a new link. `login` replaces the user and the password.
-    async fn clients(&self, login: Option<Credentials>) -> Result<Vec<Client>, String> {
+    async fn clients(&self, login: Option<Credentials>) -> Result<Vec<Client>, ConnectError> {
         let addresses = self.discovery.addresses(self.settings.addr()).await?;
         let mut settings = self.settings.redis_settings().clone();
         if let Some((user, password)) = login.as_ref().map(Credentials::parts) {
@@ -105,7 +107,7 @@ impl Dialer {
         }
         let info = self.settings.clone().set_redis_settings(settings);
         let clients = addresses.into_iter().map(|address| Client::open(info.clone().set_addr(address)));
-        clients.collect::<Result<_, _>>().map_err(|error| error::of_connecting(&error))
+        clients.collect::<Result<_, _>>().map_err(ConnectError::from)
     }
 }
 

@@ -4,12 +4,13 @@ use std::future::ready;
 
 use redis::ConnectionAddr;
 
+use super::connect_error::ConnectError;
 use super::info::ServerInfo;
 use super::link::Link;
 use crate::rt::future::Boxed;
 
 /// A new link and what its server reports, or why connecting failed.
-pub(crate) type Opened = Result<(Link, ServerInfo), String>;
+pub(crate) type Opened = Result<(Link, ServerInfo), ConnectError>;
 
 /// Finds a node's server, and detects failovers. The defaults describe a server at a fixed address.
 pub(crate) trait Discovery: Send + Sync {
@@ -17,7 +18,7 @@ pub(crate) trait Discovery: Send + Sync {
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
-    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, String>> {
+    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         Box::pin(ready(Ok(vec![configured.clone()])))
     }
 

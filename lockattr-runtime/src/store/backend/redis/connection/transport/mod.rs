@@ -6,6 +6,7 @@
 mod batch;
 mod batch_queue;
 pub(crate) mod config;
+pub(super) mod connect_error;
 pub(super) mod dial;
 pub(super) mod discovery;
 mod eviction;

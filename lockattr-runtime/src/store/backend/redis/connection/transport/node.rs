@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::config::Config;
+use super::connect_error::ConnectError;
 use super::dial::Dialer;
 use super::eviction::Eviction;
 use super::info::ServerInfo;
@@ -66,7 +67,7 @@ enum State {
     Idle,
     Connecting,
     Up(Arc<Link>),
-    Down { why: Arc<str>, failures: u32, until: Moment },
+    Down { why: ConnectError, failures: u32, until: Moment },
 }
 
 impl Node {
@@ -146,7 +147,7 @@ impl Node {
         let failures = match &*state {
             State::Up(link) => return Ok(Some(Arc::clone(link))),
             State::Down { why, until, .. } if Moment::now() < *until => {
-                return Err(StoreError::refused(why.to_string()));
+                return Err(why.to_store_error());
             }
             State::Connecting => return Ok(None),
             State::Down { failures, .. } => *failures,
@@ -163,15 +164,14 @@ impl Node {
         // Connecting is a task of its own. A panic in it would otherwise leave the state at `Connecting`, and
         // every later request would wait for ever.
         let attempt = tokio::spawn(async move { node.shake_hands().await });
-        let outcome = attempt.await.unwrap_or_else(|error| Err(error.to_string()));
+        let outcome = attempt.await.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
         let link = outcome.as_ref().ok().cloned();
         *self.state() = match outcome {
             Ok(link) => State::Up(link),
             Err(why) => {
                 let pause = PAUSE.saturating_mul(1 << failures.min(10)).min(LONGEST_PAUSE);
-                let why =
-                    format!("there is no connection to the Redis server at {}: {why}", self.dialer.name)
-                        .into();
+                let why = why
+                    .context(&format!("there is no connection to the Redis server at {}", self.dialer.name));
                 State::Down { why, failures: failures + 1, until: Moment::now() + pause }
             }
         };
@@ -184,17 +184,19 @@ impl Node {
     }
 
     /// Opens the connection that the keeper serves.
-    async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, String> {
+    async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
         let number = self.next_number();
         let weak = Arc::downgrade(self);
         let (link, server) = self.dialer.open(number, move |push| received(&weak, number, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
-            return Err("it is no node of a Redis Cluster; write `redis:`".to_owned());
+            return Err(ConnectError::permanent("it is no node of a Redis Cluster; write `redis:`"));
         }
         // A replica knows the nodes of its cluster as well as a primary.
         if !(self.dialer.discovery.is_seed() && server.is_replica()) {
-            server.refusal().map_or(Ok(()), Err)?;
-            self.eviction.accept_policy(&server)?;
+            // A failover may promote a replica.
+            let is_permanent = !server.is_replica();
+            server.refusal().map_or(Ok(()), |why| Err(ConnectError { why, is_permanent }))?;
+            self.eviction.accept_policy(&server).map_err(ConnectError::permanent)?;
         }
         self.cluster.store(server.is_cluster(), Ordering::Relaxed);
         let link = Arc::new(link);

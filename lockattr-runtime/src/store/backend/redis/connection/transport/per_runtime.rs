@@ -10,6 +10,7 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::runtime::{Handle, RuntimeFlavor, RuntimeMetrics};
 use tokio::time::{sleep, timeout};
 
+use super::connect_error::ConnectError;
 use super::link::{Link, Place};
 use super::node::Node;
 use super::waiters::{LOOK, Waiters};
@@ -133,7 +134,7 @@ async fn approach(node: Arc<Node>, seat: Seat, number: u64) {
         match timeout(PAUSE, link.subscribe(&[&waiters.channel])).await {
             Ok(Err(error)) if !error.is_io_error() => {}
             Ok(Ok(())) => hears = true,
-            _ => opened = Err("the connection broke".to_owned()),
+            _ => opened = Err(ConnectError::transient("the connection broke")),
         }
     }
     let (Some(keepers), Ok(keeper)) = (seat.keepers.upgrade(), node.keeper()) else { return };

@@ -1,0 +1,42 @@
+//! The failure of a connection attempt, which every request that waited for it receives.
+
+use redis::RedisError;
+
+use crate::error::StoreError;
+use crate::store::backend::redis::error;
+
+#[derive(Debug)]
+pub(crate) struct ConnectError {
+    pub(crate) why: String,
+    pub(crate) is_permanent: bool,
+}
+
+impl ConnectError {
+    pub(crate) fn transient(why: impl Into<String>) -> Self {
+        Self { why: why.into(), is_permanent: false }
+    }
+
+    pub(crate) fn permanent(why: impl Into<String>) -> Self {
+        Self { why: why.into(), is_permanent: true }
+    }
+
+    pub(crate) fn context(self, context: &str) -> Self {
+        Self { why: format!("{context}: {}", self.why), ..self }
+    }
+
+    pub(crate) fn to_store_error(&self) -> StoreError {
+        StoreError::refused(self.why.clone()).not_retryable_if(self.is_permanent)
+    }
+
+    /// Combines the failures of alternative servers. A retry may succeed if any of them can recover.
+    pub(crate) fn after(self, earlier: Option<Self>) -> Self {
+        let Some(earlier) = earlier else { return self };
+        Self { is_permanent: earlier.is_permanent && self.is_permanent, ..earlier }
+    }
+}
+
+impl From<RedisError> for ConnectError {
+    fn from(error: RedisError) -> Self {
+        Self { why: error::of_connecting(&error), is_permanent: error::is_permanent(&error) }
+    }
+}

@@ -1,0 +1,81 @@
+//! A server that is down, starting or loading is worth waiting for.
+
+use std::time::Duration;
+
+use lockattr::Locker;
+
+use super::common::outage;
+use crate::servers::{Program, Server};
+
+/// Connects again and again while the server recovers from a crash.
+async fn every_failure_is_retryable(program: impl Program + 'static) {
+    let mut server = Server::start(program).unwrap();
+    let url = server.url();
+    server.kill().unwrap();
+    outage(Locker::connect(&url).await);
+    let restart = tokio::task::spawn_blocking(move || server.start_again().map(|()| server));
+    while !restart.is_finished() {
+        let Err(error) = Locker::connect(&url).await else { break };
+        assert!(error.is_retryable(), "{error}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    restart.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn postgres_restarts() {
+    every_failure_is_retryable(crate::servers::postgres::Postgres::with(&["fsync=off"]).migrating()).await;
+}
+
+#[tokio::test]
+async fn mysql_restarts() {
+    every_failure_is_retryable(crate::servers::mariadb::MariaDb::with(&[]).migrating()).await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn etcd_restarts() {
+    every_failure_is_retryable(crate::servers::etcd::Etcd::alone().unwrap()).await;
+}
+
+#[cfg(feature = "mongodb")]
+#[tokio::test]
+async fn mongodb_restarts_and_elects_a_primary() {
+    every_failure_is_retryable(crate::servers::mongodb::MongoDb::member()).await;
+}
+
+#[tokio::test]
+async fn redis_loads_its_data() {
+    let mut server = super::redis::server::Server::start(&[
+        "--key-load-delay",
+        "10000",
+        "--loading-process-events-interval-bytes",
+        "1024",
+        "--rdbcompression",
+        "no",
+    ]);
+    server.tell(&["EVAL", "for n = 1, 200 do redis.call('SET', n, ('x'):rep(1024)) end", "0"]);
+    server.tell(&["SAVE"]);
+    let url = server.url();
+    server.kill();
+    let restart = tokio::task::spawn_blocking(move || {
+        server.start_again();
+        server
+    });
+    let inspect = async || Locker::connect(&url).await?.inspect("job").await;
+    while !outage(inspect().await).contains("still loading") {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    restart.await.unwrap();
+}
+
+#[tokio::test]
+async fn pgbouncer_tells_a_missing_database_from_a_missing_server() {
+    use crate::servers::postgres::{PgBouncer, Postgres};
+
+    let mut server = Server::start(Postgres::with(&["fsync=off"])).unwrap();
+    let proxy = Server::start(PgBouncer { server: server.place.address() }).unwrap();
+    super::common::refusal(Locker::connect(&proxy.url().replace("/postgres?", "/elsewhere?")).await);
+    server.kill().unwrap();
+    outage(Locker::connect(&proxy.url()).await);
+}
