@@ -9,6 +9,8 @@ mod mysql;
 mod postgres;
 #[cfg(feature = "sqlite-system")]
 mod sqlite;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod statement;
 mod transaction;
 
 use std::sync::Arc;
@@ -35,6 +37,11 @@ async fn pin<S: Pins>(store: &S, held: &Held, transaction: &mut S::Connection) -
         Ok(false) => Err(why_not(held, store.name()).await),
         Err(source) => Err(failed(held, store.name(), source)),
     }
+}
+
+/// The lock's own store, if it is an `S`.
+fn store_of<S: Pins>(held: &Held) -> Option<&S> {
+    held.holds().find_map(|hold| hold.store.as_any().downcast_ref())
 }
 
 /// How the keeper asks whether a transaction still keeps a lease.

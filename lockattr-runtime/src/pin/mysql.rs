@@ -53,4 +53,13 @@ impl MySqlStore {
     pub async fn pin(&self, held: &Held, transaction: &mut MySqlTransaction<'_>) -> Result<(), LockError> {
         super::pin(self, held, transaction).await
     }
+
+    /// Returns a SQL statement equivalent to [`pin`](Self::pin). See [`Held::pin_statement`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Held::pin_statement`].
+    pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
+        Ok(self.keeping(&super::statement::prepare(self, held)?))
+    }
 }

@@ -6,7 +6,6 @@ use super::transaction::{self, PinTransaction, Transaction};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::store::backend::postgres::PostgresStore;
-use crate::store::contract::Store as _;
 
 impl PinTransaction for PgTransaction<'_> {}
 
@@ -55,39 +54,14 @@ impl PostgresStore {
         super::pin(self, held, transaction).await
     }
 
-    /// Returns a SQL statement equivalent to [`pin`](Self::pin), for other drivers and for ORMs that do not
-    /// expose their connection.
+    /// Returns a SQL statement equivalent to [`pin`](Self::pin). See [`Held::pin_statement`].
     ///
-    /// The statement returns one row if the lock is held. Otherwise it fails and aborts the transaction. It
-    /// is a single statement with the keys and tokens inlined, so it needs no bind parameters. With `SeaORM`,
-    /// run `transaction.execute_unprepared(&store.pin_statement(&held)?).await?`.
-    ///
-    /// ```no_run
-    /// # extern crate lockattr_runtime as lockattr;
-    /// # use lockattr::{Held, LockError, store::PostgresStore};
-    /// # use sqlx::Executor as _;
-    /// # async fn save(pool: &sqlx::PgPool, store: &PostgresStore, held: &Held) -> Result<(), Box<dyn std::error::Error>> {
-    /// let mut transaction = pool.begin().await?;
-    /// transaction.execute("update account set cents = cents - 100 where id = 7").await?;
-    /// transaction.execute(sqlx::raw_sql(sqlx::AssertSqlSafe(store.pin_statement(held)?))).await?;
-    /// transaction.commit().await?;
-    /// # Ok(()) }
-    /// ```
+    /// The statement returns one row if the lock is held. Otherwise it fails and aborts the transaction.
     ///
     /// # Errors
     ///
-    /// Returns [`LockError::Lost`] if the lock is already known to be lost, or [`LockError::NotPinned`] if it
-    /// is in another kind of store. If the database finds that the lock is not held, the statement fails with
-    /// SQLSTATE 22P02.
+    /// Same as [`Held::pin_statement`].
     pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
-        super::begin(self.name(), held)?;
-        // The application runs the statement, so only the database knows whether it has pinned the lock.
-        held.holds().for_each(|hold| hold.pin(super::is_kept(self), false));
-        let keys: Vec<_> = held
-            .holds()
-            .flat_map(|hold| hold.last_tokens())
-            .map(|(lease, last)| (&*lease.key, last))
-            .collect();
-        Ok(self.keeping(&keys))
+        Ok(self.keeping(&super::statement::prepare(self, held)?))
     }
 }

@@ -13,7 +13,7 @@ use crate::store::contract::pin::Pins;
     message = "`{Self}` cannot pin a lock",
     label = "give a transaction of sqlx in PostgreSQL, MySQL or SQLite",
     note = "the Cargo feature of lockattr for that database must be on: `postgres`, `mysql` or `sqlite`",
-    note = "with another driver for PostgreSQL, run the statement that `PostgresStore::pin_statement` gives"
+    note = "with another driver or sqlx version, execute the SQL that `Held::pin_statement` returns"
 )]
 pub trait PinTransaction: Transaction {}
 
@@ -74,8 +74,7 @@ pub(super) async fn pin<S: Pins>(
     held: &Held,
     transaction: &mut S::Connection,
 ) -> Result<(), LockError> {
-    let own = held.holds().find_map(|hold| hold.store.as_any().downcast_ref::<S>());
-    if let Some(own) = own {
+    if let Some(own) = super::store_of::<S>(held) {
         return super::pin(own, held, transaction).await;
     }
     super::begin(store, held)?;

@@ -3,6 +3,9 @@
 #[allow(clippy::duplicate_mod, reason = "the same cases are run on each server")]
 #[path = "cases.rs"]
 mod cases;
+#[allow(clippy::duplicate_mod, reason = "the same cases are run on each server")]
+#[path = "statement.rs"]
+mod statement;
 
 use lockattr::store::{MySqlOptions as Options, MySqlStore};
 use lockattr::{LockError, Locker};
@@ -11,6 +14,11 @@ use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::lock;
 use crate::stores::mysql::server;
+
+type Pool = sqlx::Pool<sqlx::MySql>;
+
+/// The SQLSTATE of a pin statement after a loss.
+const LOST: &str = "22003";
 
 /// A pool, and a store on a table for this test alone.
 async fn open(test: &str) -> (MySqlPool, MySqlStore) {

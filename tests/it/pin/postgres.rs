@@ -3,15 +3,23 @@
 #[allow(clippy::duplicate_mod, reason = "the same cases are run on each server")]
 #[path = "cases.rs"]
 mod cases;
+#[allow(clippy::duplicate_mod, reason = "the same cases are run on each server")]
+#[path = "statement.rs"]
+mod statement;
 
-use lockattr::store::{MemoryStore, PostgresOptions as Options, PostgresStore};
-use lockattr::{Guard, LockError, Locker};
+use lockattr::store::{PostgresOptions as Options, PostgresStore};
+use lockattr::{LockError, Locker};
 use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::{is_elsewhere, lock, overtake};
 use crate::servers::{self, postgres::PgBouncer};
 use crate::stores::postgres::server;
+
+type Pool = sqlx::Pool<sqlx::Postgres>;
+
+/// The SQLSTATE of a pin statement after a loss.
+const LOST: &str = "22P02";
 
 /// A pool, and a store on a table for this test alone.
 async fn open(test: &str) -> (PgPool, PostgresStore) {
@@ -48,75 +56,15 @@ async fn written(test: &str, pool: &PgPool) -> i64 {
 }
 
 #[tokio::test]
-async fn the_statement_pins_like_the_method() {
-    let (pool, store) = open("statement").await;
-    let (locker, other) = (Locker::new(store.clone()), Locker::new(store.clone()));
-    let guard = locker.lock_many(["a", "b"]).acquire().await.unwrap();
-    let pin = |guard: &Guard| sqlx::raw_sql(AssertSqlSafe(store.pin_statement(&guard.held()).unwrap()));
+async fn the_statement_returns_a_row_or_aborts_the_transaction() {
+    let (pool, store) = open("aborted").await;
+    let guard = lock(&Locker::new(store.clone()), "k").await;
+    let pin = || AssertSqlSafe(store.pin_statement(&guard.held()).unwrap());
+    assert_eq!(pool.fetch_all(pin()).await.unwrap().len(), 1);
+    let _next = overtake(&Locker::new(store.clone()), &guard).await;
     let mut transaction = pool.begin().await.unwrap();
-    write("statement", &mut transaction).await;
-    assert_eq!(transaction.fetch_all(pin(&guard)).await.unwrap().len(), 1);
-    let free = "select lock_key from pin_statement for update skip locked";
-    assert_eq!(pool.fetch_all(free).await.unwrap().len(), 0);
-    transaction.commit().await.unwrap();
-
-    // The statement fails if one of its keys was freed by force, went to another caller, or is kept by a minimum
-    // hold.
-    for _ in 0..2 {
-        let mut transaction = pool.begin().await.unwrap();
-        let _next = overtake(&other, &guard).await;
-        let error = transaction.execute(pin(&guard)).await.unwrap_err();
-        assert!(error.to_string().contains("roll the transaction back"), "{error}");
-        assert!(transaction.execute("select 1").await.is_err(), "the transaction cannot commit");
-    }
-    let kept = locker.lock("kept").min_hold(super::MINUTE).acquire().await.unwrap();
-    let statement = store.pin_statement(&kept.held()).unwrap();
-    kept.release().await.unwrap();
-    assert!(pool.execute(sqlx::raw_sql(AssertSqlSafe(statement))).await.is_err());
-
-    // When a lease passes from task to task, each section has a token of its own.
-    let waiting = (0..3).map(|_| {
-        tokio::spawn({
-            let (pool, store, locker) = (pool.clone(), store.clone(), locker.clone());
-            async move {
-                let guard = lock(&locker, "passed on").await;
-                let pin = sqlx::raw_sql(AssertSqlSafe(store.pin_statement(&guard.held()).unwrap()));
-                pool.execute(pin).await.unwrap();
-                guard.release().await.unwrap();
-            }
-        })
-    });
-    for task in waiting.collect::<Vec<_>>() {
-        task.await.unwrap();
-    }
-    let memory = Locker::new(MemoryStore::new());
-    is_elsewhere(store.pin_statement(&lock(&memory, "k").await.held()).map(drop), "memory");
-}
-
-#[tokio::test]
-async fn a_slow_commit_after_the_statement_is_waited_for() {
-    #[lockattr::distributed_lock(key = "k", locker = locker, expires = 2, lease = held)]
-    async fn pay(
-        locker: &Locker,
-        pool: &PgPool,
-        store: &PostgresStore,
-        pins: bool,
-    ) -> Result<bool, LockError> {
-        let mut transaction = pool.begin().await.unwrap();
-        write("attribute", &mut transaction).await;
-        let pin = AssertSqlSafe(store.pin_statement(&held)?);
-        if pins {
-            transaction.execute(sqlx::raw_sql(pin)).await.unwrap();
-        }
-        commit_slowly("attribute", 5, transaction).await;
-        Ok(held.is_held())
-    }
-    let (pool, store) = open("attribute").await;
-    let locker = Locker::new(store.clone());
-    assert!(!pay(&locker, &pool, &store, true).await.expect("the function's own result"));
-    assert_eq!(written("attribute", &pool).await, 1);
-    // The lock would have been renewed without a pin.
-    assert!(pay(&locker, &pool, &store, false).await.unwrap());
+    transaction.execute(pin()).await.unwrap_err();
+    assert!(transaction.execute("select 1").await.is_err(), "the transaction cannot commit");
 }
 
 #[tokio::test]

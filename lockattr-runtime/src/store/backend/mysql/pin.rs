@@ -5,7 +5,7 @@ use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::{MySqlStore, done, error, queries};
 use crate::error::StoreError;
-use crate::lease::Lease;
+use crate::lease::{FencingToken, Lease};
 use crate::store::contract::pin::Pins;
 use crate::store::support::sql::Urgency;
 
@@ -40,5 +40,28 @@ impl Pins for MySqlStore {
             Err(failed) if error::is_locked(&failed) => Ok(true),
             Err(failed) => Err(error::of_request(failed, table)),
         }
+    }
+}
+
+impl MySqlStore {
+    /// A statement that locks the rows of `keys`, and fails unless each is held with its token. It names no
+    /// owner, because the application may log it.
+    pub(crate) fn keeping(&self, keys: &[(&str, FencingToken)]) -> String {
+        let is_held = |(key, token): &(&str, FencingToken)| {
+            format!(
+                "(select count(*) from {} where lock_key = {} and token = {token} and owner is not null \
+                 and expires_at > {} lock in share mode)",
+                self.0.table.quoted(),
+                queries::bytes(key),
+                queries::CLOCK,
+            )
+        };
+        // `signal` cannot be conditional outside a stored program. An overflow fails in every `sql_mode`, and its
+        // message quotes the expression. Unlike `select`, `set` fails even if the driver fetches no rows.
+        format!(
+            "set @lockattr_pin = (length('lockattr: the lock is not held any more; roll the transaction back') | ~0) \
+             + if({}, 0, 1)",
+            keys.iter().map(is_held).collect::<Vec<_>>().join(" and ")
+        )
     }
 }

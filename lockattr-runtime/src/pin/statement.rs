@@ -1,0 +1,51 @@
+//! Pinning as plain SQL, for drivers whose transactions [`Held::pin`] does not accept.
+
+use crate::error::LockError;
+use crate::held::Held;
+use crate::lease::FencingToken;
+#[cfg(feature = "mysql")]
+use crate::store::backend::mysql::MySqlStore;
+#[cfg(feature = "postgres")]
+use crate::store::backend::postgres::PostgresStore;
+use crate::store::contract::pin::Pins;
+
+impl Held {
+    /// Returns a SQL statement equivalent to [`pin`](Self::pin), for diesel, other versions of sqlx, and any
+    /// other PostgreSQL or MySQL driver.
+    ///
+    /// Execute it last in your transaction. It has no bind parameters. If the lock is no longer held, it fails
+    /// with SQLSTATE 22P02 on PostgreSQL and 22003 on MySQL. **Roll back if it fails**, because MySQL leaves
+    /// the transaction open.
+    ///
+    /// # Errors
+    ///
+    /// - [`LockError::Lost`] if the lock is already known to be lost.
+    /// - [`LockError::NotPinned`] if the lock is shared or is in another kind of store. If the locker uses a
+    ///   custom wrapper, call `pin_statement` on the wrapped store.
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    pub fn pin_statement(&self) -> Result<String, LockError> {
+        #[cfg(feature = "mysql")]
+        if let Some(store) = super::store_of::<MySqlStore>(self) {
+            return store.pin_statement(self);
+        }
+        #[cfg(feature = "postgres")]
+        if let Some(store) = super::store_of::<PostgresStore>(self) {
+            return store.pin_statement(self);
+        }
+        self.check()?;
+        let reason = "the locker's store is not a `PostgresStore` or `MySqlStore`; if it wraps one, call \
+                      `pin_statement` on that store, and otherwise use fencing tokens";
+        Err(LockError::NotPinned { locked: self.locked().clone(), reason: reason.to_owned() })
+    }
+}
+
+/// Prepares `held` for a pin statement, and returns the keys and tokens that the statement must find.
+pub(super) fn prepare<'a>(
+    store: &impl Pins,
+    held: &'a Held,
+) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
+    super::begin(store.name(), held)?;
+    // The application runs the statement, so only the database knows whether it has pinned the lock.
+    held.holds().for_each(|hold| hold.pin(super::is_kept(store), false));
+    Ok(held.holds().flat_map(|hold| hold.last_tokens()).map(|(lease, last)| (&*lease.key, last)).collect())
+}
