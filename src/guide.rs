@@ -31,6 +31,7 @@ pages! {
         lock_types: "docs/guides/lock-types.md"
         guards: "docs/guides/guards.md"
         testing: "docs/guides/testing.md"
+        migration: "docs/guides/migration.md" [needs "redis"]
     }
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"

@@ -14,6 +14,8 @@ mod features;
 mod forked;
 mod key_encoding;
 mod layers;
+#[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis", feature = "testing"))]
+mod migration;
 #[cfg(all(unix, feature = "sqlite", feature = "testing"))]
 mod pin;
 #[cfg(unix)]

@@ -1,0 +1,21 @@
+//! Runs the migration guide's rslock code. It is here because only this workspace depends on rslock.
+#![cfg(feature = "libraries")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "../../../../tests/it/migration/new_lock.rs"]
+mod new_lock;
+mod old_lock;
+#[path = "../../../../tests/it/migration/rollout.rs"]
+mod rollout;
+#[path = "../../../../tests/servers/mod.rs"]
+mod servers;
+
+use self::rollout::Work;
+
+#[tokio::test]
+async fn from_rslock() {
+    let server = servers::Server::start(servers::redis::Redis::with(&[])).unwrap();
+    let old = rslock::LockManager::new(vec![server.url()]);
+    let old_lock = async |work: Work<'_>| old_lock::with_old_lock(&old, work).await.unwrap().flatten();
+    rollout::check(&server.url(), include_str!("old_lock.rs"), old_lock).await;
+}

@@ -1,0 +1,63 @@
+//! Runs the code of the migration guide against real servers.
+#![allow(unreachable_pub, reason = "the guide shows these modules verbatim")]
+
+mod mysql;
+mod new_lock;
+mod postgres;
+mod rollout;
+mod set_nx;
+
+use lockattr::Locker;
+
+use self::new_lock::with_new_lock;
+use self::rollout::{GUIDE, Work};
+use crate::stores;
+
+#[tokio::test]
+async fn from_set_nx() {
+    let server = stores::redis::server::Server::start(&[]);
+    let old = server.client();
+    let old_lock = async |work: Work<'_>| set_nx::with_old_lock(&old, work).await.unwrap().flatten();
+    rollout::check(&server.url(), include_str!("set_nx.rs"), old_lock).await;
+}
+
+#[tokio::test]
+async fn from_postgres() {
+    let url = stores::postgres::server::shared();
+    let old = sqlx::Pool::connect(&url).await.unwrap();
+    let url = format!("{url}&lockattr_migrate=true&lockattr_table=migration");
+    let old_lock = async |work: Work<'_>| postgres::with_old_lock(&old, work).await.unwrap().flatten();
+    rollout::check(&url, include_str!("postgres.rs"), old_lock).await;
+}
+
+#[tokio::test]
+async fn from_mysql() {
+    let url = stores::mysql::server::shared();
+    let old = sqlx::Pool::connect(&url).await.unwrap();
+    let url = format!("{url}&lockattr_migrate=true&lockattr_table=migration");
+    let old_lock = async |work: Work<'_>| mysql::with_old_lock(&old, work).await.unwrap().flatten();
+    rollout::check(&url, include_str!("mysql.rs"), old_lock).await;
+}
+
+#[tokio::test]
+async fn the_script_recovers_from_an_empty_prefix() {
+    let server = stores::redis::server::Server::start(&[]);
+    let script = GUIDE.split("```").find_map(|block| block.strip_prefix("lua")).unwrap();
+    let recover = || server.ask::<bool>(&["EVAL", script, "1", "report"]);
+    let (old, locker) = (server.client(), Locker::new(server.store().await).prefix("").unwrap());
+
+    with_new_lock(&locker, async {}).await.unwrap();
+    assert_eq!(set_nx::with_old_lock(&old, async {}).await.unwrap(), None);
+    assert!(recover());
+
+    let work = async {
+        assert!(!recover(), "the old lock stays");
+        with_new_lock(&locker, async {}).await.unwrap_err()
+    };
+    let error = set_nx::with_old_lock(&old, work).await.unwrap().unwrap();
+    assert!(!error.is_busy() && !error.is_retryable(), "{error}");
+    assert!(error.to_string().contains("guide::recipes::migration"), "{error}");
+
+    server.tell(&["HSET", "report", "pages", "7"]);
+    assert!(!recover(), "other data stays");
+}
