@@ -56,6 +56,6 @@ fn each_cause_is_printed_once() {
 
         let store = SqliteStore::open(directory.path().join("locks.db")).await.unwrap();
         directory.close().unwrap();
-        assert_out_of_reach(store, "is not a directory; make it first").await;
+        assert_out_of_reach(store, "is not a directory; create it first").await;
     });
 }

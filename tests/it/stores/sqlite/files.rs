@@ -97,7 +97,7 @@ async fn other_layouts_and_damage_are_told_apart() {
     assert_eq!(good[18..20], [2, 2], "the write-ahead log is on");
 
     patch(&path, 60, &[0, 0, 0, 9]);
-    refused(&path, "layout 9 of another version").await;
+    refused(&path, "schema version 9").await;
     fs::write(&path, &good).unwrap();
     patch(&path, 68, b"abcd");
     refused(&path, "another application").await;
@@ -114,11 +114,11 @@ async fn a_path_that_is_no_file_is_refused() {
     let directory = TempDir::new().unwrap();
     fs::create_dir(directory.path().join("sub")).unwrap();
     refused(&directory.path().join("sub"), "is a directory").await;
-    refused(&directory.path().join("missing/locks.db"), "missing is not a directory; make it first").await;
+    refused(&directory.path().join("missing/locks.db"), "missing is not a directory; create it first").await;
     refused(Path::new("/dev/null"), "is not a regular file").await;
     assert!(!directory.path().join("missing").exists());
     for (path, word) in
-        [("", "is not the path"), (":memory:", "use the memory store"), ("a\0b", "is not the path")]
+        [("", "not a valid file path"), (":memory:", "`memory:`"), ("a\0b", "not a valid file path")]
     {
         let text = SqliteStore::open(path).await.unwrap_err().to_string();
         assert!(text.contains(word), "{path:?}: {text}");
@@ -162,21 +162,21 @@ fn a_file_that_may_not_be_written_is_refused() {
         ours(&path).await;
         set(&path, 0o000);
         let text = SqliteStore::open(&path).await.unwrap_err().to_string();
-        assert!(text.contains("may not be written by this user"), "{text}");
+        assert!(text.contains("is not writable"), "{text}");
         set(&path, 0o222);
         let text = SqliteStore::open(&path).await.unwrap_err().to_string();
-        assert!(text.contains("cannot be opened"), "{text}");
+        assert!(text.contains("file and directory permissions"), "{text}");
         set(&path, 0o444);
-        refused(&path, "may not be written by this user").await;
+        refused(&path, "is not writable").await;
         set(&path, 0o644);
         let log = directory.path().join("locks.db-wal");
         fs::write(&log, "").unwrap();
         set(&log, 0o444);
-        refused(&path, "locks.db-wal may not be written by this user").await;
+        refused(&path, "locks.db-wal is not writable").await;
         fs::remove_file(&log).unwrap();
         set(directory.path(), 0o555);
-        refused(&path, "may not be written by this user").await;
-        refused(&directory.path().join("new.db"), "may not be written by this user").await;
+        refused(&path, "is not writable").await;
+        refused(&directory.path().join("new.db"), "is not writable").await;
         set(directory.path(), 0o755);
         set(&path, 0o644);
         assert!(SqliteStore::open(&path).await.is_ok());

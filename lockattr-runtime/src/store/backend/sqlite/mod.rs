@@ -42,21 +42,20 @@ use crate::store::support::task::{Inherited, Kind, check_fork};
 /// than these, so many requests do not cost the leases that are held.
 const TURNS: usize = 4;
 
-/// Keeps leases in a SQLite file, for all processes of one machine.
+/// A store that shares locks between the processes of one machine through a SQLite file.
 ///
-/// The file belongs to the store alone. It is created if it is missing, and any other SQLite database is refused and
-/// left unchanged. Its directory must exist, on a file system of this machine.
+/// It needs a dedicated file in an existing directory on a local file system. Any other SQLite database is rejected
+/// and left unchanged. Clones share one connection.
 ///
-/// Leases expire by the clock that counts from the machine's boot. So setting the time does not matter, and after a
-/// reboot every lock that was held before is free at once. On systems other than Linux, leases expire by the wall
-/// clock. Clones share one connection.
+/// On Linux, leases follow the boot clock: changing the system time has no effect, and a reboot frees all held locks.
+/// Other systems use the wall clock.
 ///
-/// Waiters in other processes are told at once when a lock is free: the process that releases it touches the file
-/// `-shm` beside the database, and the kernel watches that file for the waiters. On Windows, and where this does not
-/// work, waiters ask again at least once a second.
+/// A release notifies waiters in other processes by touching the database's `-shm` file. On Windows, or if
+/// notification fails, waiters poll at least once a second.
 ///
-/// If you delete the file, its locks are forgotten. Processes that have it open notice this at their next request, and
-/// continue with the file that is then at its path.
+/// Deleting the file discards its locks. Each process detects this on its next request and reopens the path.
+///
+/// # Examples
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -77,22 +76,22 @@ const TURNS: usize = 4;
 pub struct SqliteStore(Arc<Connection>);
 
 impl SqliteStore {
-    /// Opens the store in the file at `path`, with the default [`SqliteOptions`]. Creates the file if it is missing.
+    /// Opens or creates the lock file at `path`, with the default options.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the file cannot be used, and [`LockError::Store`] if another process keeps it locked. The
-    /// error says what is wrong and what to do, and nothing was created or changed.
+    /// See [`SqliteOptions::open`].
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, LockError> {
         SqliteOptions::new().open(path).await
     }
 
-    /// Opens the store in a file beside the database of the application's pool, which may be sqlx's or `SeaORM`'s,
-    /// with the default [`SqliteOptions`]. For `app.db` the file is `app.db.locks`. It is created if it is missing.
+    /// Opens or creates a lock file next to the database of a sqlx or `SeaORM` pool, with the default options.
+    ///
+    /// For `app.db`, the lock file is `app.db.locks`.
     ///
     /// # Errors
     ///
-    /// As for [`open`](Self::open), and if the pool's database is not a file.
+    /// See [`SqliteOptions::beside`].
     pub async fn beside(pool: &SqlitePool) -> Result<Self, LockError> {
         SqliteOptions::new().beside(pool).await
     }

@@ -24,7 +24,9 @@ use crate::time::Moment;
 /// The process that used SQLite first; zero before that.
 static FIRST_USED_IN: AtomicU32 = AtomicU32::new(0);
 
-/// How a [`SqliteStore`] is opened.
+/// Options for opening a [`SqliteStore`].
+///
+/// # Examples
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -58,54 +60,56 @@ impl Default for SqliteOptions {
 }
 
 impl SqliteOptions {
-    /// The defaults: a busy timeout of five seconds, and no network file systems.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How long a request waits while another process has the database locked, before it is refused. Five seconds
-    /// by default; a day at most.
+    /// Sets how long a request waits for another process to unlock the database before failing.
+    ///
+    /// Defaults to five seconds, and is capped at one day.
     pub fn busy_timeout(mut self, busy_timeout: Duration) -> Self {
         self.busy_timeout = busy_timeout.min(Duration::from_secs(24 * 60 * 60));
         self
     }
 
-    /// Allows a file on a file system that machines share (NFS, SMB, 9p, FUSE and the like).
+    /// Allows a file on a network file system, such as NFS, SMB, 9p or FUSE. Defaults to `false`.
     ///
-    /// SQLite's locks do not work on most of them, and machines do not share a boot clock, so two callers may
-    /// hold one key. [`Store::audit`](crate::store::Store::audit) then reports
+    /// SQLite's locking is unreliable on most of them, and machines do not share a boot clock, so two callers could
+    /// hold the same lock. [`Store::audit`](crate::store::Store::audit) then reports
     /// [`Level::None`](crate::store::Level::None).
     pub fn allow_network_file_system(mut self, allow: bool) -> Self {
         self.allow_network_file_system = allow;
         self
     }
 
-    /// Reads the time from `clock` instead: the steady time, and the wall clock since 1970.
+    /// Sets a custom clock, which returns the monotonic time and the wall-clock time since the Unix epoch.
     #[cfg(feature = "testing")]
     pub fn clock(mut self, clock: impl Fn() -> (Moment, Duration) + Send + Sync + 'static) -> Self {
         self.clock = Clock::Given(Arc::new(clock));
         self
     }
 
-    /// Uses `boot_id` as the identity of the machine's boot.
+    /// Overrides the machine's boot ID, to simulate a reboot.
     #[cfg(feature = "testing")]
     pub fn boot_id(mut self, boot_id: &str) -> Self {
         self.boot = Some(boot_id.into());
         self
     }
 
-    /// Opens the store in the file at `path`. Creates the file if it is missing.
+    /// Opens or creates the lock file at `path`.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`], and nothing was created or changed, if
-    /// * the directory is missing, or the path is a directory;
-    /// * the file is not a SQLite database, or is one of another application or of another version;
-    /// * the file may not be read or written, or lies on a network file system;
-    /// * this machine's boot clock cannot be relied on;
-    /// * this process is a fork of one that has opened a store.
+    /// Returns [`LockError::Setup`], without creating or changing anything, if:
     ///
-    /// [`LockError::Store`] if another process keeps the file locked for longer than the
+    /// - the directory does not exist, or the path is a directory;
+    /// - the file is not a SQLite database, belongs to another application, or has an unsupported schema version;
+    /// - the file is not readable and writable, or is on a network file system;
+    /// - the boot ID is unavailable, or a time namespace offsets the boot clock;
+    /// - this process was forked after its parent opened a SQLite store.
+    ///
+    /// Returns [`LockError::Store`] if another process locks the file for longer than
     /// [`busy_timeout`](Self::busy_timeout).
     pub async fn open(self, path: impl AsRef<Path>) -> Result<SqliteStore, LockError> {
         let path = path.as_ref();
@@ -117,22 +121,20 @@ impl SqliteOptions {
         })
     }
 
-    /// Opens the store in a file beside the database of the application's pool. Its name is the database's with
-    /// `.locks` appended.
+    /// Opens or creates a lock file next to the pool's database, appending `.locks` to its name.
     ///
-    /// The application's processes find the same file if they name the database by the same path, or by links to
-    /// its directory.
+    /// All processes must open the database by the same path, although its directory may be a symbolic link.
     ///
     /// # Errors
     ///
-    /// As for [`open`](Self::open), and if the pool's database is not a file.
+    /// Fails like [`open`](Self::open), and also if the database is in memory or was opened by a `file:` URI.
     pub async fn beside(self, pool: &SqlitePool) -> Result<SqliteStore, LockError> {
         let options = pool.connect_options();
         let name = options.get_filename().as_os_str();
         // The driver's name for a database in memory begins with `file:`, and so may a URI.
         if name.is_empty() || name == ":memory:" || name.as_encoded_bytes().starts_with(b"file:") {
-            let reason = "the pool's SQLite database is in memory or given as a URI, so no file can be beside it; open the \
-                          store at a path of its own";
+            let reason = "cannot derive a lock file path from an in-memory database or a `file:` URI; call \
+                          `SqliteStore::open` with a path instead";
             return Err(LockError::Setup { reason: reason.to_owned() });
         }
         look_at_mount(Path::new(name));
@@ -149,7 +151,7 @@ impl SqliteOptions {
             None => boot_id()?,
         };
         let keeper =
-            Keeper::get().map_err(|error| format!("its background thread does not start: {error}"))?;
+            Keeper::get().map_err(|error| format!("failed to start the background thread: {error}"))?;
         let patience = self.busy_timeout;
         let (file, handle) = keeper
             .spawn(async move { file.open(patience).await.map(|handle| (file, handle)) })
@@ -176,8 +178,8 @@ impl SqliteOptions {
 fn refuse_in_fork(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
     match first_used_in.compare_exchange(0, pid, Ordering::Relaxed, Ordering::Relaxed) {
         Err(first) if first != pid => Err(
-            "this process is a fork of one that has opened a SQLite store, and SQLite's locks do not hold after that; \
-             fork first, or start the child as a program of its own"
+            "this process was forked after its parent opened a SQLite store, which breaks SQLite's locking; fork first, \
+             or exec the child"
                 .to_owned(),
         ),
         _ => Ok(()),
@@ -190,15 +192,15 @@ fn boot_id() -> Result<Box<str>, String> {
     // A time namespace shifts the boot clock. Its processes would disagree with others on every expiry.
     if std::fs::read_to_string("/proc/self/timens_offsets").is_ok_and(|offsets| is_shifted(&offsets)) {
         return Err(
-            "this process is in a time namespace whose boot clock is shifted, so that it does not agree \
-                    with other processes on when a lease ends; run it outside, or use another store"
+            "this process's time namespace offsets the boot clock, so processes would disagree on lease expiry; run it \
+             outside the namespace, or use another store"
                 .to_owned(),
         );
     }
     match std::fs::read_to_string(ID) {
         Ok(id) if !id.trim().is_empty() => Ok(id.trim().into()),
-        Ok(_) => Err(format!("{ID} is empty, so this boot cannot be told from others")),
-        Err(error) => Err(format!("reading {ID}, which tells this boot from others: {error}")),
+        Ok(_) => Err(format!("cannot detect reboots because {ID} is empty; unmask it, or use another store")),
+        Err(error) => Err(format!("failed to read {ID} ({error}); mount /proc, or use another store")),
     }
 }
 

@@ -59,7 +59,7 @@ impl Rows {
             .iter()
             .map(|row| entry(row, here))
             .collect::<Result<_, _>>()
-            .map_err(|error| StoreError::refused(format!("a record of the database is damaged: {error}")))
+            .map_err(|error| StoreError::refused(format!("corrupt lock record: {error}")))
     }
 }
 

@@ -13,13 +13,13 @@ const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
     let (path, query) = split::at_query(rest);
     if path.contains('#') {
-        return Err("a `#` in the path of a `sqlite:` URL is written `%23`".to_owned());
+        return Err("the `sqlite:` URL has a `#` in its path; encode it as `%23`".to_owned());
     }
     let path = match path.strip_prefix("//") {
         // This URL was meant for a server, and may have a password. An error would show it as part of the path.
         Some(path) if has_login(path, query) => {
             return Err(
-                "a `sqlite:` URL names a file, and has no user and no host; a `@` after `//` is written `%40`"
+                "a `sqlite:` URL takes no user and no host; if the `@` is part of the path, encode it as `%40`"
                     .to_owned(),
             );
         }
@@ -28,7 +28,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
     };
     if path.is_empty() {
         return Err(
-            "a `sqlite:` URL names a file, as in `sqlite:locks.db` or `sqlite:///var/lib/app/locks.db`"
+            "the `sqlite:` URL has no path; use one that names a file, such as `sqlite:locks.db` or `sqlite:///var/lib/app/locks.db`"
                 .to_owned(),
         );
     }
@@ -42,18 +42,18 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
             _ if path.starts_with(":memory:") => options,
             _ if FOR_APPLICATIONS.contains(&name) => {
                 return Err(format!(
-                    "`{name}=` belongs to the URL of an application's own database, and the locks need a file of their \
-                     own: write `sqlite:{path}.locks`, which `SqliteStore::beside` opens for the application's pool"
+                    "`{name}=` is not supported, and locks cannot share an application's database; use a dedicated file, \
+                     such as `sqlite:{path}.locks`, or call `SqliteStore::beside` with your pool"
                 ));
             }
             _ => {
                 return Err(unknown(
-                    "`allow_network_file_system=true` or `=false`, and `busy_timeout=` with a number of seconds",
+                    "`allow_network_file_system=true` or `=false`, and `busy_timeout=` in seconds",
                 ));
             }
         };
     }
-    let path = decoded(path).ok_or("the path of the `sqlite:` URL is wrongly percent-encoded")?;
+    let path = decoded(path).ok_or("the `sqlite:` path is not correctly percent-encoded; write a literal `%` as `%25`")?;
     Ok((options, path))
 }
 

@@ -116,17 +116,17 @@ impl File {
     pub(crate) fn new(path: &Path, allow_network: bool) -> Result<Self, String> {
         let text = path
             .to_str()
-            .ok_or_else(|| format!("{} is not valid UTF-8, as SQLite needs it", path.display()))?;
+            .ok_or_else(|| format!("{} is not valid UTF-8; use a UTF-8 path", path.display()))?;
         if text.is_empty() || text.contains('\0') {
-            return Err(format!("`{}` is not the path of a file", text.escape_debug()));
+            return Err(format!("`{}` is not a valid file path", text.escape_debug()));
         }
         if text.starts_with(":memory:") {
             return Err(
-                "no other process sees a SQLite database in memory; use the memory store (`memory:`)"
+                "an in-memory SQLite database is not shared between processes; use a file or `memory:`"
                     .to_owned(),
             );
         }
-        let path = std::path::absolute(path).map_err(|error| format!("`{text}`: {error}"))?;
+        let path = std::path::absolute(path).map_err(|error| format!("failed to resolve `{text}`: {error}"))?;
         Ok(Self { path, allow_network })
     }
 
@@ -148,7 +148,7 @@ impl File {
         let before = identity().map_err(StoreError::refused)?;
         let seen = look(&path, before).await?;
         if identity().map_err(StoreError::refused)? != before {
-            return Err(StoreError::refused("the database file was replaced or deleted in the meantime"));
+            return Err(StoreError::refused("the database file was replaced or deleted during the request"));
         }
         Ok(seen)
     }
@@ -164,11 +164,11 @@ impl File {
                 Some(_) => self.check_ours().await?,
             }
             let options = options(&self.path).create_if_missing(before.is_none()).busy_timeout(patience);
-            let mut sqlite = options.connect().await.map_err(|error| self.explain("opening", &error))?;
+            let mut sqlite = options.connect().await.map_err(|error| self.explain("open", &error))?;
             if let Err(error) = prepare(&mut sqlite, patience).await {
                 // Waits for the end, so that no log stays beside a file that is refused.
                 sqlite.close().await.ok();
-                return Err(self.explain("preparing", &error));
+                return Err(self.explain("initialize", &error));
             }
             let after = self.look()?;
             // Only if the same file was there before and after is it certainly the one that was opened.
@@ -179,7 +179,7 @@ impl File {
                 return Ok(Handle { sqlite, identity: Identity::of(&after), beside, syncs: false });
             }
         }
-        Err(format!("{} is replaced or deleted again and again", self.path.display()).into())
+        Err(format!("{} was repeatedly replaced or deleted while being opened", self.path.display()).into())
     }
 
     /// One more connection to the file, which must exist.
@@ -210,18 +210,18 @@ impl File {
         let path = self.path.display();
         let found = match std::fs::metadata(&self.path) {
             Ok(metadata) if metadata.is_dir() => {
-                return Err(format!("{path} is a directory; give a file in it"));
+                return Err(format!("{path} is a directory; add a file name, such as `locks.db`"));
             }
             Ok(metadata) if !metadata.is_file() => return Err(format!("{path} is not a regular file")),
             Ok(metadata) => Some(metadata),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(format!("{path}: {error}")),
+            Err(error) => return Err(format!("failed to access {path}: {error}")),
         };
         // The log lies beside the file itself, even if the path is a link.
         let real = std::fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = real.parent().unwrap_or(&real);
         if !directory.is_dir() {
-            return Err(format!("{} is not a directory; make it first", directory.display()));
+            return Err(format!("{} is not a directory; create it first", directory.display()));
         }
         // Another user may have made the log while that user has the file open.
         let beside = ["-wal", "-shm"].map(|end| {
@@ -232,14 +232,14 @@ impl File {
         let places = found.iter().map(|_| &*real).chain([directory]).chain(beside.iter().map(|path| &**path));
         if let Some(place) = places.into_iter().find(|place| !is_writable(place)) {
             return Err(format!(
-                "{path} cannot be used: {} may not be written by this user",
+                "cannot use {path}: {} is not writable; check its permissions",
                 place.display()
             ));
         }
         match network(directory) {
             Some(kind) if !self.allow_network => Err(format!(
-                "{path} lies on a network file system ({kind}), where SQLite's locks do not hold: two callers may hold \
-                 one key; use a local file or a store with a server, or set `allow_network_file_system`"
+                "{path} is on a network file system ({kind}), where two callers could hold the same lock; use a local \
+                 file or a server-based store, or set `allow_network_file_system` to accept the risk"
             )),
             _ => Ok(found),
         }
@@ -260,14 +260,13 @@ impl File {
         match answer {
             Ok((APPLICATION, VERSION)) => Ok(()),
             Ok((APPLICATION, version)) => Err(Closed::Foreign(format!(
-                "{path} has the layout {version} of another version of lockattr, and this one knows {VERSION}; give \
-                 the store a new file"
+                "{path} has schema version {version}, but this lockattr supports only {VERSION}; use the lockattr \
+                 version that created it, or a new file"
             ))),
             Ok(_) => Err(Closed::Foreign(format!(
-                "{path} is a SQLite database of another application; give the locks a file of their own, such as \
-                 {path}.locks"
+                "{path} belongs to another application; use a dedicated file for locks, such as {path}.locks"
             ))),
-            Err(error) => Err(self.explain("reading", &error)),
+            Err(error) => Err(self.explain("read", &error)),
         }
     }
 
@@ -282,33 +281,33 @@ impl File {
     }
 
     fn no_database(&self) -> String {
-        format!("{} is not a SQLite database; give the store a file of its own", self.path.display())
+        format!("{} is not a SQLite database; use a dedicated file for locks", self.path.display())
     }
 
-    fn explain(&self, doing: &str, error: &sqlx::Error) -> Closed {
+    fn explain(&self, action: &str, error: &sqlx::Error) -> Closed {
         let path = self.path.display();
         if error::is_busy(error) {
             return Closed::Locked(format!(
-                "another process keeps {path} locked for longer than the `busy_timeout`"
+                "timed out waiting for another process to unlock {path}; retry, or increase `busy_timeout`"
             ));
         }
         Closed::Unfit(match error::code(error) {
             Some(READONLY) => {
                 format!(
-                    "{path} cannot be written: it, its `-wal` or `-shm`, its directory or its file system is \
-                     read-only ({error})"
+                    "{path} is read-only ({error}); make the file, its `-wal` and `-shm` files, its directory and its \
+                     file system writable"
                 )
             }
             Some(CANTOPEN) => {
                 format!(
-                    "{path} cannot be opened: may this user read and write it and its directory? ({error})"
+                    "failed to open {path} ({error}); check the file and directory permissions"
                 )
             }
             Some(NOTADB) => return Closed::Foreign(self.no_database()),
             Some(ERROR) => {
-                return Closed::Foreign(format!("{path} lacks what the store keeps there: {error}"));
+                return Closed::Foreign(format!("{path} has no valid lock table ({error}); use a new file"));
             }
-            _ => format!("{doing} {path}: {error}"),
+            _ => format!("failed to {action} {path}: {error}"),
         })
     }
 }
@@ -357,7 +356,7 @@ async fn write_ahead(sqlite: &mut SqliteConnection, patience: Duration) -> Resul
             Ok(mode) if mode == "wal" => return Ok(()),
             Ok(mode) if waited >= patience => {
                 return Err(sqlx::Error::Protocol(format!(
-                    "the journal mode stays `{mode}`, and `wal` is needed"
+                    "cannot change the journal mode from `{mode}` to `wal`; use a local file system"
                 )));
             }
             Err(error) if waited >= patience => return Err(error),

@@ -119,7 +119,7 @@ impl Connection {
     pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
         let mut slot = self.in_time(self.handle.lock()).await?;
         let Some(mut handle) = slot.take_if(|handle| self.file.is_at_its_path(handle)) else {
-            return Err(StoreError::refused("no connection to the file is open"));
+            return Err(StoreError::refused("the database connection is closed"));
         };
         let mut free = Vec::new();
         for (key, permit) in keys {
@@ -160,8 +160,8 @@ impl Connection {
         let turn = unless_cancelled(tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn)).await;
         turn.map_err(StoreError::refused)?.map_err(|_| {
             StoreError::refused(
-                "earlier requests of this process still wait for the database: something keeps it locked, or it \
-                 gets too many requests",
+                "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \
+                 or reduce the load",
             )
         })
     }
@@ -170,7 +170,7 @@ impl Connection {
     /// on it.
     pub(super) fn put_back(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
         if !self.file.is_at_its_path(&handle) {
-            return Err(StoreError::unknown("the database file was replaced or deleted in the meantime"));
+            return Err(StoreError::unknown("the database file was replaced or deleted during the request"));
         }
         *slot = Some(handle);
         Ok(())

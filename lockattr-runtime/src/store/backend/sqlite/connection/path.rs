@@ -23,8 +23,8 @@ pub(crate) fn look_at_mount(file: &Path) {
     if is_mounted(file) {
         tracing::warn!(
             file = %file.display(),
-            "this database file is mounted by itself: containers do not share the files beside it, so each may lock the \
-             same key; mount its directory instead"
+            "the database file is mounted without its directory, so several containers could hold the same lock; mount the \
+             directory instead"
         );
     }
 }
