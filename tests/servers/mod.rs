@@ -3,7 +3,6 @@
 //! Invariant: a server ends with the process that started it, or a shared one with its test run, even after a crash.
 #![allow(dead_code, reason = "each binary that includes this module uses a part of it")]
 
-#[cfg(target_os = "linux")]
 pub(crate) mod clock;
 #[cfg(feature = "redis")]
 pub(crate) mod cluster;

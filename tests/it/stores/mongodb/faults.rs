@@ -215,6 +215,7 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn steps_of_the_clock_are_bounded() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(MongoDb::with_a_clock(), directory.path()).unwrap();
@@ -226,6 +227,7 @@ async fn steps_of_the_clock_are_bounded() {
 /// A step that stood in line while another was faster has the earlier time. It must not take this for a clock that
 /// went back, because the other holder believes in its whole lease.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_small_step_back_cuts_no_lease() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(MongoDb::with_a_clock(), directory.path()).unwrap();

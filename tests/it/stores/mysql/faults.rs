@@ -131,6 +131,7 @@ async fn waiters_read_and_do_not_write() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn steps_of_the_clock_are_bounded() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(MariaDb::default().migrating(), directory.path()).unwrap();

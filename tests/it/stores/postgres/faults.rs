@@ -230,6 +230,7 @@ async fn some_of_several_keys_are_never_left_behind() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn steps_of_the_clock_are_bounded() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(Postgres::default().migrating(), directory.path()).unwrap();
