@@ -2,7 +2,7 @@
 //!
 //! A child is this test program again. Its environment tells it to contend. It writes to a log when it
 //! believes that it holds the key: `got` after a grant's answer, with the end of the lease, and `left` before a release. All
-//! processes share the boot-time clock, so these intervals can be compared.
+//! processes read the same clock, so these intervals can be compared.
 
 use std::collections::HashMap;
 use std::env;
@@ -26,6 +26,15 @@ const KILLED_ANYHOW: usize = 5;
 /// After this many grants a child keeps the key and waits to be killed.
 const ROUNDS: usize = 6;
 
+/// A clock that all processes share. On Windows, `Moment::now` has a different origin in each.
+fn now() -> Moment {
+    if cfg!(unix) {
+        Moment::now()
+    } else {
+        Moment::default() + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
+}
+
 /// The prefix of the keys that this process contends for, if it is a child.
 pub(super) fn prefix() -> Option<String> {
     env::var(PREFIX).ok()
@@ -36,14 +45,14 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
     let path = env::var_os(LOG).expect("the child's log path is not set");
     let mut log = File::create(path).expect("failed to create the log");
     let mut write = |line: String| log.write_all(line.as_bytes()).expect("failed to create the log");
-    let (store, deadline) = (&*bench.store, Moment::now() + PATIENCE * 4);
+    let (store, deadline) = (&*bench.store, now() + PATIENCE * 4);
     let mut rounds = 0;
-    while Moment::now() < deadline {
+    while now() < deadline {
         let lease = bench.brief("contended");
         // A clock may run a little faster than the store's.
-        let end = Moment::now() + lease.ttl * 49 / 50;
+        let end = now() + lease.ttl * 49 / 50;
         if let Ok(Acquired::Granted { token, .. }) = store.acquire(&lease).await {
-            write(format!("got {token} {} {}\n", Moment::now().as_nanos(), end.as_nanos()));
+            write(format!("got {token} {} {}\n", now().as_nanos(), end.as_nanos()));
             rounds += 1;
             if rounds == ROUNDS {
                 write("stuck\n".to_owned());
@@ -55,7 +64,7 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
                 return;
             }
             tokio::time::sleep(PAUSE / 10).await;
-            write(format!("left {token} {}\n", Moment::now().as_nanos()));
+            write(format!("left {token} {}\n", now().as_nanos()));
             store.release(&lease, None).await.ok();
         }
         let spread = u32::from(Owner::random().as_uuid().as_bytes()[0] % 16);
@@ -120,7 +129,7 @@ impl Brood {
         let (mut child, log) = self.children.swap_remove(index);
         // Until this moment the child may have believed that it holds the key. After the kill it believes
         // nothing.
-        self.killed.insert(log, Moment::now());
+        self.killed.insert(log, now());
         child.kill().expect("failed to kill a child process");
         child.wait().expect("failed to wait for a child process");
     }
@@ -181,10 +190,10 @@ pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
     };
     (0..CHILDREN).for_each(|_| brood.spawn());
 
-    let (deadline, mut holding, mut anyhow, mut ticks) = (Moment::now() + PATIENCE * 2, Vec::new(), 0, 0_u32);
+    let (deadline, mut holding, mut anyhow, mut ticks) = (now() + PATIENCE * 2, Vec::new(), 0, 0_u32);
     while holding.len() < KILLED_HOLDING || anyhow < KILLED_ANYHOW {
         assert!(
-            Moment::now() < deadline,
+            now() < deadline,
             "timed out after killing {} holders and {anyhow} other processes",
             holding.len()
         );
@@ -192,7 +201,7 @@ pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
         ticks += 1;
         if let Some(index) = brood.stuck() {
             brood.kill(index);
-            holding.push(Moment::now().as_nanos());
+            holding.push(now().as_nanos());
             brood.spawn();
         } else if ticks.is_multiple_of(20) && anyhow < KILLED_ANYHOW {
             brood.kill(ticks as usize % CHILDREN);
@@ -203,7 +212,7 @@ pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
     // The key must also pass on from the last child that was killed while it held it.
     let (last, mut passed_on) = (holding[KILLED_HOLDING - 1], false);
     while !passed_on {
-        assert!(Moment::now() < deadline + PATIENCE, "no child took over from the last one killed");
+        assert!(now() < deadline + PATIENCE, "no child took over from the last one killed");
         tokio::time::sleep(PAUSE).await;
         passed_on =
             brood.children.iter().any(|(_, log)| beliefs(log, Moment::NEVER).iter().any(|b| b.from > last));
