@@ -4,6 +4,7 @@
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::error::Error;
+use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -24,13 +25,12 @@ async fn withdraw(id: u32, directory: &Path, receipt: &str, asked: Instant) -> O
     Ok(waited)
 }
 
-/// Reads the account, pauses, and writes it back with a new receipt.
+/// Finds the end of the account, pauses, and writes the receipt there, over anything written in the meantime.
 async fn withdraw_unlocked(directory: &Path, receipt: &str) -> Outcome<()> {
-    let account = fs::read_to_string(directory.join("account"))?;
+    let mut account = fs::File::options().write(true).open(directory.join("account"))?;
+    account.seek(SeekFrom::End(0))?;
     tokio::time::sleep(Duration::from_millis(10)).await;
-    let draft = directory.join(format!("account.{}", process::id()));
-    fs::write(&draft, format!("{account}{receipt}\n"))?;
-    fs::rename(&draft, directory.join("account"))?;
+    account.write_all(format!("{receipt}\n").as_bytes())?;
     Ok(())
 }
 
@@ -39,7 +39,7 @@ async fn withdraw_unlocked(directory: &Path, receipt: &str) -> Outcome<()> {
 async fn work(directory: &Path, locked: bool) -> Outcome<()> {
     lockattr::install(Locker::new(SqliteStore::open(directory.join("locks.db")).await?));
     for number in 0..WITHDRAWALS {
-        let receipt = format!("{}-{number}", process::id());
+        let receipt = format!("{:010}-{number:03}", process::id());
         let waited = if locked {
             withdraw(7, directory, &receipt, Instant::now()).await?
         } else {
@@ -65,7 +65,7 @@ fn compare(directory: &Path, mode: &str) -> Outcome<usize> {
     for (worker, pid) in workers.into_iter().zip(&pids) {
         let output = worker.wait_with_output()?;
         if !output.status.success() {
-            println!("{mode}: process {pid} ended early ({}), the others went on", output.status);
+            println!("{mode}: process {pid} exited early ({}); the others continued", output.status);
         }
         for line in String::from_utf8(output.stdout)?.lines() {
             let (receipt, waited) = line.split_once(' ').ok_or("half a line")?;
@@ -74,13 +74,16 @@ fn compare(directory: &Path, mode: &str) -> Outcome<usize> {
         }
     }
     let (took, done) = (start.elapsed(), receipts.len());
+    if done == 0 {
+        return Err("every worker failed".into());
+    }
     let account = fs::read_to_string(directory.join("account"))?;
     let lost = receipts.iter().filter(|receipt| !account.lines().any(|line| line == *receipt)).count();
     println!("{mode}: {lost} lost of {done} withdrawals, in {took:.1?}");
     if mode == "locked" {
         let mean = waits.iter().sum::<Duration>() / u32::try_from(done)?.max(1);
         let longest = waits.iter().max().copied().unwrap_or_default();
-        println!("{mode}: waited {mean:.1?} in the mean, {longest:.1?} at most");
+        println!("{mode}: waited {mean:.1?} on average, {longest:.1?} at most");
     }
     Ok(lost)
 }
