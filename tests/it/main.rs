@@ -16,7 +16,7 @@ mod key_encoding;
 mod layers;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis", feature = "testing"))]
 mod migration;
-#[cfg(all(unix, feature = "sqlite", feature = "testing"))]
+#[cfg(all(feature = "sqlite", feature = "testing"))]
 mod pin;
 #[cfg(unix)]
 mod processes;

@@ -1,11 +1,11 @@
 //! Locks in the application's own transactions: a holder that has lost the lock cannot commit.
 
-#[cfg(feature = "mysql")]
+#[cfg(all(unix, feature = "mysql"))]
 mod mysql;
-#[cfg(feature = "postgres")]
+#[cfg(all(unix, feature = "postgres"))]
 mod postgres;
 mod sqlite;
-#[cfg(all(feature = "mysql", feature = "postgres"))]
+#[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod stopped;
 
 use std::time::Duration;

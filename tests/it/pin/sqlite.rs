@@ -23,7 +23,8 @@ struct Place {
 
 impl Place {
     async fn new() -> Self {
-        let directory = tempfile::Builder::new().prefix("pin ?#%41é").tempdir().unwrap();
+        let prefix = if cfg!(windows) { "pin #%41é" } else { "pin ?#%41é" };
+        let directory = tempfile::Builder::new().prefix(prefix).tempdir().unwrap();
         let options =
             SqliteConnectOptions::new().filename(directory.path().join("app.db")).create_if_missing(true);
         let pool = SqlitePoolOptions::new().connect_with(options).await.unwrap();
@@ -202,6 +203,7 @@ async fn a_lock_of_another_store_is_not_pinned_and_stays() {
     transaction.commit().await.unwrap();
 }
 
+#[cfg(unix)]
 #[tokio::test]
 async fn a_file_that_replaces_the_lock_file_is_noticed() {
     let place = Place::new().await;

@@ -82,7 +82,7 @@ async fn after_a_reboot_every_key_is_free_at_once() {
     careful.lock_delay = SECOND;
     assert!(granted(&new, &careful).await.is_some_and(|next| next > token));
     assert!(granted(&new, &lease("k")).await.is_none());
-    assert_eq!(new.audit().await.unwrap().level, Level::P2);
+    assert_eq!(new.audit().await.unwrap().level, super::BEST_LEVEL);
 }
 
 #[tokio::test]
@@ -183,7 +183,8 @@ async fn another_kernel_at_work_on_the_file_is_waited_for() {
     other.pass(TTL + SECOND);
     assert!(granted(&there, &attempt).await.is_some());
     let audit = here.audit().await.unwrap();
-    assert!(audit.level == Level::P1 && audit.findings[1].text.contains("another boot id"), "{audit:?}");
+    let is_reported = audit.findings.iter().any(|finding| finding.text.contains("another boot id"));
+    assert!(audit.level == Level::P1 && is_reported, "{audit:?}");
 }
 
 #[tokio::test]

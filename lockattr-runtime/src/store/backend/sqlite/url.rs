@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::SqliteOptions;
+use super::connection::path::has_drive;
 use crate::store::support::url::{decoded, split, unknown};
 
 /// Parameters of drivers and other languages, for databases of applications.
@@ -53,8 +54,11 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
             }
         };
     }
-    let path = decoded(path).ok_or("the `sqlite:` path is not correctly percent-encoded; write a literal `%` as `%25`")?;
-    Ok((options, path))
+    let path = decoded(path)
+        .ok_or("the `sqlite:` path is not correctly percent-encoded; write a literal `%` as `%25`")?;
+    // In `sqlite:///C:/locks.db`, the third slash is not part of the path.
+    let path = path.strip_prefix('/').filter(|rest| has_drive(rest)).unwrap_or(&path);
+    Ok((options, path.to_owned()))
 }
 
 /// Whether the text after `//` starts with `user@` or `user:password@`.

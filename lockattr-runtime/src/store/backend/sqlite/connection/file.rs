@@ -4,6 +4,7 @@
 //! would be gone. And nothing is written before the file is known to be ours or empty.
 
 use std::fs::Metadata;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _, Executor as _};
 
-use super::path::{is_writable, network};
+use super::path::{is_writable, network, resolve};
 use crate::error::StoreError;
 use crate::store::backend::sqlite::error::{self, CANTOPEN, ERROR, NOTADB, READONLY};
 use crate::store::backend::sqlite::records::TABLE;
@@ -71,6 +72,11 @@ impl Identity {
         Self(None)
     }
 
+    /// Distinguishes files by their resolved path where there are no inodes.
+    fn or_path(self, path: &Path) -> Self {
+        Self(self.0.or_else(|| Some((0, BuildHasherDefault::<DefaultHasher>::default().hash_one(path)))))
+    }
+
     /// The name under which the file is attached. No other open file has this name.
     pub(crate) fn name(self) -> String {
         let (device, inode) = self.0.unwrap_or_default();
@@ -126,7 +132,8 @@ impl File {
                     .to_owned(),
             );
         }
-        let path = std::path::absolute(path).map_err(|error| format!("failed to resolve `{text}`: {error}"))?;
+        let path =
+            std::path::absolute(path).map_err(|error| format!("failed to resolve `{text}`: {error}"))?;
         Ok(Self { path, allow_network })
     }
 
@@ -144,9 +151,9 @@ impl File {
         look: impl AsyncFnOnce(&Path, Identity) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let identity = || std::fs::metadata(&self.path).map(|metadata| Identity::of(&metadata));
-        let path = std::fs::canonicalize(&self.path).map_err(StoreError::refused)?;
+        let path = resolve(&self.path).map_err(StoreError::refused)?;
         let before = identity().map_err(StoreError::refused)?;
-        let seen = look(&path, before).await?;
+        let seen = look(&path, before.or_path(&path)).await?;
         if identity().map_err(StoreError::refused)? != before {
             return Err(StoreError::refused("the database file was replaced or deleted during the request"));
         }
@@ -195,7 +202,7 @@ impl File {
 
     /// The log and its index. SQLite never deletes them while a connection is open.
     fn beside(&self) -> Option<[(PathBuf, Identity); 2]> {
-        let file = std::fs::canonicalize(&self.path).ok()?.into_os_string();
+        let file = resolve(&self.path).ok()?.into_os_string();
         let at = |end: &str| {
             let mut path = file.clone();
             path.push(end);
@@ -218,7 +225,7 @@ impl File {
             Err(error) => return Err(format!("failed to access {path}: {error}")),
         };
         // The log lies beside the file itself, even if the path is a link.
-        let real = std::fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
+        let real = resolve(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = real.parent().unwrap_or(&real);
         if !directory.is_dir() {
             return Err(format!("{} is not a directory; create it first", directory.display()));
@@ -299,9 +306,7 @@ impl File {
                 )
             }
             Some(CANTOPEN) => {
-                format!(
-                    "failed to open {path} ({error}); check the file and directory permissions"
-                )
+                format!("failed to open {path} ({error}); check the file and directory permissions")
             }
             Some(NOTADB) => return Closed::Foreign(self.no_database()),
             Some(ERROR) => {
@@ -313,8 +318,10 @@ impl File {
 }
 
 fn options(path: &Path) -> SqliteConnectOptions {
+    // SQLite resolves links only on Unix. On Windows, each link to the file would get a separate log.
+    let resolved = if cfg!(windows) { resolve(path).ok() } else { None };
     SqliteConnectOptions::new()
-        .filename(path)
+        .filename(resolved.as_deref().unwrap_or(path))
         .thread_name(|_| "lockattr-sqlite".to_owned())
         .disable_statement_logging()
 }

@@ -1,7 +1,24 @@
 //! Checks a path: whether it may be written, whether it is mounted by itself, and whether it lies on a file system of this
 //! machine.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// Resolves links, and returns the path in the form that SQLite expects.
+pub(crate) fn resolve(path: &Path) -> std::io::Result<PathBuf> {
+    /// Windows' `MAX_PATH`, less room for SQLite's suffixes. Longer paths need their prefix.
+    const MAX_PLAIN: usize = 248;
+    let path = std::fs::canonicalize(path)?;
+    // Windows returns `\\?\C:\…`, which SQLite would lock like a network share.
+    Ok(match path.to_str().and_then(|path| path.strip_prefix(r"\\?\")) {
+        Some(plain) if has_drive(plain) && plain.len() < MAX_PLAIN => plain.into(),
+        _ => path,
+    })
+}
+
+/// Whether `path` starts with a Windows drive, such as `C:\`. Always false on other systems.
+pub(crate) fn has_drive(path: &str) -> bool {
+    cfg!(windows) && matches!(path.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..])
+}
 
 /// Whether this user may write there, as far as can be told without trying.
 #[cfg(unix)]
@@ -14,7 +31,8 @@ pub(crate) fn is_writable(path: &Path) -> bool {
 
 #[cfg(not(unix))]
 pub(crate) fn is_writable(path: &Path) -> bool {
-    std::fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() || !metadata.permissions().readonly())
+    // A missing file can be created, and Windows ignores the read-only attribute of a directory.
+    !std::fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().readonly())
 }
 
 /// Warns of a file that is mounted by itself. The files beside it, such as SQLite's log, are then not those that other
