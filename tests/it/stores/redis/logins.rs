@@ -68,7 +68,7 @@ async fn renewals_and_waiters_outlast_a_rejected_password() {
         rejections().await;
         allow(">hunter2");
     });
-    waiter.unwrap();
+    drop(waiter.unwrap());
     while expiry() == before {
         assert!(guard.is_held());
         tokio::time::sleep(Duration::from_millis(10)).await;
