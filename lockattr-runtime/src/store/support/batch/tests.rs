@@ -72,7 +72,7 @@ impl Simulated {
                 }
                 (Ok(Ok(None)), None | Some(Fate::Skipped)) => {}
                 (Ok(Err(error)), fate @ (None | Some(Fate::Unknown))) => {
-                    assert_eq!(error.is_unknown(), fate.is_some())
+                    assert_eq!(error.is_unknown(), fate.is_some());
                 }
                 (Err(_), _) => drop(self.1.lock().gone.insert(lease.owner)),
                 mismatch => panic!("{mismatch:?}"),
