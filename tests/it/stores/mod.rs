@@ -4,7 +4,6 @@
 mod batches;
 mod broken;
 #[cfg(unix)]
-#[allow(dead_code, reason = "which parts are used depends on the enabled stores")]
 mod certificate;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
 mod clusters;

@@ -29,6 +29,15 @@ pub(crate) mod task;
     feature = "mongodb-core",
     feature = "mysql",
     feature = "postgres",
+    feature = "redis"
+))]
+#[allow(dead_code, reason = "each store uses its part")]
+pub(crate) mod tls;
+#[cfg(any(
+    feature = "etcd",
+    feature = "mongodb-core",
+    feature = "mysql",
+    feature = "postgres",
     feature = "redis",
     feature = "sqlite-system",
     feature = "zookeeper"

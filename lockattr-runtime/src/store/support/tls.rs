@@ -1,0 +1,136 @@
+//! TLS settings from URL parameters, and explanations of certificate errors.
+
+use crate::store::{Finding, Level};
+
+const UNVERIFIED: &str = "TLS certificate verification is disabled, so anyone on the network path can impersonate the \
+                          server; if possible, enable it and pass the server's CA certificate as `ca=/path/to/ca.pem`";
+
+/// The TLS parameters of a URL. The files are paths to PEM files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tls {
+    pub(crate) ca: Option<String>,
+    pub(crate) cert: Option<String>,
+    pub(crate) key: Option<String>,
+    /// Whether to verify the server's certificate, if the URL says.
+    pub(crate) verify: Option<bool>,
+}
+
+/// The contents of the files.
+pub(crate) struct Pem {
+    pub(crate) ca: Option<Vec<u8>>,
+    /// The client's certificate and private key.
+    pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Tls {
+    /// Applies a percent-decoded parameter. Returns `false` if it is not one of these settings.
+    pub(crate) fn take(&mut self, name: &str, value: &str) -> Result<bool, String> {
+        let plain = name.to_ascii_lowercase().replace(['-', '_'], "");
+        let plain = plain.strip_prefix("ssl").or(plain.strip_prefix("tls")).unwrap_or(&plain);
+        let is_consistent = match plain {
+            "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => set(&mut self.ca, value.to_owned()),
+            "cert" | "certfile" => set(&mut self.cert, value.to_owned()),
+            "key" | "keyfile" => set(&mut self.key, value.to_owned()),
+            "insecure" | "skipverify" | "insecureskipverify" | "insecureskiptlsverify" => {
+                set(&mut self.verify, !flag(name, value)?)
+            }
+            "certreqs" | "verifypeer" | "rejectunauthorized" => {
+                let verify = match &*value.to_ascii_lowercase() {
+                    "none" | "cert_none" => false,
+                    // For a client, OpenSSL treats "optional" as "required".
+                    "required" | "cert_required" | "optional" | "cert_optional" | "full" | "ca" => true,
+                    _ => flag(name, value)?,
+                };
+                set(&mut self.verify, verify)
+            }
+            _ => return Ok(false),
+        };
+        if !is_consistent {
+            return Err(format!("`{name}=` contradicts an earlier URL parameter; remove one of them"));
+        }
+        Ok(true)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn is_insecure(&self) -> bool {
+        self.verify == Some(false)
+    }
+
+    /// Reads the files. Without `key`, the private key must be in the certificate's file.
+    pub(crate) fn read(&self) -> Result<Pem, String> {
+        let ca = self.ca.as_ref().map(|path| read("ca", path, "CERTIFICATE")).transpose()?;
+        let identity = match (&self.cert, &self.key) {
+            (None, None) => None,
+            (None, Some(_)) => return Err("`key=` requires the client certificate in `cert=`".to_owned()),
+            (Some(cert), key) => {
+                let certificate = read("cert", cert, "CERTIFICATE")?;
+                let key = match key {
+                    Some(key) => read("key", key, "PRIVATE KEY")?,
+                    None => read("cert", cert, "PRIVATE KEY").map_err(|why| format!("{why}; add `key=`"))?,
+                };
+                Some((certificate, key))
+            }
+        };
+        Ok(Pem { ca, identity })
+    }
+}
+
+/// Fills `slot`. Returns `false` if it already has a different value.
+fn set<T: PartialEq>(slot: &mut Option<T>, value: T) -> bool {
+    slot.replace(value).is_none_or(|old| slot.as_ref() == Some(&old))
+}
+
+pub(crate) fn flag(name: &str, value: &str) -> Result<bool, String> {
+    match &*value.to_ascii_lowercase() {
+        "true" | "1" | "yes" => Ok(true),
+        "false" | "0" | "no" => Ok(false),
+        _ => Err(format!("invalid value for the URL parameter `{name}=`; use `true` or `false`")),
+    }
+}
+
+/// Errors omit the path, since users sometimes paste the key itself in its place.
+fn read(name: &str, path: &str, label: &str) -> Result<Vec<u8>, String> {
+    let pem = std::fs::read(path).map_err(|error| format!("cannot read the file in `{name}=`: {error}"))?;
+    if !String::from_utf8_lossy(&pem).contains(&format!("{label}-----")) {
+        return Err(format!("the file in `{name}=` contains no PEM {}", label.to_ascii_lowercase()));
+    }
+    Ok(pem)
+}
+
+/// Logs that verification is disabled. Call it once per store.
+pub(crate) fn warn_unverified() {
+    tracing::warn!("{UNVERIFIED}");
+}
+
+/// The audit finding for disabled verification, which does not lower the store's `level`.
+pub(crate) fn unverified(level: Level) -> Finding {
+    Finding::new(level, UNVERIFIED)
+}
+
+/// Returns the cause and remedy if `error` describes a certificate error. Drivers only expose rustls's errors as text.
+pub(crate) fn explain(error: &str) -> Option<&'static str> {
+    let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
+    if has(&["fatal alert", "AlertReceived"]) {
+        return has(&["Certificate", "UnknownCA", "DecryptError"]).then_some(
+            "the server requires a client certificate that it trusts; pass one with `cert=` and `key=` in the URL",
+        );
+    }
+    if !has(&["invalid peer certificate", "InvalidCertificate"]) {
+        return None;
+    }
+    Some(if has(&["CaUsedAsEndEntity"]) {
+        "the server's certificate is a CA certificate, which cannot identify a server; reissue it with \
+         `basicConstraints=CA:FALSE` and a `subjectAltName`, and pass it as `ca=` in the URL"
+    } else if has(&["NotValidForName", "not valid for name"]) {
+        "the server's certificate does not match the hostname; connect to a name in its `subjectAltName`"
+    } else if has(&["Expired", "expired", "NotValidYet", "not valid yet"]) {
+        "the server's certificate has expired or is not valid yet; renew it, or correct this machine's clock"
+    } else if has(&["UnknownIssuer", "BadSignature"]) {
+        "the server's certificate is not trusted; pass its CA certificate as `ca=/path/to/ca.pem` in the URL"
+    } else {
+        "the server's certificate is invalid; reissue it as an X.509 v3 server certificate with a `subjectAltName`"
+    })
+}
