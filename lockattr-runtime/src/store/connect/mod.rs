@@ -11,6 +11,7 @@ use self::scheme::{setup, split, unknown};
 use super::backend::memory::MemoryStore;
 use super::backend::quorum::Quorum;
 use super::contract::erased::{ErasedStore, erase};
+use super::support::scheme::normalize;
 use crate::error::LockError;
 use crate::rt::future::Boxed;
 
@@ -56,6 +57,7 @@ pub(crate) async fn node(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
 /// Boxed as `dyn`. Otherwise the compiler would process the futures of all stores again for each caller.
 fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
+        let url = &*normalize(url);
         let (scheme, rest) = split(url)?;
         let store: Arc<dyn ErasedStore> = match &*scheme {
             "memory" if matches!(rest, "" | "//") => erase(MemoryStore::new()),
@@ -146,6 +148,7 @@ mod tests {
         feature = "zookeeper"
     ))]
     fn read(url: &str) -> Result<(), LockError> {
+        let url = &*normalize(url);
         let (scheme, rest) = split(url)?;
         let read = match &*scheme {
             "mongodb" | "mongodb+srv" => crate::store::MongoDbOptions::new().read(url).map(drop),

@@ -2,6 +2,7 @@
 
 use crate::error::LockError;
 use crate::store::backend::quorum::{Quorum, QuorumOptions};
+use crate::store::support::scheme::normalize;
 
 impl Quorum {
     /// A quorum of the stores that these URLs name, with the default [`QuorumOptions`]. The stores may be of
@@ -31,7 +32,9 @@ impl QuorumOptions {
         let urls: Vec<_> = urls.into_iter().collect();
         for (index, url) in urls.iter().enumerate() {
             let url = url.as_ref();
-            if !url.starts_with("memory:") && urls[..index].iter().any(|other| other.as_ref() == url) {
+            if !url.starts_with("memory:")
+                && urls[..index].iter().any(|other| normalize(other.as_ref()) == normalize(url))
+            {
                 let reason = format!(
                     "number {} of the quorum's URLs repeats an earlier one, and would count twice; each store must \
                      be different",

@@ -17,6 +17,7 @@ pub(crate) mod credentials;
 pub(crate) mod listener;
 #[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres"))]
 pub(crate) mod priority;
+pub(crate) mod scheme;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod sql;
 #[cfg_attr(
