@@ -47,6 +47,10 @@ impl Store for AnyStore {
         self.0.name()
     }
 
+    fn location(&self) -> Option<String> {
+        self.0.location()
+    }
+
     fn default_prefix(&self) -> &'static str {
         self.0.default_prefix()
     }

@@ -177,6 +177,21 @@ impl Locker {
         self
     }
 
+    /// Describes where the locks are stored: the host, database, schema and table in effect, without
+    /// credentials. The text is for people, and its format may change.
+    ///
+    /// Returns `None` if the store does not implement [`Store::location`].
+    #[must_use]
+    pub fn location(&self) -> Option<String> {
+        self.shared.store.location()
+    }
+
+    /// Returns the key prefix in effect: the one set with [`prefix`](Self::prefix), or the store's default.
+    #[must_use]
+    pub fn key_prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// Returns the locks that this locker currently holds. The list is empty in a forked child.
     #[must_use]
     pub fn held(&self) -> Vec<Held> {

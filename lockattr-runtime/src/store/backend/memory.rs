@@ -143,6 +143,10 @@ impl Store for MemoryStore {
         "memory"
     }
 
+    fn location(&self) -> Option<String> {
+        Some("memory:".to_owned())
+    }
+
     fn supports(&self, feature: Feature) -> bool {
         matches!(feature, Feature::AtomicMany | Feature::Watch | Feature::Queue) || feature.is_of_records()
     }

@@ -21,6 +21,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     /// Whether it answers.
     fn reach(&self) -> &Health;
     fn name(&self) -> &'static str;
+    fn location(&self) -> Option<String>;
     fn default_prefix(&self) -> &'static str;
     fn ttl_range(&self) -> TtlRange;
     fn supports(&self, feature: Feature) -> bool;
@@ -85,6 +86,9 @@ impl<S: Store> ErasedStore for Erased<S> {
     }
     fn name(&self) -> &'static str {
         self.store.name()
+    }
+    fn location(&self) -> Option<String> {
+        self.store.location()
     }
     fn default_prefix(&self) -> &'static str {
         self.store.default_prefix()

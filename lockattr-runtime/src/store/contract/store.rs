@@ -33,6 +33,14 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the store's name for errors, spans and metrics, as one lowercase word.
     fn name(&self) -> &'static str;
 
+    /// Describes where the locks are stored, such as `postgres://db:5432/app (table public.lockattr_lock)`.
+    /// Returns `None` by default.
+    ///
+    /// Report the values in effect, including defaults, and never credentials.
+    fn location(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the key prefix to use unless the locker sets one. Empty by default.
     fn default_prefix(&self) -> &'static str {
         ""

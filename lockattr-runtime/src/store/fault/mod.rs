@@ -123,6 +123,10 @@ impl<S: Store> Store for FaultStore<S> {
         self.inner.name()
     }
 
+    fn location(&self) -> Option<String> {
+        self.inner.location()
+    }
+
     fn default_prefix(&self) -> &'static str {
         self.inner.default_prefix()
     }

@@ -43,6 +43,11 @@ pub trait Cells: Send + Sync + 'static {
     /// Returns the store's name for errors, spans and metrics, as one lowercase word.
     fn name(&self) -> &'static str;
 
+    /// Describes where the locks are stored. See [`Store::location`](crate::store::Store::location).
+    fn location(&self) -> Option<String> {
+        None
+    }
+
     /// Reads a key. The result must reflect every write that completed before the call.
     fn read(&self, key: &str) -> impl Future<Output = Result<Cell<Self::Version>, StoreError>> + Send;
 

@@ -81,6 +81,10 @@ impl<C: Cells> Store for CellStore<C> {
         self.cells().name()
     }
 
+    fn location(&self) -> Option<String> {
+        self.cells().location()
+    }
+
     fn default_prefix(&self) -> &'static str {
         self.cells().default_prefix()
     }
