@@ -1,7 +1,6 @@
 //! Which locker an attribute uses.
 
-use std::rc::Rc;
-use std::sync::{Arc, LazyLock};
+use std::ops::Deref;
 
 use crate::lock::Locker;
 
@@ -20,7 +19,7 @@ pub fn locker<L: AsLocker + ?Sized>(locker: &L) -> Option<Locker> {
 /// The types that `locker = expr` may give.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a `Locker`",
-    label = "expected a `Locker` or a reference to one",
+    label = "expected a `Locker` or a type that dereferences to one",
     note = "wrap a store with `Locker::new(store)` once and reuse it, for example from a field"
 )]
 pub trait AsLocker {
@@ -34,19 +33,9 @@ impl AsLocker for Locker {
     }
 }
 
-macro_rules! pointers {
-    ($($pointer:ty),*) => {$(
-        impl<L: AsLocker + ?Sized> AsLocker for $pointer {
-            fn as_locker(&self) -> &Locker {
-                (**self).as_locker()
-            }
-        }
-    )*};
-}
-pointers!(&L, &mut L, Box<L>, Rc<L>, Arc<L>);
-
-impl<L: AsLocker, F: FnOnce() -> L> AsLocker for LazyLock<L, F> {
+#[diagnostic::do_not_recommend]
+impl<P: Deref<Target: AsLocker> + ?Sized> AsLocker for P {
     fn as_locker(&self) -> &Locker {
-        (**self).as_locker()
+        P::Target::as_locker(self)
     }
 }

@@ -208,3 +208,26 @@ fn tests_may_ask_whether_a_key_is_held() {
     assert!(run(go()).unwrap() && run(look()).unwrap());
     assert!(!lockattr::testing::is_held("options-testing"));
 }
+
+#[test]
+fn the_locker_may_be_behind_any_deref() {
+    /// Like actix-web's `Data`.
+    struct Data(std::sync::Arc<Locker>);
+    impl std::ops::Deref for Data {
+        type Target = std::sync::Arc<Locker>;
+        fn deref(&self) -> &Self::Target {
+            &self.0
+        }
+    }
+    #[distributed_lock(key = "options-deref", locker = data)]
+    async fn wrapped(data: Data) -> Result<usize, LockError> {
+        Ok(data.held().len())
+    }
+    #[distributed_lock(key = "options-deref", locker = locks)]
+    async fn generic(locks: impl std::ops::Deref<Target = Locker>) -> Result<usize, LockError> {
+        Ok(locks.held().len())
+    }
+    let own = Locker::new(MemoryStore::new());
+    assert_eq!(run(generic(&own)).unwrap(), 1);
+    assert_eq!(run(wrapped(Data(own.into()))).unwrap(), 1);
+}
