@@ -59,7 +59,7 @@ arguments! {
     renew = "renew": FLAG,
     on_busy = "on_busy": "`error`, `skip` or `value(<expr>)`",
     on_lost = "on_lost": "`cancel` or `continue`",
-    on_error = "on_error": "`return`, `panic` or `map(<function>)`",
+    on_error = "on_error": "`return`, `panic`, `map(<function>)` or `handle(<function>)`",
     release = "release": "`awaited` or `detached`",
     min_hold = "min_hold": DURATION,
     max_hold = "max_hold": DURATION,

@@ -89,7 +89,7 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
         quote_spanned!(span=> #private::release(__lockattr_guard).await;)
     };
     // A locked function may return a future, which clippy would report as a forgotten await.
-    let allow = plan.panics().then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
+    let allow = (!plan.needs_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
     let fail = if never {
         // This is not a `return`, which would be unreachable.
         quote_spanned!(span=> #private::panicked(__lockattr_error))
@@ -144,6 +144,10 @@ fn failed(plan: &Plan, output: &TokenStream) -> TokenStream {
     match &plan.on_error {
         OnError::Panic => quote_spanned!(span=> let __lockattr_failed = #private::panicked::<_>;),
         OnError::Return => quote_spanned!(span=> let __lockattr_failed = #private::failed::<#output>;),
+        OnError::Handle(function) => {
+            let handler = quote_spanned!(at(function)=> #private::handler);
+            quote_spanned!(span=> let __lockattr_failed = #handler::<#output>(#function);)
+        }
         OnError::Map(function) => {
             let mapped = quote_spanned!(at(function)=> #private::mapped);
             quote_spanned! {span=>

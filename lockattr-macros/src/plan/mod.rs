@@ -53,6 +53,8 @@ pub(crate) enum OnError {
     Panic,
     /// The function that makes the error which the locked function returns.
     Map(Expr),
+    /// The function that makes the whole return value.
+    Handle(Expr),
 }
 
 impl OnBusy {
@@ -63,7 +65,7 @@ impl OnBusy {
 
 impl OnError {
     fn function(&self) -> Option<&Expr> {
-        if let Self::Map(function) = self { Some(function) } else { None }
+        if let Self::Map(function) | Self::Handle(function) = self { Some(function) } else { None }
     }
 }
 
@@ -100,13 +102,17 @@ impl Plan {
                 "a function that returns `!` cannot return a lock error; set `on_error = panic` and omit `on_busy`",
             );
         }
-        if matches!(**ty, syn::Type::ImplTrait(_)) && !self.panics() {
-            errors.on(ty, "a locked function must return a `Result`; return `Result<impl .., E>` where `E: From<LockError>`, or set `on_error = panic`");
+        if matches!(**ty, syn::Type::ImplTrait(_)) && self.needs_result() {
+            errors.on(ty, "a locked function must return a `Result`; return `Result<impl .., E>` where `E: From<LockError>`, or set `on_error` to `handle(<function>)` or `panic`");
         }
     }
 
-    /// Whether a lock error panics, so that the function may return anything.
-    pub(crate) fn panics(&self) -> bool {
+    /// Whether a lock error is returned as an `Err`. Otherwise the function may return anything.
+    pub(crate) fn needs_result(&self) -> bool {
+        matches!(self.on_error, OnError::Return | OnError::Map(_))
+    }
+
+    fn panics(&self) -> bool {
         matches!(self.on_error, OnError::Panic)
     }
 
@@ -161,6 +167,9 @@ fn on_busy(given: Option<&Given>, errors: &mut Errors) -> OnBusy {
 
 fn on_error(given: Option<&Given>, errors: &mut Errors) -> OnError {
     let Some(expr) = expr(given) else { return OnError::Return };
+    if let Some(function) = called(expr, "handle") {
+        return OnError::Handle(function.clone());
+    }
     match (value::word(expr).as_deref(), called(expr, "map")) {
         (_, Some(function)) => return OnError::Map(function.clone()),
         (Some("panic"), _) => return OnError::Panic,

@@ -26,6 +26,7 @@ pub mod private {
         once_per, permits, read, reentrant, wait, wait_forever, window_offset,
     };
     pub use super::outcome::{
-        ErrorOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, mapped, panicked, skipped,
+        ErrorOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, handler, mapped,
+        panicked, skipped,
     };
 }

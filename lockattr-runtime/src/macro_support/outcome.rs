@@ -9,7 +9,7 @@ use crate::error::LockError;
     message = "a locked function must return a `Result`, but this one returns `{Self}`",
     label = "cannot represent a `LockError`",
     note = "return `Result<_, E>` where `E: From<LockError>`",
-    note = "or set `on_error = panic` in the attribute"
+    note = "or set `on_error` to `handle(function)` or `panic` in the attribute"
 )]
 pub trait LockOutput {
     /// Holds the error.
@@ -46,7 +46,7 @@ impl<E: From<LockError>> LockFailure for E {
 #[diagnostic::on_unimplemented(
     message = "`on_error = map(..)` requires a `Result`, but this function returns `{Self}`",
     label = "expected a `Result`",
-    note = "return a `Result`, or set `on_error = panic`"
+    note = "return a `Result`, or supply the whole return value with `on_error = handle(function)`"
 )]
 pub trait ErrorOutput<E> {
     /// Holds the error.
@@ -98,6 +98,11 @@ pub type Mapped<T, E> = (fn(LockError) -> E, fn(E) -> T);
 /// For `on_error = map(..)`.
 pub fn mapped<T: ErrorOutput<E>, E>(map: fn(LockError) -> E) -> Mapped<T, E> {
     (map, T::from_error)
+}
+
+/// For `on_error = handle(..)`. Gives a closure its signature.
+pub fn handler<T>(handle: fn(LockError) -> T) -> fn(LockError) -> T {
+    handle
 }
 
 /// For `on_error = panic`.

@@ -116,3 +116,45 @@ fn the_function_may_be_of_any_kind() {
         guard.release().await.unwrap();
     });
 }
+
+#[test]
+fn a_handler_supplies_the_whole_return_value() {
+    #[distributed_lock(key = key, on_error = handle(status))]
+    async fn respond(key: &str) -> Status {
+        Status::Teapot
+    }
+    #[distributed_lock(key = "errors-handle", on_error = handle(|error| error.http_status()))]
+    async fn opaque() -> impl ToString {
+        200
+    }
+    #[distributed_lock(key = "errors-handle", max_hold = "100ms", on_error = handle(status))]
+    async fn lost() -> Status {
+        std::future::pending().await
+    }
+    run(async {
+        assert_eq!(respond("errors-handle").await, Status::Teapot);
+        assert_eq!(respond("").await, Status::Unavailable);
+        assert_eq!(opaque().await.to_string(), "200");
+        let guard = locker().lock("errors-handle").acquire().await.unwrap();
+        assert_eq!(respond("errors-handle").await, Status::Conflict);
+        assert_eq!(opaque().await.to_string(), "409");
+        guard.release().await.unwrap();
+        assert_eq!(lost().await, Status::Gone);
+    });
+}
+
+#[test]
+fn a_skipped_call_does_not_reach_the_handler() {
+    static SEEN: std::sync::Mutex<Vec<Status>> = std::sync::Mutex::new(Vec::new());
+    #[distributed_lock(key = key, on_busy = skip, on_error = handle(|e| SEEN.lock().unwrap().push(status(e))))]
+    async fn job(key: &str) {
+        SEEN.lock().unwrap().push(Status::Teapot);
+    }
+    run(async {
+        job("errors-skip").await;
+        let _guard = locker().lock("errors-skip").acquire().await.unwrap();
+        job("errors-skip").await;
+        job("").await;
+    });
+    assert_eq!(*SEEN.lock().unwrap(), [Status::Teapot, Status::Unavailable]);
+}
