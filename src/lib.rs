@@ -10,7 +10,8 @@ pub mod store;
 
 pub use lockattr_runtime::{
     Blocking, FenceGate, Guard, Held, LockBuilder, LockError, LockOptions, Locked, Locker, LossCause, OnLost,
-    Scope, StaleToken, Step, UsedWindow, Wait, current, holds, install, installed, lease, shutdown, unit,
+    Scope, StaleToken, Step, UsedWindow, Wait, current, holds, install, installed, lease, shutdown,
+    shutdown_blocking, unit,
 };
 
 #[doc = include_str!("guide/links.md")]

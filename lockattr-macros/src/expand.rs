@@ -3,10 +3,11 @@
 //! The generated code does this in order. It makes the keys, the locker and the options from borrowed
 //! arguments, each in its own statement. It takes the lock. It pins the body in place and polls it through
 //! the guard. It releases the lock, and returns. So no borrow lives across an await, the body is gone before
-//! the release, and `?` and `return` in the body leave the body and nothing else.
+//! the release, and `?` and `return` in the body leave the body and nothing else. In a plain `fn`, the body is a
+//! closure instead of a future.
 //!
-//! Invariant: generated names have macro hygiene, paths are absolute, nothing is called as a method, and no
-//! item is generated; the user's tokens keep their spans.
+//! Invariant: generated names have macro hygiene, paths are absolute, only the probe for futures is called as a
+//! method, and no item is generated; the user's tokens keep their spans.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
@@ -25,7 +26,7 @@ pub(crate) fn expand(plan: &Plan) -> TokenStream {
     let Item { attrs, vis, sig, body, .. } = &plan.item;
     let output = declared_output(plan);
     let block = match &plan.item.form {
-        Form::Async => locked(plan, &output, &async_body(plan, &output)),
+        Form::Async | Form::Blocking => locked(plan, &output, &owning_body(plan, &output)),
         Form::Boxed { pin, future, .. } => {
             let future = params::with_uses(future.clone(), &plan.used);
             let span = Span::mixed_site();
@@ -42,8 +43,8 @@ pub(crate) fn expand(plan: &Plan) -> TokenStream {
 fn declared_output(plan: &Plan) -> TokenStream {
     match (&plan.item.form, &plan.item.sig.output) {
         (Form::Boxed { output, .. }, _) => output.clone(),
-        (Form::Async, ReturnType::Type(_, ty)) => output::without_impl(ty.to_token_stream()),
-        (Form::Async, ReturnType::Default) => {
+        (_, ReturnType::Type(_, ty)) => output::without_impl(ty.to_token_stream()),
+        (_, ReturnType::Default) => {
             let span = plan.item.sig.ident.span();
             quote_spanned!(span=> ())
         }
@@ -53,7 +54,7 @@ fn declared_output(plan: &Plan) -> TokenStream {
 /// The signature, without the parts that move into the body.
 fn signature(sig: &Signature, form: &Form) -> Signature {
     let mut sig = sig.clone();
-    if matches!(form, Form::Async) {
+    if matches!(form, Form::Async | Form::Blocking) {
         for argument in &mut sig.inputs {
             if let FnArg::Typed(argument) = argument {
                 if let syn::Pat::Ident(ident) = &mut *argument.pat
@@ -68,7 +69,7 @@ fn signature(sig: &Signature, form: &Form) -> Signature {
     sig
 }
 
-/// The statements from the keys to the return; `body` is the future to run under the lock.
+/// The statements from the keys to the return; `body` is the future or closure to run under the lock.
 fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let private = private(plan);
@@ -79,10 +80,51 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
     let settings = plan.settings.iter().map(|setting| self::setting(plan, setting));
     let name = plan.item.sig.ident.to_string();
     let busy = busy(plan, output);
-    let lease = plan
-        .lease
-        .as_ref()
-        .map(|lease| quote_spanned!(span=> let #lease = #private::held(&__lockattr_guard);));
+    let fail = if never {
+        // This is not a `return`, which would be unreachable.
+        quote_spanned!(span=> #private::panicked(__lockattr_error))
+    } else {
+        quote_spanned!(span=> return __lockattr_failed(__lockattr_error))
+    };
+    let request = quote_spanned! {span=>
+        &#private::Site { function: ::core::concat!(::core::module_path!(), "::", #name) },
+        __lockattr_locker,
+        __lockattr_keys,
+        __lockattr_options,
+    };
+    let (enter, run) = match plan.item.form {
+        Form::Blocking => {
+            (quote_spanned!(span=> #private::enter_blocking(#request)), run_blocking(plan, body))
+        }
+        _ => (quote_spanned!(span=> #private::enter(#request).await), run_async(plan, body, &fail)),
+    };
+    let mutable = (!matches!(plan.item.form, Form::Blocking)).then(|| quote_spanned!(span=> mut));
+    quote_spanned! {span=>
+        #failed
+        let mut __lockattr_keys = #private::Keys::new();
+        #(#keys)*
+        let __lockattr_locker = #locker;
+        let mut __lockattr_options = #private::Options::new();
+        #(#settings)*
+        let #mutable __lockattr_guard = match #enter {
+            ::core::result::Result::Ok(__lockattr_guard) => __lockattr_guard,
+            #busy
+            ::core::result::Result::Err(__lockattr_error) => #fail,
+        };
+        #run
+    }
+}
+
+/// The statement that binds `held = name`.
+fn lease(plan: &Plan) -> Option<TokenStream> {
+    let (private, lease) = (private(plan), plan.lease.as_ref()?);
+    Some(quote_spanned!(Span::mixed_site()=> let #lease = #private::held(&__lockattr_guard);))
+}
+
+/// The statements that poll the body, release the lock and return.
+fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream {
+    let span = Span::mixed_site();
+    let (private, lease) = (private(plan), lease(plan));
     let release = if plan.detached {
         quote_spanned!(span=> #private::detach(__lockattr_guard);)
     } else {
@@ -90,13 +132,7 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
     };
     // A locked function may return a future, which clippy would report as a forgotten await.
     let allow = (!plan.needs_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
-    let fail = if never {
-        // This is not a `return`, which would be unreachable.
-        quote_spanned!(span=> #private::panicked(__lockattr_error))
-    } else {
-        quote_spanned!(span=> return __lockattr_failed(__lockattr_error))
-    };
-    let end = if never {
+    let end = if plan.never_returns() {
         quote_spanned!(span=> #private::finished(__lockattr_out))
     } else {
         quote_spanned! {span=>
@@ -107,24 +143,6 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
         }
     };
     quote_spanned! {span=>
-        #failed
-        let mut __lockattr_keys = #private::Keys::new();
-        #(#keys)*
-        let __lockattr_locker = #locker;
-        let mut __lockattr_options = #private::Options::new();
-        #(#settings)*
-        let mut __lockattr_guard = match #private::enter(
-            &#private::Site { function: ::core::concat!(::core::module_path!(), "::", #name) },
-            __lockattr_locker,
-            __lockattr_keys,
-            __lockattr_options,
-        )
-        .await
-        {
-            ::core::result::Result::Ok(__lockattr_guard) => __lockattr_guard,
-            #busy
-            ::core::result::Result::Err(__lockattr_error) => #fail,
-        };
         #allow
         let __lockattr_out = {
             #lease
@@ -134,6 +152,25 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
         };
         #release
         #end
+    }
+}
+
+/// The statements that call the body, release the lock and return.
+fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
+    let span = Span::mixed_site();
+    let (private, lease, detached) = (private(plan), lease(plan), plan.detached);
+    let run = quote_spanned!(span=> #private::run_blocking(__lockattr_guard, #detached, #body));
+    let check = match &plan.item.sig.output {
+        ReturnType::Type(_, ty) if !plan.never_returns() => {
+            quote_spanned!(at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
+        }
+        _ => return quote!(#lease #run),
+    };
+    quote_spanned! {span=>
+        #lease
+        let __lockattr_out = #run;
+        #check
+        return __lockattr_out;
     }
 }
 
@@ -171,8 +208,8 @@ fn busy(plan: &Plan, output: &TokenStream) -> TokenStream {
     }
 }
 
-/// The user's body as a future that owns the arguments: they are dropped with it, in the usual order.
-fn async_body(plan: &Plan, output: &TokenStream) -> TokenStream {
+/// The user's body as a future or closure that owns the arguments: they are dropped with it, in the usual order.
+fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
     let rebound = plan.item.bindings.iter().map(|binding| params::rebound(binding, &plan.used));
@@ -186,8 +223,13 @@ fn async_body(plan: &Plan, output: &TokenStream) -> TokenStream {
         }
     });
     let body = output::quiet_braces(&plan.item.body);
+    let head = if let Form::Blocking = plan.item.form {
+        quote_spanned!(span=> move ||)
+    } else {
+        quote_spanned!(span=> async move)
+    };
     quote_spanned! {span=>
-        async move {
+        #head {
             #own
             #(#rebound)*
             #declared

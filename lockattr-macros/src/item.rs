@@ -22,8 +22,10 @@ pub(crate) struct Item {
     pub(crate) bindings: Vec<Binding>,
 }
 
-/// How the function is asynchronous.
+/// How the function runs its body.
 pub(crate) enum Form {
+    /// A plain `fn`.
+    Blocking,
     /// `async fn`.
     Async,
     /// `fn .. -> Pin<Box<dyn Future<Output = T> + ..>>` whose body is `Box::pin(future)`, as `#[async_trait]`
@@ -65,7 +67,7 @@ impl Item {
         let mut attrs = input.call(Attribute::parse_outer)?;
         let vis: Visibility = input.parse()?;
         if !starts_function(input) {
-            return Err(input.error("`#[distributed_lock]` can only be applied to an `async fn`"));
+            return Err(input.error("`#[distributed_lock]` can only be applied to a function"));
         }
         let sig: Signature = input.parse()?;
         if let Ok(semicolon) = input.parse::<Token![;]>() {
@@ -161,13 +163,7 @@ fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
     if sig.asyncness.is_some() {
         return Ok(Form::Async);
     }
-    let Some(output) = boxed_output(&sig.output) else {
-        return Err(syn::Error::new_spanned(
-            sig.fn_token,
-            "`#[distributed_lock]` requires an `async fn`; add `async`, or move the attribute above \
-             `#[tokio::main]`, `#[tokio::test]` or any other macro that removes it",
-        ));
-    };
+    let Some(output) = boxed_output(&sig.output) else { return blocking(sig) };
     let Some((pin, future)) = boxed_body(body) else {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
@@ -176,6 +172,26 @@ fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
         ));
     };
     Ok(Form::Boxed { pin, future, output })
+}
+
+fn blocking(sig: &Signature) -> syn::Result<Form> {
+    if let Some(constness) = &sig.constness {
+        return Err(syn::Error::new_spanned(constness, "a `const fn` cannot acquire a lock; remove `const`"));
+    }
+    match &sig.output {
+        ReturnType::Type(_, ty) if names_future(ty) => Err(syn::Error::new_spanned(
+            ty,
+            "the lock would be released before the returned future or stream runs; use an `async fn`, and \
+             await the work in its body",
+        )),
+        _ => Ok(Form::Blocking),
+    }
+}
+
+/// Whether a future or stream is spelled out anywhere in `ty`. The expansion has the compiler look behind aliases.
+fn names_future(ty: &syn::Type) -> bool {
+    let text = ty.to_token_stream().to_string().replace(char::is_whitespace, "");
+    ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
 }
 
 /// `T` of `Pin<Box<dyn Future<Output = T> + ..>>`.

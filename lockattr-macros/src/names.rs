@@ -77,7 +77,7 @@ impl<'a> Names<'a> {
             format!("use {}, or an expression", one_of(&all))
         };
         let boxed = match self.item.form {
-            Form::Async => "",
+            Form::Async | Form::Blocking => "",
             Form::Boxed { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
         };
         format!("unknown argument `{name}` in key template; {advice}{boxed}")

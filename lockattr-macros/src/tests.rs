@@ -22,6 +22,7 @@ const ITEMS: &[&str] = &[
     "async extern \"C\" fn go(self: Box<Self>, P { id, x: [y, ..], .. }: P, n @ _: u8) -> ! { loop {} }",
     "fn go<'a>(&'a self, id: u8) -> ::std::pin::Pin<Box<dyn Future<Output = Result<u8, E>> + Send + 'a>> where Self: 'a { Box::pin(async move { let s = self; let id = id; let mut n = n; { Ok(id) } }) }",
     "async fn go() {}",
+    "fn go(&mut self, mut id: u8) -> Result<impl A, E> { id += 1; Ok(id) }",
     "impl A { async fn go(&self); }",
 ];
 

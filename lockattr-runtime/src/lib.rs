@@ -27,7 +27,7 @@ pub use fence::{FenceGate, StaleToken};
 pub use held::Held;
 pub use lock::{
     Blocking, Check, CheckOutcome, Guard, LockBuilder, Locker, Scope, SelfTest, current, holds, shutdown,
-    unit,
+    shutdown_blocking, unit,
 };
 #[doc(hidden)]
 pub use macro_support::private as __private;

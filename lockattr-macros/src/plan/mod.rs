@@ -87,13 +87,26 @@ impl Plan {
         let detached = release == Some("detached");
         let plan = Self { item, krate, keys, settings, on_busy, on_error, detached, lease, locker, used };
         plan.check_output(errors);
+        plan.check_on_lost(args, errors);
         plan
+    }
+
+    fn check_on_lost(&self, args: &Args, errors: &mut Errors) {
+        if let (Form::Blocking, Some(on_lost)) = (&self.item.form, expr(args.on_lost.as_ref()))
+            && value::word(on_lost).as_deref() == Some("cancel")
+        {
+            errors.on(
+                on_lost,
+                "only an `async fn` can be cancelled; remove `on_lost`, add `held = held`, and call \
+                 `held.check()` wherever the body can stop",
+            );
+        }
     }
 
     /// Reports a return type that can never hold an error, whatever its aliases stand for.
     fn check_output(&self, errors: &mut Errors) {
         let syn::ReturnType::Type(_, ty) = &self.item.sig.output else { return };
-        if !matches!(self.item.form, Form::Async) {
+        if matches!(self.item.form, Form::Boxed { .. }) {
             return;
         }
         if matches!(**ty, syn::Type::Never(_)) && (!self.panics() || !matches!(self.on_busy, OnBusy::Error)) {

@@ -4,7 +4,9 @@
 
 use std::sync::MutexGuard;
 use std::task::Waker;
+use std::thread::ThreadId;
 
+use crate::rt::executor;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
@@ -14,6 +16,7 @@ struct List {
     bodies: Vec<Body>,
     /// Whether the log says that no body is polled.
     is_told: bool,
+    thread: ThreadId,
 }
 
 /// The body of one guard.
@@ -28,7 +31,7 @@ impl Default for Guards {
     /// The first guard, with the number 0.
     fn default() -> Self {
         let first = Body { guard: 0, polled: None, waker: None };
-        Self(Mutex::new(List { bodies: vec![first], is_told: false }))
+        Self(Mutex::new(List { bodies: vec![first], is_told: false, thread: executor::mark() }))
     }
 }
 
@@ -61,6 +64,7 @@ impl Guards {
     pub(crate) fn polls(&self, guard: u32, now: Moment, waker: &Waker) {
         let mut list = self.list();
         list.is_told = false;
+        list.thread = executor::mark();
         if let Some(body) = list.bodies.iter_mut().find(|body| body.guard == guard) {
             body.polled = Some(now);
             match &mut body.waker {
@@ -73,6 +77,11 @@ impl Guards {
     /// When one of the bodies was polled last; `None` if there is none.
     pub(crate) fn last_polled(&self) -> Option<Moment> {
         self.list().bodies.iter().filter_map(|body| body.polled).max()
+    }
+
+    /// The thread that last polled a body, or else the one that acquired the lock.
+    pub(crate) fn thread(&self) -> ThreadId {
+        self.list().thread
     }
 
     pub(crate) fn wake_bodies(&self) {

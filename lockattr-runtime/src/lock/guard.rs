@@ -178,8 +178,13 @@ impl Guard {
         if let Err(error) = self.look(cx) {
             return Poll::Ready(Err(error));
         }
+        self.in_scope(|| body.poll(cx)).map(Ok)
+    }
+
+    /// Runs `code` as part of this lock's body.
+    pub(crate) fn in_scope<T>(&self, code: impl FnOnce() -> T) -> T {
         let _span = self.span.enter();
-        self.frame.scoped(|| body.poll(cx)).map(Ok)
+        self.frame.scoped(code)
     }
 
     /// Checks whether a body may be polled now. If so, it is woken when the lock is lost.

@@ -138,6 +138,10 @@ impl Locker {
     /// Two processes exclude each other only if they use the same prefix and key. A prefix with surrounding
     /// quotes or whitespace is used verbatim, with a warning.
     ///
+    /// **Do not use an empty prefix to share Redis keys with an existing lock.** A record outlives its lock,
+    /// by seven days by default, and blocks `SET NX` on that key even after a rollback. Follow the migration
+    /// guide in `lockattr::guide::recipes::migration` instead.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if the prefix is longer than 128 bytes or contains control characters.

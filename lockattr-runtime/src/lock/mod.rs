@@ -22,7 +22,7 @@ mod model;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-pub use blocking::Blocking;
+pub use blocking::{Blocking, shutdown_blocking};
 pub use builder::LockBuilder;
 #[cfg(feature = "testing")]
 pub(crate) use engine::shared::either;

@@ -16,7 +16,7 @@ use super::keys::Keys;
 use super::options::Options;
 use crate::error::{LockError, Locked};
 use crate::held::Held;
-use crate::lock::{self, Guard, Locker};
+use crate::lock::{self, Guard, LockBuilder, Locker};
 use crate::registry;
 
 /// The place of an attribute in the user's code.
@@ -50,12 +50,40 @@ async fn entered(
 ) -> Result<Guard, LockError> {
     let keys = keys.checked()?;
     let options = options.checked(&keys)?;
-    let locker = match locker {
-        Some(locker) => locker,
-        None => registry::needed(|| keys.first().cloned().unwrap_or_else(|| Locked::plain("")))?,
-    };
+    let locker = or_installed(locker, &keys)?;
     let span = tracing::debug_span!("lock", function = site.function);
     Alone::new(async move { locker.enter(keys, options, place).await }.instrument(span)).await
+}
+
+/// Like [`enter`], for a plain `fn`.
+///
+/// # Errors
+///
+/// Same as [`enter`].
+#[track_caller]
+pub fn enter_blocking(
+    site: &'static Site,
+    locker: Option<Locker>,
+    keys: Keys,
+    options: Options,
+) -> Result<Guard, LockError> {
+    let keys = keys.checked()?;
+    let options = options.checked(&keys)?;
+    let locker = or_installed(locker, &keys)?;
+    let _span = tracing::debug_span!("lock", function = site.function).entered();
+    LockBuilder::new(locker, keys).options(options).acquire_blocking()
+}
+
+fn or_installed(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockError> {
+    match locker {
+        Some(locker) => Ok(locker),
+        None => registry::needed(|| keys.first().cloned().unwrap_or_else(|| Locked::plain(""))),
+    }
+}
+
+/// Calls the body of a plain `fn` under its lock, and releases the lock.
+pub fn run_blocking<T>(guard: Guard, is_detached: bool, body: impl FnOnce() -> T) -> T {
+    if is_detached { guard.in_scope(body) } else { guard.run_blocking(body) }
 }
 
 /// Whether `error` says that the lock is in use, so that `on_busy` decides on the result.

@@ -11,12 +11,15 @@ mod keys;
 mod locker;
 mod options;
 mod outcome;
+mod probe;
 
 /// For generated code only; may change in any release.
 #[doc(hidden)]
 pub mod private {
     pub use super::asserted::assert_locked;
-    pub use super::body::{Body, Site, body, detach, enter, held, is_taken, release};
+    pub use super::body::{
+        Body, Site, body, detach, enter, enter_blocking, held, is_taken, release, run_blocking,
+    };
     pub use super::keys::{
         KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,
     };
@@ -29,4 +32,5 @@ pub mod private {
         ErrorOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, handler, mapped,
         panicked, skipped,
     };
+    pub use super::probe::{HasFuture, NoFuture, Probe, ReturnsFuture, Value, probe, reject_future};
 }

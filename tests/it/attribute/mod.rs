@@ -9,6 +9,8 @@
 )]
 
 mod arguments;
+mod blocking;
+mod blocking_runtimes;
 mod busy;
 mod errors;
 mod flow;

@@ -212,9 +212,9 @@ fn tests_may_ask_whether_a_key_is_held() {
 #[test]
 fn the_locker_may_be_behind_any_deref() {
     /// Like actix-web's `Data`.
-    struct Data(std::sync::Arc<Locker>);
+    struct Data(Arc<Locker>);
     impl std::ops::Deref for Data {
-        type Target = std::sync::Arc<Locker>;
+        type Target = Arc<Locker>;
         fn deref(&self) -> &Self::Target {
             &self.0
         }

@@ -35,10 +35,20 @@ async fn never() -> ! {
     }
 }
 
+#[distributed_lock(key = "plain:{id}")]
+fn plain(id: u8) -> Result<(), LockError> { Ok(()) }
+
+#[distributed_lock(key = "never", on_error = panic)]
+fn plain_never() -> ! {
+    std::process::exit(0)
+}
+
 fn main() {
     drop(lockattr::install(lockattr::Locker::new(lockattr::store::MemoryStore::new())));
     drop(never());
     assert_eq!(block_on(go(1, 1, 0)).unwrap(), 2);
     block_on(one_line()).unwrap();
     assert_eq!(block_on(one_condition(Some(3))).unwrap(), 3);
+    plain(1).unwrap();
+    plain_never()
 }

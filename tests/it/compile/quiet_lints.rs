@@ -109,6 +109,18 @@ impl Thing {
         ready(id)
     }
 
+    /// Blocks.
+    #[distributed_lock(key = "b:{self.id}:{name}", held = held)]
+    pub fn blocks(&mut self, name: &str, mut n: u64, _spare: u8) -> Result<bool, LockError> {
+        n += 1;
+        self.id = n;
+        Ok(held.is_held())
+    }
+
+    /// Blocks, without an output.
+    #[distributed_lock(key = "b", on_busy = skip, on_error = handle(drop))]
+    pub fn blocks_unit() {}
+
     /// An iterating expression.
     #[distributed_lock(keys = ids.iter().map(|id| lockattr::key!("id:{id}")))]
     pub async fn iterates(ids: &[u8]) -> Result<usize, LockError> {

@@ -21,8 +21,9 @@ use crate::lock::engine::shared::{Shared, either, until};
 use crate::lock::engine::wakeups;
 use crate::lock::state::retry::{Answer, Reason, full_jitter};
 use crate::lock::state::table::Offer;
-use crate::lock::state::waiters::{Line, Obstacle, QUIET, Seen};
+use crate::lock::state::waiters::{Kind, Line, Obstacle, QUIET, Seen};
 use crate::options::Wait;
+use crate::rt::executor;
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
@@ -89,9 +90,11 @@ impl Acquisition<'_> {
     /// Joins the process's line for the keys and waits until this request is to ask the store.
     pub(super) async fn wait_in_line(&self) -> Result<Ticket, LockError> {
         let (shared, request) = (&self.locker.shared, &self.request);
+        executor::mark();
+        let kind = if executor::blocked().is_some() { Kind::Blocking } else { request.kind() };
         let (line, number, wake) = shared
             .queue
-            .join(&request.keys, request.kind(), request.wish(), self.locker.max_waiters, shared.env.now())
+            .join(&request.keys, kind, request.wish(), self.locker.max_waiters, shared.env.now())
             .map_err(|waiting| LockError::QueueFull { locked: request.names[0].clone(), waiting })?;
         let ticket = Ticket { shared: Arc::clone(shared), line, number, wake };
         shared.tell_waiting();

@@ -78,6 +78,13 @@ impl Claim {
         lease
     }
 
+    /// Releases, in the background, whatever the store has granted to a withdrawn request.
+    pub(crate) fn withdraw(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked) {
+        let mut lease = Self::with(shared, leases, locked, Cleanup::default());
+        lease.given_up();
+        lease.is_unused = lease.leases[0].once_per.is_some();
+    }
+
     fn with(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked, state: Cleanup) -> Self {
         let (shared, refused) = (Arc::clone(shared), Moment::default());
         Self {

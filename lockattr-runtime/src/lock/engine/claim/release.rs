@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::Claim;
 use crate::error::{LossCause, MAY_BE_USED, StoreError};
+use crate::held::HeldState;
 use crate::held::validity::Standing;
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::engine::shared::{RELEASE_TIMEOUT, Shared};
@@ -29,9 +30,7 @@ impl Claim {
         if let Some(hold) = &self.ended {
             drop(hold.renewing.lock().await);
             held_for = hold.held_for();
-            // After a loss there is no minimum hold.
-            let keeps = hold.last_standing() == Standing::Closed && self.shared.store.supports(Feature::Keep);
-            keep = hold.least.filter(|_| keeps);
+            keep = minimum_hold(&self.shared, hold);
         }
         let is_first = !std::mem::replace(&mut self.was_released, true);
         let answer = {
@@ -41,7 +40,11 @@ impl Claim {
             self.shared.within(RELEASE_TIMEOUT, work).await
         };
         let no_answer = || Err(StoreError::unknown(format!("no response within {RELEASE_TIMEOUT:?}")));
-        let answer = answer.unwrap_or_else(no_answer);
+        let answer = answer.unwrap_or_else(no_answer).map(|answer| {
+            let was_overtaken =
+                answer != Released::Released && self.shared.leases.is_release_repeated(self.leases[0].owner);
+            if was_overtaken { Released::Released } else { answer }
+        });
         match &answer {
             Ok(answer) => {
                 let by_others = is_first && *answer != Released::Released;
@@ -58,6 +61,19 @@ impl Claim {
             );
         }
         answer
+    }
+
+    /// Repeats the release of `hold`, whose task is stalled. That task still reports the outcome, and retries a failure.
+    pub(crate) async fn repeat_release(shared: Arc<Shared>, hold: Arc<HeldState>) {
+        drop(hold.renewing.lock().await);
+        let request = pin!(send(&shared, &hold.leases, minimum_hold(&shared, &hold)));
+        match shared.within(RELEASE_TIMEOUT, request).await {
+            Some(Ok(Released::Released)) => {
+                hold.leases.iter().for_each(|lease| shared.queue.hint(&lease.key));
+            }
+            Some(Ok(_)) => shared.leases.forget_repeated_release(hold.owner()),
+            _ => {}
+        }
     }
 
     /// `by_others`: the store knew of the lease's end before any release was sent.
@@ -126,6 +142,11 @@ impl Claim {
             shared.env.sleep_until((now + pause).min(until)).await;
         }
     }
+}
+
+/// The minimum hold that the store is to enforce. After a loss there is none.
+fn minimum_hold(shared: &Shared, hold: &HeldState) -> Option<Duration> {
+    hold.least.filter(|_| hold.last_standing() == Standing::Closed && shared.store.supports(Feature::Keep))
 }
 
 /// Releases all of `leases`, in one request if there is one lease. Returns the worst of the store's answers.

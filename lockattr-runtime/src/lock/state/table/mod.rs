@@ -5,22 +5,26 @@
 //! that is offered to a task and not taken in time goes back. Nothing here sends a request: `engine::renewal` does what is
 //! due.
 
+mod stalled;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use self::stalled::Release;
 use self::totals::Totals;
 use super::flow::Rate;
 use crate::error::Locked;
 use crate::held::validity::Standing;
 use crate::held::{Grant, HeldState};
 use crate::lease::{Lease, Owner, Turn};
+use crate::rt::executor;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
@@ -58,7 +62,10 @@ struct Entry {
     locked: Locked,
     /// Wakes the task that asks for the lease when the store's queue grants it; `None` if it does not wait.
     wake: Option<Arc<Notify>>,
+    /// The thread on which the lease was requested.
+    thread: ThreadId,
     stage: Stage,
+    release: Release,
     /// Its place in the list of what is due; `NEVER` if it has none.
     due: Moment,
 }
@@ -99,10 +106,11 @@ pub(crate) struct Missed;
 impl LeaseTable {
     /// A task is about to ask for `leases`.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
-        let owner = leases[0].owner;
+        let (owner, thread) = (leases[0].owner, executor::mark());
+        let (stage, release) = (Stage::Asked, Release::Other);
         self.table()
             .of
-            .insert(owner, Entry { leases, locked, wake, stage: Stage::Asked, due: Moment::NEVER });
+            .insert(owner, Entry { leases, locked, wake, thread, stage, release, due: Moment::NEVER });
     }
 
     /// The store's queue has granted a lease at `now`. `Err` returns the grant if this process does not use the lease.
@@ -312,7 +320,7 @@ impl Table {
             for key in entry.keys_going_back() {
                 self.going_back.remove(&key);
             }
-            entry.stage = stage;
+            entry.set_stage(stage);
             self.held.add(entry);
             self.going_back.extend(entry.keys_going_back());
         }

@@ -33,6 +33,8 @@ pub(crate) enum Kind {
     Shared,
     /// For one grant in each window. They may wait for hours, and a window ends by itself.
     OncePerWindow,
+    /// For requests that block an executor thread, which a task ahead of them might need.
+    Blocking,
 }
 
 /// What the lease of another task must be like for a waiter to take it over.
@@ -128,7 +130,9 @@ impl Waiters {
         }
         lines.waiting += 1;
         lines.last += 1;
-        let line = lines.find(keys, kind).unwrap_or_else(|| lines.add(keys, kind));
+        // Blocking requests may be of any mode, so each has its own line.
+        let line = lines.find(keys, kind).filter(|_| kind != Kind::Blocking);
+        let line = line.unwrap_or_else(|| lines.add(keys, kind));
         let (number, wake) = (lines.last, Arc::new(Notify::new()));
         let mut state = line.state();
         state.waiters.insert(number, Waiter { wake: Arc::clone(&wake), takes, is_quiet: false });

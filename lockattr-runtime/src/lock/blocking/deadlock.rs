@@ -1,0 +1,109 @@
+//! Keeps a blocked executor thread from waiting for its own async tasks.
+//!
+//! The blocking request bypasses a queued task (see `Kind::Blocking`), withdraws an acquisition in flight, repeats a release
+//! in flight, and fails if the task holds the key.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::thread::ThreadId;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use crate::error::LockError;
+use crate::held::HeldState;
+use crate::held::validity::Standing;
+use crate::lease::Mode;
+use crate::lock::builder::LockBuilder;
+use crate::lock::engine::claim::Claim;
+use crate::lock::scope;
+use crate::options::Wait;
+use crate::rt::executor;
+use crate::rt::fork::OfProcess;
+use crate::rt::sync::Mutex;
+
+/// Shorter waits skip the checks, which scan all leases.
+const DELAY: Duration = Duration::from_millis(100);
+/// A task that is not polled within this time of being woken counts as stalled.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// For each blocked thread, the threads of the stalled holders that it waits for.
+static WAITS_FOR: OfProcess<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = OfProcess::new();
+
+/// Runs on the keeper beside `request`, and completes only on a deadlock. `runtime` is the caller's.
+pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> LockError {
+    let (locker, wait) = (request.locker(), request.chosen().wait);
+    let (shared, env) = (&locker.shared, &locker.shared.env);
+    if wait == Wait::AtMost(Duration::ZERO) {
+        return std::future::pending().await;
+    }
+    env.sleep_until(env.now() + DELAY).await;
+    let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
+    // A reentrant request does not wait for the keys of its enclosing bodies.
+    keys.retain(|key| scope::holder_of(shared.store_id(), key).is_none());
+    let blocked = executor::blocked().map(Blocked);
+    let mut probe: Option<JoinHandle<()>> = None;
+    loop {
+        // This also wakes an idle worker, which takes over I/O and timers if the blocked one was driving them.
+        if probe.as_ref().is_none_or(JoinHandle::is_finished) {
+            probe = runtime.as_ref().map(|runtime| runtime.spawn(async {}));
+        }
+        let woken = env.now();
+        let Some(blocked) = &blocked else {
+            env.sleep_until(woken + PATIENCE).await;
+            continue;
+        };
+        for (leases, locked) in shared.leases.withdraw(blocked.0, &keys) {
+            Claim::withdraw(shared, leases, locked);
+        }
+        for hold in shared.leases.releases_to_repeat(blocked.0, &keys) {
+            env.spawn(Box::pin(Claim::repeat_release(Arc::clone(shared), hold)));
+        }
+        let mut holders = shared.leases.holders(&keys);
+        for hold in &holders {
+            hold.guards.wake_bodies();
+        }
+        env.sleep_until(woken + PATIENCE).await;
+        // Another permit may become free, and a guard may have moved to another thread, so a timeout decides those cases.
+        let is_stalled = |hold: &HeldState| match hold.guards.last_polled() {
+            Some(polled) => {
+                polled < woken && (wait == Wait::Forever || hold.leases[0].mode == Mode::Exclusive)
+            }
+            None => wait == Wait::Forever && probe.as_ref().is_some_and(|probe| !probe.is_finished()),
+        };
+        holders.retain(|hold| hold.standing_for_body() == Standing::Held && is_stalled(hold));
+        if blocked.closes_cycle(holders.iter().map(|hold| hold.guards.thread()).collect()) {
+            let (name, place) = (request.locked(), holders[0].place);
+            return LockError::Setup {
+                reason: format!(
+                    "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
+                     this thread is blocked; make this call in `spawn_blocking`, or use an `async fn`"
+                ),
+            };
+        }
+    }
+}
+
+/// A thread's entry in [`WAITS_FOR`].
+struct Blocked(ThreadId);
+
+impl Blocked {
+    /// Records that this thread waits for `threads`, and returns whether it thereby waits for itself.
+    fn closes_cycle(&self, mut threads: Vec<ThreadId>) -> bool {
+        let (mut graph, mut seen) = (WAITS_FOR.get().lock(), HashSet::new());
+        graph.insert(self.0, threads.clone());
+        while let Some(thread) = threads.pop() {
+            if seen.insert(thread) {
+                threads.extend(graph.get(&thread).into_iter().flatten());
+            }
+        }
+        seen.contains(&self.0)
+    }
+}
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        WAITS_FOR.get().lock().remove(&self.0);
+    }
+}

@@ -1,0 +1,242 @@
+//! Locks for code that is not async: the keeper thread takes them, and the caller's thread waits for it.
+//!
+//! Invariant: the keeper's work for a caller runs in the caller's scope, so that the caller cannot wait for
+//! itself.
+
+mod deadlock;
+
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tracing::Instrument as _;
+
+use super::builder::LockBuilder;
+use super::guard::Guard;
+use super::locker::Locker;
+use super::on_busy::unless_taken;
+use super::scope;
+use super::shutdown::shutdown;
+use crate::error::{LockError, Locked};
+use crate::held::Held;
+use crate::rt::env::{Env, Environment, Machine};
+use crate::rt::executor;
+
+/// A blocking API for synchronous code, created by [`Locker::blocking`].
+#[doc(alias = "sync")]
+#[derive(Clone, Debug)]
+pub struct Blocking {
+    locker: Locker,
+}
+
+impl Locker {
+    /// Returns a blocking API for synchronous code, such as a library callback or a program without an async
+    /// runtime.
+    ///
+    /// Its methods block the current thread. In an async runtime, call them from `spawn_blocking`:
+    /// blocking a worker thread stalls its other tasks, possibly including the lock's holder. Dropping a
+    /// [`Guard`] never blocks.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// use std::time::Duration;
+    /// use lockattr::{LockError, Locker, store::MemoryStore};
+    ///
+    /// fn main() -> Result<(), LockError> {
+    ///     let locker = Locker::new(MemoryStore::new());
+    ///     let locks = locker.blocking();
+    ///
+    ///     let guard = locks.acquire(locker.lock("invoice:7").wait(Duration::from_secs(5)))?;
+    ///     guard.check()?;
+    ///     locks.release(guard)?;
+    ///
+    ///     let sum = locks.run(locker.lock("sum"), |held| held.check().map(|()| 1 + 1))??;
+    ///     assert_eq!(sum, 2);
+    ///     assert_eq!(locks.try_run(locker.lock("sum"), |_| 3)?, Some(3));
+    ///     Ok(())
+    /// }
+    /// ```
+    #[must_use]
+    pub fn blocking(&self) -> Blocking {
+        Blocking { locker: self.clone() }
+    }
+
+    /// Like [`connect`](Self::connect), but blocks the current thread and needs no async runtime.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`connect`](Self::connect).
+    pub fn connect_blocking(url: &str) -> Result<Self, LockError> {
+        let url = url.to_owned();
+        on_keeper(&Machine::new(), async move { Self::connect(&url).await })?
+    }
+
+    /// Like [`shutdown`](Self::shutdown), but blocks the current thread and needs no async runtime.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Setup`] with a simulated locker, or on the keeper thread.
+    pub fn shutdown_blocking(&self, grace: Duration) -> Result<Vec<Held>, LockError> {
+        if self.shared.env.is_forked() {
+            // The locks belong to the parent process.
+            return Ok(Vec::new());
+        }
+        let locker = self.clone();
+        on_keeper(&*self.shared.env, async move { locker.shutdown(grace).await })
+    }
+}
+
+/// Like [`shutdown`], but blocks the current thread and needs no async runtime.
+///
+/// Call it before `main` returns, so that background releases reach the store.
+///
+/// # Errors
+///
+/// Returns [`LockError::Setup`] on the keeper, the background thread that runs store callbacks.
+pub fn shutdown_blocking(grace: Duration) -> Result<Vec<Held>, LockError> {
+    on_keeper(&Machine::new(), shutdown(grace))
+}
+
+impl Blocking {
+    /// Acquires the lock, blocking the current thread. See [`LockBuilder::acquire`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`LockBuilder::acquire`]. Also returns [`LockError::Setup`] if blocking would deadlock: if the
+    /// holder is an async task that needs this thread, with a simulated locker, or on the keeper, the
+    /// background thread that renews leases and runs store callbacks.
+    pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
+        let (locked, runtime) = (request.locked(), Handle::try_current().ok());
+        let acquire = executor::blocking_on(async move {
+            let mut deadlock = pin!(deadlock::detect(request.clone(), runtime));
+            let mut acquire = pin!(request.acquire());
+            poll_fn(|cx| match acquire.as_mut().poll(cx) {
+                Poll::Pending => deadlock.as_mut().poll(cx).map(Err),
+                ready @ Poll::Ready(_) => ready,
+            })
+            .await
+        });
+        wait_for(&self.locker.shared.env, locked, acquire)?
+    }
+
+    /// Attempts to acquire the lock once, and returns `None` if it is busy. See [`LockBuilder::try_acquire`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`acquire`](Self::acquire), except for [busy errors](LockError::is_busy).
+    pub fn try_acquire(&self, request: LockBuilder) -> Result<Option<Guard>, LockError> {
+        wait_for(&self.locker.shared.env, request.locked(), request.try_acquire())?
+    }
+
+    /// Releases the lock and blocks until the store responds. See [`Guard::release`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Guard::release`]. Also returns [`LockError::Setup`] as [`acquire`](Self::acquire) does, in
+    /// which case the lock is released in the background.
+    #[doc(alias = "unlock")]
+    pub fn release(&self, guard: Guard) -> Result<(), LockError> {
+        wait_for(&self.locker.shared.env, guard.locked().clone(), guard.release())?
+    }
+
+    /// Acquires the lock, runs `body` on the current thread, and releases the lock, even if `body` panics.
+    ///
+    /// Synchronous code cannot be cancelled, so `body` keeps running if the lock is lost. Call
+    /// [`Held::check`] to detect that. As with [`LockBuilder::run`], a nested request for the same key fails
+    /// with [`LockError::WouldDeadlock`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`acquire`](Self::acquire). A failed release is logged and does not affect the result.
+    pub fn run<T>(&self, request: LockBuilder, body: impl FnOnce(Held) -> T) -> Result<T, LockError> {
+        let guard = self.acquire(request)?;
+        let held = guard.held();
+        Ok(guard.run_blocking(|| body(held)))
+    }
+
+    /// Like [`run`](Self::run), but makes a single attempt and returns `None` if the lock is busy.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`run`](Self::run), except for [busy errors](LockError::is_busy).
+    pub fn try_run<T>(
+        &self,
+        request: LockBuilder,
+        body: impl FnOnce(Held) -> T,
+    ) -> Result<Option<T>, LockError> {
+        unless_taken(self.run(request.wait(Duration::ZERO), body))
+    }
+}
+
+impl Guard {
+    /// Calls `body` under the lock, and then waits for the release. A panic waits too, because it may end the process.
+    pub(crate) fn run_blocking<T>(self, body: impl FnOnce() -> T) -> T {
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.in_scope(body)));
+        let env = Arc::clone(&self.hold().env);
+        // A failure is logged where it happens.
+        let _ = wait_for(&env, self.locked().clone(), self.release());
+        outcome.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+}
+
+/// Runs an operation on a lock in the caller's scope, and waits for it.
+fn wait_for<T: Send + 'static>(
+    env: &Env,
+    locked: Locked,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, LockError> {
+    if env.is_forked() {
+        return Err(LockError::Forked { locked });
+    }
+    on_keeper(&**env, scope::carried(work))
+}
+
+/// Runs `work` on the keeper, and waits for it.
+fn on_keeper<T: Send + 'static>(
+    env: &dyn Environment,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, LockError> {
+    env.may_block().map_err(|reason| LockError::Setup { reason: reason.to_owned() })?;
+    let (done, answer) = mpsc::sync_channel(1);
+    let work = Box::pin(work.in_current_span());
+    env.spawn(Box::pin(async move {
+        // The receiver waits below for as long as this runs.
+        let _ = done.send(work.await);
+    }));
+    answer.recv().map_err(|_| LockError::Setup {
+        reason: "the keeper thread failed to start, or the store panicked on it; check the log".to_owned(),
+    })
+}
+
+impl LockBuilder {
+    /// Acquires the lock, blocking the current thread. In an async runtime, call this from
+    /// `spawn_blocking`.
+    ///
+    /// Release the guard with [`Blocking::release`]. Dropping it only starts the release in the background,
+    /// so if the process exits first, the key stays locked until its lease expires.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// use std::time::Duration;
+    /// use lockattr::{LockError, Locker, store::MemoryStore};
+    ///
+    /// fn main() -> Result<(), LockError> {
+    ///     let locker = Locker::new(MemoryStore::new());
+    ///     let guard = locker.lock("invoice:7").wait(Duration::from_secs(5)).acquire_blocking()?;
+    ///     // … the work …
+    ///     locker.blocking().release(guard)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Blocking::acquire`](crate::Blocking::acquire).
+    #[doc(alias = "blocking_lock")]
+    pub fn acquire_blocking(self) -> Result<Guard, LockError> {
+        self.locker().blocking().acquire(self)
+    }
+}

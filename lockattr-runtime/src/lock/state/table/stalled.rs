@@ -1,0 +1,93 @@
+//! Finds the leases that may be in the way of a blocked thread.
+
+use std::sync::Arc;
+use std::thread::ThreadId;
+
+use super::{Entry, LeaseTable, Offer, Stage};
+use crate::error::Locked;
+use crate::held::HeldState;
+use crate::lease::{Lease, Owner};
+
+/// Whether the keeper can repeat a lease's release.
+pub(super) enum Release {
+    /// The task that held this lock is releasing it.
+    Of(Arc<HeldState>),
+    Repeated,
+    Other,
+}
+
+impl LeaseTable {
+    /// The locks on any of `keys`.
+    pub(crate) fn holders(&self, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
+        self.table()
+            .of
+            .values()
+            .filter(|entry| entry.overlaps(keys))
+            .filter_map(Entry::hold)
+            .cloned()
+            .collect()
+    }
+
+    /// Withdraws the pending requests that `thread` made for any of `keys`, and returns the leases to release. As after
+    /// a missed offer, their tasks retry with a new owner.
+    pub(crate) fn withdraw(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<(Arc<[Lease]>, Locked)> {
+        let mut table = self.table();
+        let (withdrawn, wakes): (Vec<_>, Vec<_>) = table
+            .of
+            .values()
+            .filter(|entry| {
+                entry.thread == thread && matches!(entry.stage, Stage::Asked) && entry.overlaps(keys)
+            })
+            .map(|entry| ((Arc::clone(&entry.leases), entry.locked.clone()), entry.wake.clone()))
+            .unzip();
+        for (leases, _) in &withdrawn {
+            table.put(leases[0].owner, Stage::GoingBack);
+        }
+        drop(table);
+        wakes.into_iter().flatten().for_each(|wake| wake.notify_one());
+        withdrawn
+    }
+
+    /// Returns the locks on any of `keys` that `thread` is releasing, and marks their releases as repeated.
+    pub(crate) fn releases_to_repeat(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
+        let mut ended = Vec::new();
+        for entry in self.table().of.values_mut().filter(|entry| entry.overlaps(keys)) {
+            if let Release::Of(hold) = &entry.release
+                && hold.guards.thread() == thread
+            {
+                ended.push(Arc::clone(hold));
+                entry.release = Release::Repeated;
+            }
+        }
+        ended
+    }
+
+    pub(crate) fn is_release_repeated(&self, owner: Owner) -> bool {
+        matches!(self.table().of.get(&owner), Some(Entry { release: Release::Repeated, .. }))
+    }
+
+    /// The repeated release found nothing, so the response to the original one stands.
+    pub(crate) fn forget_repeated_release(&self, owner: Owner) {
+        if let Some(entry) = self.table().of.get_mut(&owner) {
+            entry.release = Release::Other;
+        }
+    }
+}
+
+impl Entry {
+    pub(super) fn set_stage(&mut self, stage: Stage) {
+        match (std::mem::replace(&mut self.stage, stage), &self.stage) {
+            (Stage::Held(hold), Stage::GoingBack) => self.release = Release::Of(hold),
+            (Stage::Offered(offer, _), Stage::GoingBack) => {
+                if let Offer::ByTask(hold, _) = *offer {
+                    self.release = Release::Of(hold);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn overlaps(&self, keys: &[Arc<str>]) -> bool {
+        self.leases.iter().any(|lease| keys.contains(&lease.key))
+    }
+}

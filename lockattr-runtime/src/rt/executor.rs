@@ -1,0 +1,27 @@
+//! Tracks which threads poll lock requests and locked bodies. Blocking such a thread can stall them.
+
+use std::cell::OnceCell;
+use std::thread::{self, ThreadId};
+
+thread_local! {
+    static ID: OnceCell<ThreadId> = const { OnceCell::new() };
+}
+
+tokio::task_local! {
+    static BLOCKED: Option<ThreadId>;
+}
+
+/// Marks the current thread as an executor, and returns its ID.
+pub(crate) fn mark() -> ThreadId {
+    ID.with(|id| *id.get_or_init(|| thread::current().id()))
+}
+
+/// Wraps `work` that the current thread is about to block on.
+pub(crate) fn blocking_on<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    BLOCKED.scope(ID.with(|id| id.get().copied()), work)
+}
+
+/// The executor thread that is blocked on the current task, if any.
+pub(crate) fn blocked() -> Option<ThreadId> {
+    BLOCKED.try_with(|thread| *thread).ok().flatten()
+}
