@@ -227,7 +227,7 @@ async fn a_file_that_replaces_the_lock_file_is_noticed() {
 #[tokio::test]
 async fn a_file_that_the_application_has_attached_or_open_is_used() {
     let place = Place::new().await;
-    let path = place.directory.path().join("locks.db");
+    let path = place.directory.path().join(if cfg!(windows) { "LOCKS.DB" } else { "locks.db" });
     let locker = Locker::new(place.store.clone());
     let guard = lock(&locker, "k").await;
     let attached: &str = "select group_concat(name) from pragma_database_list";
@@ -271,7 +271,7 @@ async fn an_unusable_file_is_a_failure_of_the_store() {
     failures.push(place.store.pin(&guard.held(), &mut transaction).await);
     drop(blocking);
 
-    for (failure, says) in failures.into_iter().zip(["may only read", "busy_timeout"]) {
+    for (failure, says) in failures.into_iter().zip(["read-only connection", "busy_timeout"]) {
         let error = failure.unwrap_err();
         assert!(matches!(error, LockError::Store { .. }), "{error}");
         assert!(error.to_string().contains(says), "{error}");

@@ -11,6 +11,7 @@ use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
 use super::connection::file::Identity;
+use super::connection::path::resolve;
 use super::{SqliteStore, error, records};
 use crate::error::StoreError;
 use crate::lease::Lease;
@@ -67,18 +68,23 @@ impl Pins for SqliteStore {
 fn explained(error: sqlx::Error) -> StoreError {
     if error::is_busy(&error) {
         return StoreError::refused(
-            "another transaction kept the lock file locked for longer than the `busy_timeout` of this transaction's \
+            "timed out waiting for another transaction to unlock the lock file; retry, or increase `busy_timeout` on your \
              connection",
         );
     }
     match error::code(&error) {
         // SQLite's answer if a read-only connection is to attach a file for writing.
-        Some(error::ERROR) if error.to_string().contains("access mode") => StoreError::refused(
-            "the transaction's connection may only read, but it needs the lock file's write lock",
-        )
-        .not_retryable(),
+        Some(error::ERROR) if error.to_string().contains("access mode") => {
+            StoreError::refused("cannot pin on a read-only connection; use a connection with write access")
+                .not_retryable()
+        }
         _ => error::nothing_done(error),
     }
+}
+
+/// Whether a path that SQLite reports leads to `resolved`. On Windows, SQLite keeps the application's spelling.
+fn is_same(reported: &Path, resolved: &Path) -> bool {
+    reported == resolved || cfg!(windows) && resolve(reported).is_ok_and(|path| path == resolved)
 }
 
 /// The name under which the connection has the file attached. Attaches the file if necessary.
@@ -91,7 +97,8 @@ async fn attached(
     let is_ours = |row: &SqliteRow| -> Result<Option<String>, sqlx::Error> {
         let (name, file) = (row.try_get::<String, _>("name")?, row.try_get::<Option<String>, _>("file")?);
         // A file that was at the path earlier may also be attached under a name of ours.
-        let is_path = || file.is_some_and(|file| Path::new(&file) == path) && !name.starts_with("lockattr_");
+        let is_path =
+            || !name.starts_with("lockattr_") && file.is_some_and(|file| is_same(Path::new(&file), path));
         Ok((name == ours || is_path()).then_some(name))
     };
     for row in sqlite.fetch_all("pragma database_list").await? {
