@@ -139,6 +139,10 @@ impl File {
 
     /// Whether the path still leads to the file of `connection`, and its log is still beside it.
     pub(crate) fn is_at_its_path(&self, handle: &Handle) -> bool {
+        // Windows does not let anyone delete or replace the open files, and its metadata calls are slow.
+        if cfg!(windows) {
+            return true;
+        }
         let is = |path: &Path, identity| {
             std::fs::metadata(path).is_ok_and(|metadata| Identity::of(&metadata) == identity)
         };
