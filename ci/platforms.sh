@@ -14,12 +14,8 @@ rust=1.96
 toolchain=$servers/cross-rust-$rust
 
 portable_tests() {
-    local output
-    if [ $# = 0 ]; then set -- stores::memory:: stores::sqlite:: pin::sqlite:: attribute::; fi
+    if [ $# = 0 ]; then set -- examples::quickstart stores::memory:: stores::sqlite:: pin::sqlite:: attribute::; fi
     cargo build --locked --package lockattr --keep-going --example quickstart --test it
-    output=$(cargo run --locked --package lockattr --example quickstart)
-    echo "$output"
-    grep -q '^locked: 0 lost of 400 ' <<<"$output"
     cargo test --locked --package lockattr --test it -- "$@"
 }
 
@@ -54,6 +50,8 @@ use_wine() {
     export WINEPREFIX=$CARGO_TARGET_DIR/wine WINEDEBUG=-all WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe='
     # Wine encodes file names according to the locale.
     export LC_ALL=C.UTF-8 CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
+    # Every file lock goes through one server process, so parallel tests starve each other. Backtraces take minutes.
+    export RUST_TEST_THREADS=1 RUST_BACKTRACE=0
     trap 'wineserver --wait' EXIT
     local library=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
     mkdir -p "$WINEPREFIX"
