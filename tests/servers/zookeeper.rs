@@ -11,8 +11,9 @@ use std::time::Duration;
 use super::{Failure, Place, Program, found, free_port};
 
 /// What Debian's package has, and what it needs to run.
-const JARS: [&str; 6] =
-    ["zookeeper", "zookeeper-jute", "slf4j-api", "slf4j-simple", "metrics-core", "snappy-java"];
+const JARS: [&str; 7] = [
+    "zookeeper", "zookeeper-jute", "slf4j-api", "slf4j-simple", "metrics-core", "snappy-java", "netty-codec",
+];
 const DIRECTORY: &str = "/usr/share/java";
 
 /// A member. Its clients' port is that of its place.
