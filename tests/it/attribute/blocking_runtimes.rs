@@ -126,6 +126,15 @@ async fn a_guard_on_the_blocked_runtime_fails_an_endless_wait() {
     assert_deadlock(&forever(&locks, "k").unwrap_err());
 }
 
+#[tokio::test]
+async fn a_finite_wait_for_a_stalled_holder_ends_in_busy() {
+    let locks = Locker::new(MemoryStore::new());
+    spawn_holder(&locks, "k", pending()).await;
+    // Longer than a deadlock takes to detect.
+    let error = locks.lock("k").wait(Duration::from_millis(1500)).acquire_blocking().unwrap_err();
+    assert!(matches!(error, LockError::Busy { .. }), "{error}");
+}
+
 #[test]
 fn two_threads_do_not_wait_for_each_others_tasks() {
     let (locks, barrier) = (Locker::new(MemoryStore::new()), Arc::new(Barrier::new(2)));

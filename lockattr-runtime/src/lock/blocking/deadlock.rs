@@ -1,7 +1,7 @@
 //! Keeps a blocked executor thread from waiting for its own async tasks.
 //!
-//! The blocking request bypasses a queued task (see `Kind::Blocking`), withdraws an acquisition in flight, repeats a release
-//! in flight, and fails if the task holds the key.
+//! The blocking request bypasses a queued task (see `Kind::Blocking`), withdraws an acquisition in flight, and repeats a
+//! release in flight. If the task holds the key, an endless wait fails; a finite one times out as usual.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,9 +12,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::error::LockError;
-use crate::held::HeldState;
 use crate::held::validity::Standing;
-use crate::lease::Mode;
 use crate::lock::builder::LockBuilder;
 use crate::lock::engine::claim::Claim;
 use crate::lock::scope;
@@ -28,7 +26,7 @@ const DELAY: Duration = Duration::from_millis(100);
 /// A task that is not polled within this time of being woken counts as stalled.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// For each blocked thread, the threads of the stalled holders that it waits for.
+/// For each thread that waits forever, the threads of the stalled holders that it waits for.
 static WAITS_FOR: OfProcess<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = OfProcess::new();
 
 /// Runs on the keeper beside `request`, and completes only on a deadlock. `runtime` is the caller's.
@@ -42,43 +40,44 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
     keys.retain(|key| scope::holder_of(shared.store_id(), key).is_none());
-    let blocked = executor::blocked().map(Blocked);
+    let blocked = executor::blocked();
+    let endless = blocked.filter(|_| wait == Wait::Forever).map(Blocked);
     let mut probe: Option<JoinHandle<()>> = None;
     loop {
         // This also wakes an idle worker, which takes over I/O and timers if the blocked one was driving them.
         if probe.as_ref().is_none_or(JoinHandle::is_finished) {
             probe = runtime.as_ref().map(|runtime| runtime.spawn(async {}));
         }
+        if let Some(thread) = blocked {
+            for (leases, locked) in shared.leases.withdraw(thread, &keys) {
+                Claim::withdraw(shared, leases, locked);
+            }
+            for hold in shared.leases.releases_to_repeat(thread, &keys) {
+                env.spawn(Box::pin(Claim::repeat_release(Arc::clone(shared), hold)));
+            }
+        }
         let woken = env.now();
-        let Some(blocked) = &blocked else {
+        let Some(endless) = &endless else {
             env.sleep_until(woken + PATIENCE).await;
             continue;
         };
-        for (leases, locked) in shared.leases.withdraw(blocked.0, &keys) {
-            Claim::withdraw(shared, leases, locked);
-        }
-        for hold in shared.leases.releases_to_repeat(blocked.0, &keys) {
-            env.spawn(Box::pin(Claim::repeat_release(Arc::clone(shared), hold)));
-        }
         let mut holders = shared.leases.holders(&keys);
         for hold in &holders {
             hold.guards.wake_bodies();
         }
         env.sleep_until(woken + PATIENCE).await;
-        // Another permit may become free, and a guard may have moved to another thread, so a timeout decides those cases.
-        let is_stalled = |hold: &HeldState| match hold.guards.last_polled() {
-            Some(polled) => {
-                polled < woken && (wait == Wait::Forever || hold.leases[0].mode == Mode::Exclusive)
-            }
-            None => wait == Wait::Forever && probe.as_ref().is_some_and(|probe| !probe.is_finished()),
-        };
-        holders.retain(|hold| hold.standing_for_body() == Standing::Held && is_stalled(hold));
-        if blocked.closes_cycle(holders.iter().map(|hold| hold.guards.thread()).collect()) {
+        // A guard has no body to wake, so the probe stands in for its task.
+        let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
+        holders.retain(|hold| {
+            hold.standing_for_body() == Standing::Held
+                && hold.guards.last_polled().map_or(is_runtime_stalled, |polled| polled < woken)
+        });
+        if endless.closes_cycle(holders.iter().map(|hold| hold.guards.thread()).collect()) {
             let (name, place) = (request.locked(), holders[0].place);
             return LockError::Setup {
                 reason: format!(
                     "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
-                     this thread is blocked; make this call in `spawn_blocking`, or use an `async fn`"
+                     this thread is blocked; make this call in `spawn_blocking`, use an `async fn`, or set a finite `wait`"
                 ),
             };
         }

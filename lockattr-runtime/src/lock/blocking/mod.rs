@@ -106,9 +106,9 @@ impl Blocking {
     ///
     /// # Errors
     ///
-    /// Same as [`LockBuilder::acquire`]. Also returns [`LockError::Setup`] if blocking would deadlock: if the
-    /// holder is an async task that needs this thread, with a simulated locker, or on the keeper, the
-    /// background thread that renews leases and runs store callbacks.
+    /// Same as [`LockBuilder::acquire`]. Also returns [`LockError::Setup`] if blocking would deadlock: with a
+    /// simulated locker, on the keeper (the background thread that renews leases and runs store callbacks),
+    /// or when waiting forever for an async task that needs this thread.
     pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
         let (locked, runtime) = (request.locked(), Handle::try_current().ok());
         let acquire = executor::blocking_on(async move {
