@@ -163,7 +163,7 @@ fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
     if sig.asyncness.is_some() {
         return Ok(Form::Async);
     }
-    let Some(output) = boxed_output(&sig.output) else { return blocking(sig) };
+    let Some(output) = boxed_output(&sig.output) else { return blocking(sig, body) };
     let Some((pin, future)) = boxed_body(body) else {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
@@ -174,7 +174,15 @@ fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
     Ok(Form::Boxed { pin, future, output })
 }
 
-fn blocking(sig: &Signature) -> syn::Result<Form> {
+fn blocking(sig: &Signature, body: &Group) -> syn::Result<Form> {
+    // Tokio's macros have already removed `async`, so only their expansion shows that the user wrote it.
+    if compact(body).contains(r#".expect("FailedbuildingtheRuntime").block_on(body)"#) {
+        return Err(syn::Error::new_spanned(
+            sig.fn_token,
+            "move `#[distributed_lock]` above `#[tokio::main]` or `#[tokio::test]`; below it, losing the lock \
+             could not cancel the body",
+        ));
+    }
     if let Some(constness) = &sig.constness {
         return Err(syn::Error::new_spanned(constness, "a `const fn` cannot acquire a lock; remove `const`"));
     }
@@ -190,8 +198,12 @@ fn blocking(sig: &Signature) -> syn::Result<Form> {
 
 /// Whether a future or stream is spelled out anywhere in `ty`. The expansion has the compiler look behind aliases.
 fn names_future(ty: &syn::Type) -> bool {
-    let text = ty.to_token_stream().to_string().replace(char::is_whitespace, "");
+    let text = compact(ty);
     ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
+}
+
+fn compact(tokens: &impl ToTokens) -> String {
+    tokens.to_token_stream().to_string().replace(char::is_whitespace, "")
 }
 
 /// `T` of `Pin<Box<dyn Future<Output = T> + ..>>`.

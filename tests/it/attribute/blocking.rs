@@ -174,18 +174,11 @@ fn signatures_keep_their_meaning() {
             Ok(Box::new(text.parse::<u8>()?))
         }
     }
-    #[tokio::main(flavor = "current_thread")]
-    #[distributed_lock(key = "blocking-shape")]
-    async fn below_main() -> Result<bool, LockError> {
-        tokio::task::yield_now().await;
-        Ok(held("blocking-shape"))
-    }
     locker();
     let mut list = List(vec![1, 2]);
     *list.slot((1, 0)).unwrap() = 3;
     assert_eq!(list.doubled().unwrap().sum::<u8>(), 10);
     assert_eq!(list.finish("7").unwrap().to_string(), "7");
-    assert!(below_main().unwrap());
 }
 
 /// Runs in a child process, because the shutdown closes every locker.
