@@ -75,7 +75,7 @@ impl<T, Path> Deref for Probe<T, Path> {
 /// The verdict that compiles.
 #[diagnostic::on_unimplemented(
     message = "the lock would be released before the returned future runs",
-    label = "this type is or contains a future",
+    label = "the return type is or contains a future",
     note = "use an `async fn`, and await the work in its body"
 )]
 pub trait NoFuture {}
