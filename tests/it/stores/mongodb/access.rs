@@ -247,7 +247,7 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
     of_set.insert("me", listener.to_string());
     let listener = saying(of_set);
     let text = outage(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
-    assert!(text.contains("no primary") || text.contains("can be written to"), "{text}");
+    assert!(text.contains("no primary") || text.contains("writable"), "{text}");
 
     let old = saying(doc! {
         "ok": 1.0, "isWritablePrimary": true, "ismaster": true, "minWireVersion": 0, "maxWireVersion": 6,
@@ -258,15 +258,15 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
 
     let server = Server::start();
     let text = refusal(&server.url().replace("directConnection=true", "replicaSet=rs9")).await;
-    assert!(text.contains("of the replica set that the URL names"), "{text}");
+    assert!(text.contains("`replicaSet=`"), "{text}");
 
     let web = impostor(|_| b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n".to_vec());
     let started = Instant::now();
     let text = refusal(&format!("mongodb://ann:hunter2@{web}/")).await;
-    assert!(text.contains("is it a MongoDB server"), "{text}");
+    assert!(text.contains("not in MongoDB's protocol"), "{text}");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let text = outage(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
-    assert!(text.contains("no MongoDB server can be used"), "{text}");
+    assert!(text.contains("no MongoDB server is available"), "{text}");
     assert!(started.elapsed() < Duration::from_secs(12), "{:?}", started.elapsed());
 }
 
@@ -284,10 +284,10 @@ async fn tls_works_and_its_absence_is_reported() {
     let text = refusal(&format!("{url}&tls=true")).await;
     assert!(text.contains("certificate"), "{text}");
     let text = outage(&url).await;
-    assert!(text.contains("wants TLS"), "{text}");
+    assert!(text.contains("TLS setting"), "{text}");
     let plain = Server::start();
     let text = outage(&format!("{}&tls=true", plain.url())).await;
-    assert!(text.contains("wants TLS"), "{text}");
+    assert!(text.contains("TLS setting"), "{text}");
 }
 
 #[tokio::test]
@@ -302,7 +302,7 @@ async fn documents_that_are_no_locks_are_left_alone() {
         store.inspect("job").await.map(drop).unwrap_err(),
     ] {
         let text = why(&error);
-        assert!(!error.is_unknown() && text.contains("something else, not a lock"), "{text}");
+        assert!(!error.is_unknown() && text.contains("not a lock"), "{text}");
     }
     assert!(store.list("", None, 10).await.unwrap().is_empty());
     assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 0);
@@ -327,7 +327,7 @@ async fn collections_that_cannot_keep_locks_are_reported() {
     for (name, word) in [
         ("view", "is a view"),
         ("series", "time series"),
-        ("rules", "has rules"),
+        ("rules", "validator"),
         ("folded", "collation"),
         ("unique", "unique index"),
     ] {
@@ -387,7 +387,7 @@ async fn a_server_outside_a_replica_set_is_used_and_reported() {
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
     use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
     let audit = store.audit().await.unwrap();
-    assert!(audit.findings.iter().any(|found| found.text.contains("no replica set")), "{audit:?}");
+    assert!(audit.findings.iter().any(|found| found.text.contains("standalone")), "{audit:?}");
 }
 
 #[tokio::test]

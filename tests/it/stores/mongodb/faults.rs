@@ -23,7 +23,7 @@ use crate::stores::common::{self, TTL, lease};
 async fn grants_outlive_a_crash() {
     let mut server = Server::start();
     let store = server.store().await;
-    common::grants_outlive_a_crash(&mut server.0, &store, &["broke", "refused", "can be written"]).await;
+    common::grants_outlive_a_crash(&mut server.0, &store, &["broke", "refused", "writable"]).await;
 }
 
 #[tokio::test]

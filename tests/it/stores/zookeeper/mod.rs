@@ -97,7 +97,7 @@ async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
 async fn grants_outlive_a_crash_of_the_server() {
     let mut server = Server::start(ZooKeeper::alone()).unwrap();
     let store = store(&server.url()).await;
-    common::grants_outlive_a_crash(&mut server, &store, &["answers", "lost", "reset"]).await;
+    common::grants_outlive_a_crash(&mut server, &store, &["responded", "lost", "reset"]).await;
 }
 
 /// Its session begins its time anew with the server, and the holder's process has given it up meanwhile.
@@ -283,7 +283,7 @@ async fn users_need_the_right_to_create_below_the_root_and_own_what_they_make() 
     common::use_all(&locks).await.unwrap();
     for user in ["ann:hunter2@", "bob:hunter2%3A%40@", ""] {
         let refused = refusal(ZooKeeperStore::connect(&format!("zookeeper://{user}{address}/team")).await);
-        assert!(refused.contains("right to create below"), "{refused}");
+        assert!(refused.contains("denied permission"), "{refused}");
     }
 }
 

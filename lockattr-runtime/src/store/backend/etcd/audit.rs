@@ -34,8 +34,8 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     }
     if let Some(version) = version.filter(|version| !is_safe(version)) {
         let text = format!(
-            "etcd {version} may let a former leader that was stopped end leases early, and then two may hold a lock; use \
-             3.4.31, 3.5.13 or later"
+            "in etcd {version}, a paused former leader can revoke leases early, which allows two holders; \
+             upgrade to 3.4.31, 3.5.13 or later"
         );
         findings.push(Finding::new(Level::P1, text));
     }

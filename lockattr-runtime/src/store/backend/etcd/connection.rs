@@ -150,7 +150,7 @@ impl Connection {
                         why = format!("{}: {}", this.members[member].address, text(&error));
                     }
                     Err(_) => {
-                        why = format!("{}: no answer within {patience:?}", this.members[member].address);
+                        why = format!("{}: no response within {patience:?}", this.members[member].address);
                     }
                 }
                 this.leave(member);
@@ -179,7 +179,7 @@ impl Connection {
             let Ok(Ok(client)) = client else {
                 this.leave(member);
                 let why = client.map(|failed| failed.err().as_ref().map(text).unwrap_or_default());
-                let why = why.unwrap_or_else(|_| format!("no answer within {SLOW:?}"));
+                let why = why.unwrap_or_else(|_| format!("no response within {SLOW:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
             queues::check_caller()?;
@@ -191,7 +191,7 @@ impl Connection {
                 if this.members.len() > 1 {
                     queues::yield_slot();
                 }
-                let silent = |_| StoreError::unknown(format!("etcd did not answer within {ANSWER:?}"));
+                let silent = |_| StoreError::unknown(format!("etcd did not respond within {ANSWER:?}"));
                 timeout(ANSWER, answer).await.map_err(silent)?
             };
             answer.map_err(|error| {

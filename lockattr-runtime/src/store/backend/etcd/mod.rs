@@ -27,7 +27,7 @@ use crate::store::support::listener::Listener;
 /// The shortest lease that etcd gives, with its usual election time-out.
 const SHORTEST: Duration = Duration::from_secs(2);
 
-/// Keeps leases in etcd 3.4 or later.
+/// A store backed by etcd 3.4 or later.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
@@ -40,36 +40,31 @@ const SHORTEST: Duration = Duration::from_secs(2);
 /// # }
 /// ```
 ///
-/// A majority of the members has written each grant to disk before it is answered, so a fail-over forgets none. etcd has
-/// no clock for its users. A lease ends when etcd removes its mark, or when a waiting process has seen the record
-/// unchanged for its whole time. After a change of leader etcd begins to count anew, so that a crashed holder's key may
-/// be taken for one `expires` more. The shortest `expires` is two seconds.
+/// Grants are persisted by a majority, so locks survive a failover. Connections run on a background thread,
+/// and waiters are notified when a lock is released or its holder crashes.
 ///
-/// The store talks to one member and goes on to the next if that one fails. Its connections live on a background thread,
-/// so that no lease is lost while the application's runtime is blocked. Waiters are notified, when a lock is released as
-/// well as when its holder has crashed.
-///
-/// **The keys** begin with `lockattr/`, unless [`EtcdOptions::directory`] says otherwise. The user needs the right to read
-/// and write that range.
+/// The store uses one member at a time, and switches to the next on failure. See the
+/// [guide](https://docs.rs/lockattr/latest/lockattr/guide/stores/etcd/index.html) for permissions, TLS,
+/// expiry and limits.
 pub type EtcdStore = CellStore<Etcd>;
 
 impl EtcdStore {
-    /// Connects to the cluster that `url` names, and checks that it can be used, with the default [`EtcdOptions`].
+    /// Connects to `url` with the default [`EtcdOptions`], and checks permissions.
     ///
-    /// The form is `etcd://user:password@host1:2379,host2:2379/directory`. Only the hosts are needed. `etcds:` is for TLS,
-    /// with the Cargo feature `etcd-tls`. After a `?`, `ca=` names a file with the authorities that have signed the
-    /// servers' certificates, instead of those of the system, and `cert=` and `key=` the files of the client's own.
+    /// The format is `etcd://user:password@host1:2379,host2:2379/directory`, where only the hosts are
+    /// required. For TLS, enable the `etcd-tls` feature and use `etcds:`, optionally with PEM files in the
+    /// `ca`, `cert` and `key` parameters.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if no member can be reached or used: nothing listens,
-    /// the password is wrong, or a right is missing. Neither error shows a password.
+    /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
+    /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         EtcdOptions::new().connect(url).await
     }
 }
 
-/// The bytes of an [`EtcdStore`].
+/// The [`Cells`] backend of an [`EtcdStore`].
 pub struct Etcd {
     records: Records,
     listener: Listener,

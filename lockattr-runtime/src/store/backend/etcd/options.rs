@@ -7,7 +7,7 @@ use super::url::{is_secure, settings};
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step};
 
-/// How an [`EtcdStore`] is opened.
+/// Options for opening an [`EtcdStore`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -34,32 +34,32 @@ impl Default for EtcdOptions {
 }
 
 impl EtcdOptions {
-    /// The defaults: the directory `lockattr`.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What the names of all keys in etcd begin with, `lockattr` by default. Nothing else may write there.
+    /// Sets the prefix of all etcd keys, which must be reserved for locks. Defaults to `lockattr`.
     pub fn directory(mut self, name: impl Into<String>) -> Self {
         self.directory = name.into();
         self
     }
 
-    /// Opens the store with a client of the application. It sends nothing yet.
+    /// Creates a store from an existing client, without sending any request.
     ///
-    /// The client's connections live on the application's runtime. While that runtime is blocked, or after it has ended,
-    /// leases are lost. [`connect`](Self::connect) makes clients that do not depend on it.
+    /// The client runs on your application's runtime, so locks are lost if that runtime stays blocked or
+    /// shuts down. [`connect`](Self::connect) uses a background thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> EtcdStore {
         EtcdStore::new(Etcd::new(Connection::of_client(client.clone()), &self.directory))
     }
 
-    /// Connects to the cluster that `url` names, and checks it. [`EtcdStore::connect`] has the form of the URL.
+    /// Connects to `url` and checks permissions. See [`EtcdStore::connect`] for the URL format.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if no member can be reached or used. The error says
-    /// why, and never shows a password.
+    /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
+    /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<EtcdStore, LockError> {
         let address = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let is_secure = is_secure(url);

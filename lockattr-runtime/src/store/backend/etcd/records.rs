@@ -151,5 +151,5 @@ impl Records {
 }
 
 fn unexpected() -> StoreError {
-    StoreError::unknown("etcd gave an answer that the store does not expect")
+    StoreError::unknown("unexpected response from etcd")
 }

@@ -19,9 +19,8 @@ const SIGN: Duration = Duration::from_secs(60);
 impl EtcdOptions {
     pub(crate) fn read(&mut self, url: &str) -> Result<Address, String> {
         let address = Address::read(url, PORT).ok_or(
-            "the URL of the etcd cluster cannot be used; it is written as in \
-             `etcd://user:password@host1:2379,host2:2379/directory`, with `%` before the hexadecimal code of each special \
-             character in a name or password",
+            "invalid etcd URL; expected `etcd://user:password@host1:2379,host2:2379/directory`, with each \
+             special character in the credentials percent-encoded",
         )?;
         let is_known =
             |(name, _): &(String, String)| is_secure(url) && matches!(&**name, "ca" | "cert" | "key");

@@ -39,10 +39,10 @@ async fn receive(
             hints.miss();
         }
         if message.canceled() {
-            return Ok(format!("etcd has ended the watch: {}", message.cancel_reason()));
+            return Ok(format!("etcd cancelled the watch: {}", message.cancel_reason()));
         }
         let removed = message.events().iter().filter_map(|event| codec.marked(event.kv()?.key()));
         removed.for_each(|(key, _)| hints.send(&Arc::from(key)));
     }
-    Ok("the watch has ended".to_owned())
+    Ok("the watch stream closed".to_owned())
 }

@@ -89,8 +89,8 @@ impl Server {
             note(
                 Level::None,
                 format!(
-                    "it is not MongoDB but {other}; it is unknown whether that keeps locks over a crash or a \
-                     fail-over"
+                    "this is {other}, not MongoDB, and is not known to keep locks across a crash or \
+                     failover"
                 ),
             );
         }
@@ -120,8 +120,8 @@ impl Server {
             note(
                 Level::None,
                 format!(
-                    "the TTL index on `{field}` removes held locks, or the last token of a key; drop it, \
-                     because lockattr removes old records itself"
+                    "the TTL index on `{field}` can delete held locks and fencing tokens; drop it, since \
+                     lockattr deletes old records itself"
                 ),
             );
         }
@@ -129,39 +129,37 @@ impl Server {
         if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
             note(
                 Level::None,
-                "the collection is capped: when it is full, it removes held locks; give the store a collection of \
-                 its own"
+                "the collection is capped, so it deletes held locks when full; use a dedicated collection"
                     .to_owned(),
             );
         }
         if options.contains_key("collation") {
             note(
                 Level::None,
-                "the collection has a collation, which treats different keys as one; give the store a collection \
-                 of its own"
+                "the collection has a collation, which merges distinct keys; use a dedicated collection"
                     .to_owned(),
             );
         }
         if self.hello.get_str("msg").is_ok_and(|said| said == "isdbgrid") {
             note(
                 Level::P1,
-                "the cluster is sharded, and each router ends leases by its own clock; set `lock_delay` to more \
-                 than the difference between their clocks, about a second. The collection itself must be sharded by \
-                 `_id` only, or not at all: otherwise two shards may each grant a new key"
+                "the cluster is sharded, so each router's clock decides expiry; set `lock_delay` above \
+                 their clock skew, about one second. Shard the collection by `_id` or not at all, or two \
+                 shards can both grant a new key"
                     .to_owned(),
             );
         } else if !self.hello.contains_key("setName") {
             note(
                 Level::P2,
-                "it is a single server, and no replica set: nobody gets a lock while it is down, and if its disk \
-                 is lost, so are all locks"
+                "the server is standalone, so locking stops while it is down and all locks are lost with \
+                 its disk; use a replica set"
                     .to_owned(),
             );
         }
         note(
             Level::P2,
-            "leases end by the wall clock of the primary: they end early if it is set forward, or if the next \
-             primary's clock is ahead; set `lock_delay` to more than the difference between the clocks"
+            "leases expire early if the primary's clock jumps forward or a new primary's clock is ahead; \
+             set `lock_delay` above the clock skew"
                 .to_owned(),
         );
         let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);

@@ -30,15 +30,15 @@ impl Found {
             Some(Bson::String(found)) if found == key => {}
             _ => {
                 return Err(StoreError::refused(
-                    "the MongoDB collection has a collation, which treats different keys as one; give the store a \
-                     collection of its own, without a collation",
-                ).not_retryable());
+                    "the MongoDB collection has a collation, which merges distinct keys; use a dedicated \
+                     collection without one",
+                )
+                .not_retryable());
             }
         }
         found(document).ok_or_else(|| {
-            StoreError::refused(
-                "its document in MongoDB has something else, not a lock; give the store a collection of its own",
-            ).not_retryable()
+            StoreError::refused("the key's MongoDB document is not a lock; use a dedicated collection")
+                .not_retryable()
         })
     }
 

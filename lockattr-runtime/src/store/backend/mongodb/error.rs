@@ -9,7 +9,7 @@ use mongodb::error::{Error, ErrorKind, WriteFailure};
 use crate::error::StoreError;
 
 /// The actions on the collection that the store's user needs.
-pub(super) const RIGHTS: &str = "`find`, `insert`, `update` and `remove` on its collection";
+pub(super) const RIGHTS: &str = "`find`, `insert`, `update` and `remove` on the collection";
 
 const DUPLICATE_KEY: i32 = 11000;
 const WRITE_CONFLICT: i32 = 112;
@@ -39,7 +39,8 @@ pub(super) enum BadLogin {
     Refused,
     /// It has forgotten the connection's login, because the user was removed or made anew. Another connection may log in.
     #[error(
-        "the MongoDB server asks for a login: the URL names no user, or the user was removed after the program had logged in"
+        "MongoDB requires authentication, but the URL has no user or the user was dropped; check the \
+         credentials"
     )]
     Forgotten,
 }
@@ -96,38 +97,35 @@ pub(super) fn of_request(error: &Error) -> StoreError {
         ErrorKind::ServerSelection { message, .. } => of_selection(message),
         // The driver also reports this for a request on its way, when it gives the server up.
         ErrorKind::ConnectionPoolCleared { .. } => {
-            StoreError::unknown("the connections to the MongoDB server broke; the driver connects again")
+            StoreError::unknown("the connections to MongoDB broke; reconnecting")
         }
-        ErrorKind::DnsResolve { .. } => {
-            StoreError::refused("the name of the MongoDB server cannot be resolved")
-        }
+        ErrorKind::DnsResolve { .. } => StoreError::refused("the MongoDB host name cannot be resolved"),
         ErrorKind::InvalidTlsConfig { .. } => StoreError::refused(
-            "the TLS settings of the connection to MongoDB cannot be used; check the files that they name",
+            "invalid MongoDB TLS configuration; check that the CA file is PEM, and that the client file \
+             contains both the certificate and its unencrypted key",
         )
         .not_retryable(),
         ErrorKind::IncompatibleServer { .. } => {
             StoreError::refused("the MongoDB server is too old or too new for this driver").not_retryable()
         }
         ErrorKind::InvalidArgument { .. } => {
-            StoreError::refused("the driver of MongoDB does not accept the settings of the client")
-                .not_retryable()
+            StoreError::refused("the MongoDB driver rejected the client options").not_retryable()
         }
         ErrorKind::Shutdown => {
-            StoreError::refused("the client of MongoDB was shut down by the application; make a new store")
-                .not_retryable()
+            StoreError::refused("the MongoDB client was shut down; create a new store").not_retryable()
         }
         ErrorKind::Io(error) => StoreError::unknown(format!(
-            "the connection to the MongoDB server broke before its answer came ({})",
+            "the connection to MongoDB broke before the response arrived ({})",
             error.kind()
         )),
-        _ => StoreError::unknown("the MongoDB server's answer cannot be read"),
+        _ => StoreError::unknown("invalid response from MongoDB"),
     }
 }
 
 fn unconfirmed(code: i32, code_name: &str) -> StoreError {
     StoreError::unknown(format!(
-        "the primary of MongoDB wrote it, but a majority of the replica set did not confirm it in time ({}); are \
-         enough members up?",
+        "a majority of the MongoDB replica set did not acknowledge the write in time ({}); check that \
+         enough data-bearing members are up, since an arbiter does not count",
         name(code_name, code)
     ))
 }
@@ -166,38 +164,40 @@ pub(super) fn after_write(error: StoreError) -> StoreError {
     }
 }
 
-const PASSWORD: &str = "the MongoDB server does not accept the user name and password; the user may belong to another \
-                        database, which the URL names with `authSource=`";
+const PASSWORD: &str = "MongoDB rejected the user name and password; check them, and set `authSource=` if \
+                        the user belongs to another database";
 
 fn of_server(code: i32, code_name: &str) -> StoreError {
     if NOT_PRIMARY.contains(&code) {
         // The driver may have sent the request before, to a server that was the primary then and whose answer
         // was lost.
         return StoreError::unknown(NoPrimary(
-            "the MongoDB server is not the primary, or the replica set has none yet; name all its members in the \
-             URL, and leave out `directConnection`",
+            "the MongoDB server is not the primary; unless an election is in progress, list all members \
+             in the URL and remove `directConnection`",
         ));
     }
     match code {
-        UNAUTHORIZED => StoreError::refused(format!(
-            "the MongoDB user does not have all the rights it needs, or the URL names no user: it needs {RIGHTS}"
-        ))
-        .lasting(),
+        UNAUTHORIZED => {
+            StoreError::refused(format!("MongoDB denied permission; connect as a user with {RIGHTS}"))
+                .lasting()
+        }
         AUTHENTICATION_FAILED => StoreError::refused(BadLogin::Refused).not_retryable(),
         ON_A_VIEW | ON_A_TIME_SERIES | NOT_VALID => StoreError::refused(format!(
-            "the MongoDB collection is a view or a time series, or has rules for its documents ({}); give the store a \
-             collection of its own",
+            "the MongoDB collection is a view or a time series, or has a validator ({}); use a dedicated \
+             collection",
             name(code_name, code)
-        )).not_retryable(),
+        ))
+        .not_retryable(),
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
-            "other callers changed the same lock each time this request was tried; if that goes on, the MongoDB \
-             collection has a collation or a unique index that a collection of the store must not have",
+            "every attempt hit a write conflict; if this persists, remove any collation or unique index \
+             from the MongoDB collection",
         ),
         _ if NOTHING_DONE.contains(&code) => StoreError::refused(format!(
-            "the MongoDB server does not support a request of the store ({}); is it older than 4.4, or a server \
-             other than MongoDB?",
+            "the server does not support a required operation ({}); use MongoDB 4.4 or later, or a \
+             service with pipeline updates and `$$NOW`",
             name(code_name, code)
-        )).not_retryable(),
+        ))
+        .not_retryable(),
         _ => StoreError::unknown(format!("the MongoDB server failed: {}", name(code_name, code))),
     }
 }
@@ -236,23 +236,23 @@ fn is_electing(message: &str) -> bool {
 fn out_of_reach(message: &str) -> String {
     let says = |words: &str| message.contains(words);
     let why = if says("Connection refused") || says("ConnectionRefused") {
-        "nothing listens there: the connection was refused"
+        "connection refused"
     } else if says("failed to lookup address") || says("Name or service") {
-        "its name cannot be resolved"
+        "a host name cannot be resolved"
     } else if says(" wire version ") {
-        "it is too old for this driver, which needs MongoDB 4.4, or too new"
+        "the server is too old or too new for the driver, which needs MongoDB 4.4 or later"
     } else if says("certificate") {
         "the certificate of the server is not trusted; `tlsCAFile=` in the URL names one that is"
     } else if says("wire protocol") {
-        "its answer is not in MongoDB's protocol; is it a MongoDB server?"
+        "the response is not in MongoDB's protocol; check the host and port"
     } else if says("ReplicaSetNoPrimary") && !says("Servers:") {
-        "none of them is a member of the replica set that the URL names"
+        "no host belongs to the requested replica set; check `replicaSet=`"
     } else if says("ReplicaSetNoPrimary") {
         "the replica set has no primary at the moment"
     } else {
-        "no server that can be written to answers, or only one side wants TLS"
+        "no writable server responded; check the address, and that the port matches the TLS setting"
     };
-    format!("no MongoDB server can be used: {why}")
+    format!("no MongoDB server is available: {why}")
 }
 
 fn code(error: &Error) -> Option<(i32, &str)> {

@@ -44,7 +44,7 @@ const ROUNDS: usize = 8;
 /// How many records one request removes.
 const BATCH: usize = 1000;
 
-/// Keeps leases in a collection of MongoDB 4.4 or later, for all processes that reach the same primary.
+/// A store backed by a collection in MongoDB 4.4 or later.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
@@ -57,8 +57,7 @@ const BATCH: usize = 1000;
 /// # }
 /// ```
 ///
-/// Clones share one client. The [guide] says what the server and the collection must be, which rights the user needs,
-/// and what was tested.
+/// Clones share one client. See the [guide] for requirements, permissions and tested versions.
 ///
 /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/mongodb/index.html
 #[derive(Clone, Debug)]
@@ -68,20 +67,19 @@ pub struct MongoDbStore {
 }
 
 impl MongoDbStore {
-    /// Connects to the servers that `url` names and checks them, with the default [`MongoDbOptions`].
+    /// Connects to `url` with the default [`MongoDbOptions`], and checks permissions.
     ///
-    /// The form is
-    /// `mongodb://user:password@host1:27017,host2:27017/database?replicaSet=name&authSource=admin&tls=true`, as in
-    /// MongoDB's manual. Without a database it is `lockattr`. After the `?`, `lockattr_collection=name` is
-    /// [`MongoDbOptions::collection`], and `lockattr_notify=true` is [`MongoDbOptions::notify`].
+    /// Takes a standard connection string, such as
+    /// `mongodb://user:password@host1,host2/database?replicaSet=name&tls=true`. The database defaults to
+    /// `lockattr`. The `lockattr_collection` and `lockattr_notify` parameters set
+    /// [`MongoDbOptions::collection`] and [`MongoDbOptions::notify`].
     ///
-    /// The short form `mongodb+srv://user:password@cluster.example.net/database` needs the feature `mongodb-srv`: the
-    /// driver asks the name service for the servers.
+    /// `mongodb+srv:` URLs need the `mongodb-srv` feature.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if no server can be reached or used: nothing
-    /// listens, the password is wrong, or a right is missing. Neither error shows a password.
+    /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
+    /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         MongoDbOptions::new().connect(url).await
     }
@@ -140,7 +138,7 @@ impl MongoDbStore {
             (answer, false) => Ok(answer),
             (answer, true) => meaning(answer).ok_or_else(|| {
                 StoreError::unknown(
-                    "the answer was lost while the MongoDB replica set elected a primary, and the lock has changed since",
+                    "the response was lost during a MongoDB election, and the lock has changed since",
                 )
             }),
         }

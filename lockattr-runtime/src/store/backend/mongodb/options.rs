@@ -24,7 +24,7 @@ const POOL: u32 = 10;
 /// that the store has already is free by then.
 const RETRIES: u32 = 4;
 
-/// How a [`MongoDbStore`] is opened.
+/// Options for opening a [`MongoDbStore`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -54,41 +54,39 @@ impl Default for MongoDbOptions {
 }
 
 impl MongoDbOptions {
-    /// The defaults: the collection `lockattr_lock` in the database that the URL names, or in `lockattr`.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The database of the collection. By default it is the one that the URL or the client's options name, or
-    /// `lockattr`.
+    /// Sets the database. Defaults to that of the URL or client, or else `lockattr`.
     pub fn database(mut self, name: impl Into<String>) -> Self {
         self.database = Some(name.into());
         self
     }
 
-    /// The name of the collection, `lockattr_lock` by default. Nothing else may use the collection.
+    /// Sets the collection, which must be reserved for locks. Defaults to `lockattr_lock`.
     pub fn collection(mut self, name: impl Into<String>) -> Self {
         self.collection = name.into();
         self
     }
 
-    /// Notifies waiters as soon as a lock is free, by a change stream on the collection. Off by default. Waiters poll
-    /// at least once a second in any case, also if the stream cannot be opened.
+    /// Wakes waiters through a change stream as soon as a lock is free. Off by default. Waiters still poll at
+    /// least once a second, even if the stream fails.
     ///
-    /// Switch it on in the processes that wait; those that only release do not need it. While there are waiters,
-    /// their process has one more connection, for which the server reads its whole log of changes and sends the keys
-    /// that were released. The stream needs a replica set or a sharded cluster, and the right to `changeStream` on
-    /// the collection, which the role `readWrite` has.
+    /// Only processes that wait need this. While they wait, they use an extra connection, for which the
+    /// server tails the whole oplog. It requires a replica set or sharded cluster, and the `changeStream`
+    /// permission, which `readWrite` includes.
     pub fn notify(mut self, notify: bool) -> Self {
         self.notify = notify;
         self
     }
 
-    /// Asks `give` for user and password, for a password that changes or a token that expires.
+    /// Sets a credentials provider, for rotating passwords or expiring tokens.
     ///
-    /// The driver keeps the password that it was given. So `give` is asked at the start, and again when the server refuses a
-    /// login, but at most once a second. It runs on the store's background thread and must not block it; it has five seconds.
-    /// If it fails, its error is part of the lock's error. A client of the application keeps its own password.
+    /// `give` is called for the first connection and after an authentication failure, at most once a second.
+    /// It runs on the background thread, must not block, and times out after five seconds. Its error is
+    /// included in the lock error. [`from_client`](Self::from_client) ignores it.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -113,11 +111,11 @@ impl MongoDbOptions {
         self
     }
 
-    /// Opens the store on the servers of `settings`. It sends nothing yet, so problems show with the first request.
+    /// Creates a store from driver settings. It connects on the first request.
     ///
-    /// Unless `settings` say otherwise, a request waits at most 900 milliseconds for a server that can be written to,
-    /// and connecting takes at most five seconds. The store ignores their read preference and write concern: it reads
-    /// from the primary, and waits until a majority has journaled each write.
+    /// The server selection timeout defaults to 900 ms, and the connect timeout to five seconds. The read
+    /// preference and write concern are ignored: the store reads from the primary, and waits for a majority
+    /// to journal each write.
     #[must_use]
     pub fn open(self, mut settings: ClientOptions) -> MongoDbStore {
         settings.server_selection_timeout.get_or_insert(SELECTION);
@@ -130,10 +128,10 @@ impl MongoDbOptions {
         self.with(settings, None)
     }
 
-    /// Opens the store with a client of the application. It sends nothing yet.
+    /// Creates a store from an existing client, without sending any request.
     ///
-    /// The client's connections live on the application's runtime. While that runtime is blocked, or after it has
-    /// ended, leases are lost. [`open`](Self::open) makes a client that does not depend on it.
+    /// The client runs on your application's runtime, so locks are lost if that runtime stays blocked or
+    /// shuts down. [`connect`](Self::connect) uses a background thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> MongoDbStore {
         let mut settings = ClientOptions::default();
@@ -152,12 +150,12 @@ impl MongoDbOptions {
         MongoDbStore { connection, listener: self.notify.then(Arc::default) }
     }
 
-    /// Connects to the servers that `url` names and checks them. [`MongoDbStore::connect`] has the form of the URL.
+    /// Connects to `url` and checks permissions. See [`MongoDbStore::connect`] for the URL format.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if no server can be reached or used. The error
-    /// says why, and never shows a password.
+    /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
+    /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
         let url = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let settings = servers(url).await?;

@@ -28,9 +28,9 @@ impl MongoDbOptions {
         // The application may have enabled the driver's `dns-resolver` itself. Parsing does not query DNS.
         if url.starts_with("mongodb+srv:") && ConnectionString::parse("mongodb+srv://db.example.net").is_err()
         {
-            return Err("`mongodb+srv:` needs the Cargo feature `mongodb-srv` of lockattr, or `dns-resolver` of mongodb; \
-                        the long form, `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`, names the \
-                        same servers without it"
+            return Err("`mongodb+srv:` is not supported by this build; enable lockattr's `mongodb-srv` \
+                        feature or the driver's `dns-resolver`, or list the hosts as in \
+                        `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`"
                 .to_owned());
         }
         let url = leave_out(&url, |name| OF_OTHERS.contains(&name)).into_owned();
@@ -48,9 +48,9 @@ impl MongoDbOptions {
     }
 }
 
-const WRONG: &str = "the URL of the MongoDB server cannot be used, or has a parameter that the driver does not know; it is \
-                     written as in `mongodb://user:password@host:27017/database?authSource=admin`, with `%` before the \
-                     hexadecimal code of each special character in a name or password";
+const WRONG: &str = "invalid MongoDB URL or parameters; expected \
+                     `mongodb://user:password@host:27017/database?authSource=admin`, with each special \
+                     character in the credentials percent-encoded";
 /// Parameters of MongoDB's other drivers, above all of that for Node.js. This one refuses a URL that has them.
 const OF_OTHERS: [&str; 11] = [
     "autoreconnect", "family", "keepalive", "poolsize", "timeoutms", "usecreateindex", "usefindandmodify",
@@ -65,7 +65,7 @@ pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, Lock
     match found.map_err(|error| failed(StoreError::refused(error)))? {
         Ok(settings) => Ok(settings),
         Err(error) if error::is_of_lookup(&error) => Err(failed(StoreError::refused(
-            "the name service does not answer, or names no MongoDB servers for the host of the URL",
+            "the DNS lookup failed or found no MongoDB servers; check the host name",
         ))),
         Err(_) => Err(LockError::Setup { reason: WRONG.to_owned() }),
     }

@@ -23,11 +23,12 @@ impl Codec {
         let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_refused);
         if !root.split('/').all(is_node) {
             return Err(
-                "each part of the node's path needs characters that ZooKeeper takes, and must not be `.` or `..`",
+                "invalid root path; a segment must not be empty, `.` or `..`, or contain characters that \
+                 ZooKeeper forbids",
             );
         }
         if root == "zookeeper" || root.starts_with("zookeeper/") {
-            return Err("`/zookeeper` belongs to ZooKeeper itself; name another node");
+            return Err("`/zookeeper` is reserved; choose another root");
         }
         Ok(Self { root: format!("/{root}") })
     }

@@ -25,8 +25,9 @@ pub(super) fn is_unknown(error: &Error) -> bool {
 pub(super) fn of(error: &Error) -> StoreError {
     match error {
         Error::NoAuth => StoreError::refused(
-            "ZooKeeper does not let this user do that: it needs the right to create below the node of the locks, and \
-             what is there has to be its own",
+            "ZooKeeper denied permission; check the user and password, and the ACLs of the root and its \
+             descendants. A digest ACL includes the password, so add a new password with `setAcl -R` \
+             before using it",
         )
         .lasting(),
         Error::AuthFailed | Error::InvalidAcl | Error::Unimplemented | Error::BadArguments(_) => {

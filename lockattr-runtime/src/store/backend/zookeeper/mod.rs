@@ -24,7 +24,7 @@ use crate::store::contract::{Audit, TtlRange, Watch};
 use crate::store::support::listener::Listener;
 use crate::store::support::task::queues::Queues;
 
-/// Keeps leases in ZooKeeper 3.6 or later.
+/// A store backed by ZooKeeper 3.6 or later.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
@@ -37,44 +37,32 @@ use crate::store::support::task::queues::Queues;
 /// # }
 /// ```
 ///
-/// A majority of the members has written each grant to disk before it is answered, so a fail-over forgets none. ZooKeeper
-/// has no clock for its users. A lease ends when the session of its holder has ended, when the holder's process removes
-/// its mark, or when a waiting process has seen the record unchanged for its whole time.
+/// Grants are persisted by a majority, so locks survive a failover. Connections run on a background thread,
+/// and waiters are notified when a lock is released or its holder crashes.
 ///
-/// Sessions have a shortest and a longest time, by default two and twenty of the server's ticks of two seconds. So the
-/// shortest `expires` is two seconds, and a longer one than 38 seconds is cut to that.
+/// **All servers need the same `minSessionTimeout` and `maxSessionTimeout`**, with a minimum of at least two
+/// ticks. Otherwise a lease can expire early after the client changes servers.
 ///
-/// **All members need the same limits**, `minSessionTimeout` and `maxSessionTimeout`, and the first should be two ticks or
-/// more. Otherwise a lease may end early after a change of member.
-///
-/// Leases of about the same length share a session. So a store has at most twelve with the usual limits, the one that
-/// listens for its waiters included, and keeps none of them once their leases are over. Each is a connection, and a server
-/// takes 60 from one address unless its `maxClientCnxns` says otherwise. A session is replaced after 400 kB of marker paths,
-/// and when the leader has not answered its heartbeats for half a tick.
-///
-/// Its connections live on a background thread, so that no lease is lost while the application's runtime is blocked.
-/// Waiters are notified, when a lock is released as well as when its holder has crashed.
-///
-/// **The nodes** are below `/lockattr`, unless [`ZooKeeperOptions::root`] says otherwise. They are made if they are missing.
-/// Those that a user makes belong to that user alone, so all processes that share locks need the same user.
+/// See the [guide](https://docs.rs/lockattr/latest/lockattr/guide/stores/zookeeper/index.html) for
+/// permissions, TLS, expiry and limits.
 pub type ZooKeeperStore = CellStore<ZooKeeper>;
 
 impl ZooKeeperStore {
-    /// Connects to the servers that `url` names, and checks that they can be used, with the default [`ZooKeeperOptions`].
+    /// Connects to `url` with the default [`ZooKeeperOptions`], and checks permissions.
     ///
-    /// The form is `zookeeper://user:password@host1:2181,host2:2181/root`. Only the hosts are needed. The user is known by
-    /// ZooKeeper's scheme `digest`.
+    /// The format is `zookeeper://user:password@host1:2181,host2:2181/root`, where only the hosts are
+    /// required. Credentials use `digest` authentication.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if no server can be reached or used: nothing listens,
-    /// or a right is missing. Neither error shows a password.
+    /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
+    /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         ZooKeeperOptions::new().connect(url).await
     }
 }
 
-/// The bytes of a [`ZooKeeperStore`].
+/// The [`Cells`] backend of a [`ZooKeeperStore`].
 pub struct ZooKeeper {
     records: Arc<Records>,
     listener: Listener,

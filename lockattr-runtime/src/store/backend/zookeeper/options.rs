@@ -19,7 +19,7 @@ use crate::store::support::task::queues::{self, Queues};
 /// How long it may take to learn why a server cannot be reached.
 const REASON: Duration = Duration::from_secs(1);
 
-/// How a [`ZooKeeperStore`] is opened.
+/// Options for opening a [`ZooKeeperStore`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -54,33 +54,33 @@ impl Default for ZooKeeperOptions {
 }
 
 impl ZooKeeperOptions {
-    /// The defaults: the node `/lockattr`.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The node below which all others are, `/lockattr` by default. It is made if it is missing. Nothing else may write
-    /// there.
+    /// Sets the root node, which must be reserved for locks and is created if missing. Defaults to
+    /// `/lockattr`.
     pub fn root(mut self, path: impl Into<String>) -> Self {
         self.root = path.into();
         self
     }
 
-    /// How the driver connects, for what a URL does not say: TLS, or a user who is known by SASL.
+    /// Sets the driver's connector, for SASL or a custom TLS configuration.
     ///
-    /// Both are features of the driver, `tls` and `sasl`, for which the application depends on it itself. A URL that begins
-    /// with `zookeepers:` has the driver use its TLS. The times of sessions and connections are the store's.
+    /// Enable `sasl` or `tls` in your own `zookeeper-client` dependency. TLS also needs a `zookeepers:` URL.
+    /// The store overrides the session and connection timeouts.
     pub fn connector(mut self, connector: Connector) -> Self {
         self.connector = Some(connector);
         self
     }
 
-    /// Connects to the servers that `url` names, and checks them. [`ZooKeeperStore::connect`] has the form of the URL.
+    /// Connects to `url` and checks permissions. See [`ZooKeeperStore::connect`] for the URL format.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if no server can be reached or used. The error says
-    /// why, and never shows a password.
+    /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
+    /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let (hosts, root, connector) = self.read(url).map_err(setup)?;
@@ -104,9 +104,10 @@ async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<
     static FIRST: OnceLock<Process> = OnceLock::new();
     if FIRST.get_or_init(Process::this).is_forked() {
         return Err(StoreError::refused(
-            "this process was forked from one that had used ZooKeeper, whose driver does not work in both; use it only \
-             after the fork, or start the child as a program of its own",
-        ).not_retryable());
+            "the ZooKeeper driver cannot be used in a process forked from one that has used it; connect \
+             only after forking, or exec the child",
+        )
+        .not_retryable());
     }
     let connection = match Connection::new(connector, hosts.join(",")).await {
         Ok(connection) => connection,

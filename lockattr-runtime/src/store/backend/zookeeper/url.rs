@@ -11,9 +11,8 @@ impl ZooKeeperOptions {
     /// The servers, the node below which all is, and how to connect.
     pub(crate) fn read(self, url: &str) -> Result<(Vec<String>, String, Connector), String> {
         let address = Address::read(url, PORT).ok_or(
-            "the URL of the ZooKeeper servers cannot be used; it is written as in \
-             `zookeeper://user:password@host1:2181,host2:2181/root`, with `%` before the hexadecimal code of each special \
-             character in a name or password",
+            "invalid ZooKeeper URL; expected `zookeeper://user:password@host1:2181,host2:2181/root`, with \
+             each special character in the credentials percent-encoded",
         )?;
         if !address.parameters.is_empty() {
             return Err(unknown(
@@ -58,7 +57,7 @@ mod tests {
             ("zookeeper://ann:hunt@er2:hunter2@", "special character"),
             ("zookeeper://ann:hunter2@one?timeout=hunter2", "after the URL's `?`"),
             ("zookeeper://ann:hunter2@one/a/../b", "`..`"),
-            ("zookeeper://ann:hunter2@one/zookeeper", "name another node"),
+            ("zookeeper://ann:hunter2@one/zookeeper", "another root"),
             ("zookeepers://ann:hunter2@one", "ZooKeeperOptions::connector"),
         ] {
             let why = ZooKeeperStore::connect(url).await.unwrap_err();

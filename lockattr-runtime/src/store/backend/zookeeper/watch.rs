@@ -26,7 +26,7 @@ pub(super) async fn listen(records: Arc<Records>, hints: Broadcast) -> StoreErro
     loop {
         let event = watch.changed().await;
         match event.event_type {
-            EventType::Session => return StoreError::refused("the connection of the watch has ended"),
+            EventType::Session => return StoreError::refused("the watch connection closed"),
             EventType::NodeDeleted => {
                 let name = event.path.strip_prefix(&marks).and_then(|path| path.strip_prefix('/'));
                 if let Some(key) = name.and_then(codec::key) {

@@ -121,7 +121,8 @@ impl ClientCache {
             credential.password = Some(password.to_owned());
             if credential.username.is_none() {
                 return Err(StoreError::refused(
-                    "the program gives a password for MongoDB without a user, and the URL names none",
+                    "the MongoDB credentials have no user; return one from the provider, or add it to the \
+                     URL",
                 )
                 .not_retryable());
             }

@@ -127,7 +127,7 @@ impl Connection {
             drop(acquiring);
             answer
         };
-        let lost = |_| StoreError::unknown("the thread that talks to the MongoDB server has ended");
+        let lost = |_| StoreError::unknown("the MongoDB background thread has stopped");
         self.pending
             .spawn(&keeper, urgency.kind(), answer)
             .map_err(StoreError::refused)?
@@ -154,7 +154,7 @@ impl Connection {
         let _permit = permit(&self.all).await?;
         let in_time = async |work: W| {
             tokio::time::timeout(ANSWER, work).await.unwrap_or_else(|_| {
-                Err(StoreError::unknown(format!("the MongoDB server did not answer within {ANSWER:?}")))
+                Err(StoreError::unknown(format!("MongoDB did not respond within {ANSWER:?}")))
             })
         };
         let sent = Moment::now();
@@ -190,8 +190,8 @@ async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, StoreError
     let permit = unless_cancelled(tokio::time::timeout(ANSWER, semaphore.acquire())).await;
     permit.map_err(StoreError::refused)?.ok().and_then(Result::ok).ok_or_else(|| {
         StoreError::refused(
-            "earlier requests of this process still wait for the MongoDB server: something blocks it, or it has too \
-             many requests",
+            "timed out behind earlier requests to MongoDB; check whether the server is blocked or \
+             overloaded",
         )
     })
 }

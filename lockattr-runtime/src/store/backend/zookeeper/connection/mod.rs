@@ -183,9 +183,10 @@ impl Connection {
         let client = self.connect(lasts, true).await?;
         if client.session_timeout() < lasts {
             return Err(StoreError::refused(
-                "a member of ZooKeeper allows only shorter sessions than the one that was asked first; all members need \
-                 the same `maxSessionTimeout`",
-            ).not_retryable());
+                "the ZooKeeper servers have different session limits; set the same `maxSessionTimeout` on \
+                 all of them",
+            )
+            .not_retryable());
         }
         self.know(&client);
         Ok(Monitored::start(client, self.longest_pause()))
@@ -203,7 +204,11 @@ impl Connection {
     }
 
     fn silent(&self) -> StoreError {
-        StoreError::refused(format!("no member of {} answers", self.hosts))
+        StoreError::refused(format!(
+            "no server of {} responded; check that the ensemble has a leader, and that this \
+                                     host has not reached `maxClientCnxns`",
+            self.hosts
+        ))
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -283,7 +288,7 @@ impl Connection {
 
     /// Waits for the answer to a change.
     pub(super) async fn answer<T>(&self, change: impl Future<Output = T>) -> Result<T, StoreError> {
-        let silent = |_| StoreError::unknown(format!("ZooKeeper did not answer within {ANSWER:?}"));
+        let silent = |_| StoreError::unknown(format!("ZooKeeper did not respond within {ANSWER:?}"));
         timeout(ANSWER, change).await.map_err(silent)
     }
 }

@@ -152,7 +152,7 @@ impl Records {
     ) -> Result<Option<Revision>, StoreError> {
         if write.bytes.len() > LARGEST {
             return Err(StoreError::refused(
-                "the key's record would be longer than the megabyte that ZooKeeper takes",
+                "the key's record would exceed ZooKeeper's 1 MB limit; use fewer holders per key",
             ));
         }
         // Nobody holds a key for longer than a session can last. This is the end of a minimum hold.
