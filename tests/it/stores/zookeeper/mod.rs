@@ -1,5 +1,6 @@
 //! The suite on ZooKeeper, and what is particular to it: marks that live by sessions, several servers, users and rights.
 
+mod access;
 mod sessions;
 
 use std::num::NonZeroU32;

@@ -10,6 +10,10 @@ use crate::store::support::audit::FEW_MEMBERS;
 pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
     let members = members(connection).await?;
     let mut findings = Vec::new();
+    if members.is_none() {
+        let text = "the ensemble's size was not checked; allow reading `/zookeeper/config`";
+        findings.push(Finding::new(Level::P2, text));
+    }
     if members.is_some_and(|members| members < 3) {
         findings.push(Finding::new(Level::P2, FEW_MEMBERS));
     }
@@ -20,7 +24,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
 async fn members(connection: &Connection) -> Result<Option<usize>, StoreError> {
     let ask = |client: Client| async move {
         match client.get_config().await {
-            Err(Error::NoAuth | Error::NoNode) => Ok(None),
+            Err(Error::NoAuth | Error::NoNode | Error::Unimplemented) => Ok(None),
             config => config.map(|(text, _)| Some(text)),
         }
     };

@@ -3,13 +3,14 @@
 //! Invariant: both change in one step, which ZooKeeper only does if the record is still the one that was seen. All of this
 //! runs on the keeper.
 
+mod acl;
 pub(crate) mod markers;
 pub(crate) mod scan;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use zookeeper_client::{Acls, Client, CreateMode, Error, MultiWriteResult, MultiWriter, Stat};
+use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteResult, MultiWriter, Stat};
 
 use self::markers::Markers;
 use self::scan::Rest;
@@ -71,7 +72,7 @@ pub(super) struct Records {
     pub(super) markers: Markers,
     pub(super) rests: Mutex<Vec<Rest>>,
     /// Whose the nodes are.
-    acls: Acls<'static>,
+    acls: Vec<Acl>,
 }
 
 /// What was found under a key.
@@ -84,22 +85,11 @@ pub(super) fn cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
 impl Records {
     /// Makes the nodes for records and marks if they are missing, and checks that this user may write below them.
     pub(super) async fn new(connection: Connection, codec: Codec) -> Result<Self, StoreError> {
-        let marks = codec.marks();
-        let make = |client: Client| {
-            let marks = marks.clone();
-            async move {
-                // Without a user nothing can be owned.
-                let own = CreateMode::Persistent.with_acls(Acls::creator_all());
-                match client.mkdir(&marks, &own).await {
-                    Err(Error::InvalidAcl) => Ok(Acls::anyone_all()),
-                    made => made.map(|()| Acls::creator_all()),
-                }
-            }
-        };
-        let acls = connection.read(make).await?;
+        let acls = connection.read(|client| acl::choose(client, &codec)).await?;
         let records = Self { connection, codec, acls, markers: Markers::default(), rests: Mutex::default() };
         records.make(records.codec.marks()).await?;
         records.make(records.codec.records()).await?;
+        let acls = Acls::new(&records.acls);
         let never = |client: Client| {
             let paths = [records.codec.marks(), records.codec.records()];
             async move {
@@ -222,7 +212,7 @@ impl Records {
             changes.add_check_version(&directory, seen.removals)?;
             let mut version = seen.record.map(|node| node.version);
             if version.is_none() {
-                changes.add_create(&record, b"", &CreateMode::Persistent.with_acls(self.acls))?;
+                changes.add_create(&record, b"", &CreateMode::Persistent.with_acls(Acls::new(&self.acls)))?;
                 version = Some(0);
             } else if version == Some(ANY - 1) {
                 // The next version would be the one that stands for any.
@@ -241,14 +231,14 @@ impl Records {
         }
         if let Some(session) = mark {
             let mode = if session == NO_SESSION { CreateMode::Persistent } else { CreateMode::Ephemeral };
-            changes.add_create(&path, b"", &mode.with_acls(self.acls))?;
+            changes.add_create(&path, b"", &mode.with_acls(Acls::new(&self.acls)))?;
         }
         Ok(changes)
     }
 
     /// Makes a node, and those above it.
     pub(super) async fn make(&self, path: String) -> Result<(), StoreError> {
-        let options = CreateMode::Persistent.with_acls(self.acls);
+        let options = CreateMode::Persistent.with_acls(Acls::new(&self.acls));
         let make = |client: Client| {
             let (path, options) = (path.clone(), options.clone());
             async move { client.mkdir(&path, &options).await }

@@ -1,0 +1,69 @@
+//! ACLs and connection limits.
+
+use lockattr::store::{Store as _, ZooKeeperStore};
+use lockattr::zookeeper_client::{Acls, Client, CreateMode};
+
+use super::{ANN, shared, store};
+use crate::servers::{Server, zookeeper::ZooKeeper};
+use crate::stores::common::{lease, outage, refusal, take};
+
+fn address() -> String {
+    shared().replace("zookeeper://", "")
+}
+
+fn url(login: &str, root: &str) -> String {
+    format!("zookeeper://{login}{}{root}", address())
+}
+
+#[tokio::test]
+async fn a_user_makes_only_the_root_private() {
+    store(&url("ann:hunter2@", "/company/unit/locks")).await;
+    let other = Client::connect(&address()).await.unwrap();
+    for path in ["/company/other", "/company/unit/other"] {
+        other.create(path, b"", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
+    }
+    refusal(ZooKeeperStore::connect(&url("", "/company/unit/locks")).await);
+}
+
+#[tokio::test]
+async fn a_user_does_not_shut_anonymous_clients_out_of_their_root() {
+    let anonymous = store(&url("", "/public")).await;
+    take(&store(&url("ann:hunter2@", "/public")).await, &lease("job")).await;
+    assert_eq!(anonymous.list("", None, 10).await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn two_passwords_share_locks_during_a_rotation() {
+    let [old, new] = ["app:old@", "app:new@"].map(|login| url(login, "/rotated"));
+    store(&old).await;
+    assert!(refusal(ZooKeeperStore::connect(&new).await).contains("setAcl -R"));
+    let admin = Client::connector().with_auth("digest", b"app:old").with_auth("digest", b"app:new");
+    let admin = admin.connect(&address()).await.unwrap();
+    for path in ["/rotated", "/rotated/record", "/rotated/mark"] {
+        admin.set_acl(path, &Acls::creator_all(), None).await.unwrap();
+    }
+    let stores = [store(&old).await, store(&new).await];
+    take(&stores[0], &lease("a")).await;
+    take(&stores[1], &lease("b")).await;
+    for store in stores {
+        assert_eq!(store.list("", None, 10).await.unwrap().len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_forbidden_config_node_is_a_finding() {
+    let server = ZooKeeper::alone().and(&format!("DigestAuthenticationProvider.superDigest={ANN}"));
+    let server = Server::start(server).unwrap();
+    let admin = Client::connector().with_auth("digest", b"ann:hunter2:@");
+    let admin = admin.connect(&server.place.address().to_string()).await.unwrap();
+    admin.set_acl("/zookeeper/config", &Acls::creator_all(), None).await.unwrap();
+    let audit = store(&server.url()).await.audit().await.unwrap();
+    assert!(audit.findings[0].text.contains("/zookeeper/config"), "{audit:?}");
+}
+
+#[tokio::test]
+async fn the_connection_limit_is_named() {
+    let server = Server::start(ZooKeeper::alone().and("maxClientCnxns=1")).unwrap();
+    let text = outage(ZooKeeperStore::connect(&server.url()).await);
+    assert!(text.contains("maxClientCnxns"), "{text}");
+}
