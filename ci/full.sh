@@ -152,6 +152,7 @@ step "other libraries, tests" 1800 cargo test --locked --release --manifest-path
 # Three servers of each, every one of them killed, stopped and replaced as the leader.
 step "failover of etcd" 1800 waiting --ignored etcd::a_fail_over
 step "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
+step "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
 # The command as the first process of a container, which only root may make.
 step "container" 600 waiting --ignored of_a_container
 step "Redis 8 and Valkey 9" 1800 newer_redis
@@ -159,7 +160,7 @@ step "MySQL 9" 1800 newer_mysql
 step "newest etcd" 1800 newer_etcd
 step "newest PostgreSQL" 1800 newer_postgres
 step "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
-step "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover
+step "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover topologies::an_arbiter
 step "fuzzing" 36000 ci/fuzz.sh
 step "mutants" 36000 ci/mutants.sh
 step "earlier releases" 3600 ci/versions.sh

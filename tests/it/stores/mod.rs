@@ -15,6 +15,8 @@ mod contenders;
 mod directory;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
+#[cfg(any(feature = "etcd-tls", feature = "mongodb", feature = "zookeeper"))]
+mod latency;
 mod model;
 #[cfg(all(unix, feature = "mongodb"))]
 pub(crate) mod mongodb;

@@ -16,7 +16,6 @@ use mongodb::{Client, Database, IndexModel};
 
 use super::server::{Server, collection, database, shared};
 use crate::servers::{self, mongodb::MongoDb};
-use crate::stores::certificate::certificate;
 use crate::stores::common::{self, TTL, lease, use_all, why};
 
 async fn refusal(url: &str) -> String {
@@ -245,9 +244,15 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
     let listener = saying(of_set.clone());
     of_set.insert("hosts", vec![listener.to_string()]);
     of_set.insert("me", listener.to_string());
-    let listener = saying(of_set);
+    let listener = saying(of_set.clone());
     let text = outage(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
     assert!(text.contains("no primary") || text.contains("writable"), "{text}");
+
+    // Behind a mapped port, a primary advertises an address that the client cannot reach.
+    let inner = format!("127.0.0.1:{}", servers::free_port().unwrap());
+    of_set.extend(doc! {"isWritablePrimary": true, "secondary": false, "hosts": [&inner], "me": &inner});
+    let text = outage(&format!("mongodb://{}", saying(of_set))).await;
+    assert!(text.contains(&inner) && text.contains("`directConnection=true`"), "{text}");
 
     let old = saying(doc! {
         "ok": 1.0, "isWritablePrimary": true, "ismaster": true, "minWireVersion": 0, "maxWireVersion": 6,
@@ -268,26 +273,6 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
     let text = outage(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
     assert!(text.contains("no MongoDB server is available"), "{text}");
     assert!(started.elapsed() < Duration::from_secs(12), "{:?}", started.elapsed());
-}
-
-#[tokio::test]
-async fn tls_works_and_its_absence_is_reported() {
-    let certificate = certificate();
-    let file = certificate.to_str().unwrap();
-    let tls = ["--tlsMode", "requireTLS", "--tlsCertificateKeyFile", file, "--tlsCAFile", file];
-    let tls = [&tls[..], &["--tlsAllowConnectionsWithoutCertificates"]].concat();
-    let server = servers::Server::start(MongoDb::alone(&tls)).unwrap();
-
-    let url = format!("mongodb://localhost:{}/?directConnection=true", server.place.port);
-    let store = MongoDbStore::connect(&format!("{url}&tls=true&tlsCAFile={file}")).await.unwrap();
-    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
-    let text = refusal(&format!("{url}&tls=true")).await;
-    assert!(text.contains("certificate"), "{text}");
-    let text = outage(&url).await;
-    assert!(text.contains("TLS setting"), "{text}");
-    let plain = Server::start();
-    let text = outage(&format!("{}&tls=true", plain.url())).await;
-    assert!(text.contains("TLS setting"), "{text}");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod access;
 mod faults;
+mod managed;
 pub(crate) mod server;
 mod topologies;
 

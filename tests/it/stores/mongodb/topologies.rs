@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::store::MongoDbOptions;
+use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
 
 use crate::servers::mongodb::{MongoDb, SET};
 use crate::servers::{Program, Server};
-use crate::stores::common::TTL;
+use crate::stores::common::{TTL, lease, why};
 use crate::stores::contenders::Contenders;
 
 lockattr::conformance! {
@@ -96,4 +96,25 @@ async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
     assert!(refusal.is_busy(), "{refusal}");
     guard.check().unwrap();
     guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_arbiter_is_reported_and_locks_stay_listable_without_a_majority() {
+    let mut members = [(); 3].map(|()| Server::start(MongoDb::member()).unwrap());
+    let [primary, secondary, arbiter] = members.each_ref().map(|member| member.place.address().to_string());
+    let config = vec![
+        doc! {"_id": 0, "host": primary},
+        doc! {"_id": 1, "host": secondary, "priority": 0},
+        doc! {"_id": 2, "host": arbiter, "arbiterOnly": true},
+    ];
+    command(&members[0], doc! {"replSetInitiate": {"_id": SET, "members": config}}).await.unwrap();
+    while !command(&members[0], doc! {"hello": 1}).await.unwrap().get_bool("isWritablePrimary").unwrap() {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let store = MongoDbStore::connect(&members[0].url()).await.unwrap();
+    assert!(store.audit().await.unwrap().findings.iter().any(|finding| finding.text.contains("arbiter")));
+    members[1].kill().unwrap();
+    let error = store.acquire(&lease("job")).await.unwrap_err();
+    assert!(why(&error).contains("arbiter"), "{error:?}");
+    MongoDbStore::connect(&members[0].url()).await.unwrap().list("", None, 10).await.unwrap();
 }

@@ -34,7 +34,10 @@ const OTHERS: [(&str, &str); 4] = [
 pub(super) async fn ask(collection: &Collection<Document>, hosts: &[String]) -> Result<Server, Error> {
     let admin = collection.client().database("admin");
     let own = collection.client().database(&collection.namespace().db);
-    let hello = admin.run_command(doc! {"hello": 1}).await?;
+    let hello = match allowed(admin.run_command(doc! {"hello": 1}).await)? {
+        Some(hello) => hello,
+        None => allowed(admin.run_command(doc! {"isMaster": 1}).await)?.unwrap_or_default(),
+    };
     let build = allowed(admin.run_command(doc! {"buildInfo": 1}).await)?;
     let name = collection.name();
     let is_it = doc! {"name": name};
@@ -146,6 +149,15 @@ impl Server {
                 "the cluster is sharded, so each router's clock decides expiry; set `lock_delay` above \
                  their clock skew, about one second. Shard the collection by `_id` or not at all, or two \
                  shards can both grant a new key"
+                    .to_owned(),
+            );
+        } else if self.hello.is_empty() {
+            note(Level::P1, "not checked whether the cluster is sharded; allow `hello`".to_owned());
+        } else if self.hello.get_array("arbiters").is_ok_and(|arbiters| !arbiters.is_empty()) {
+            note(
+                Level::P2,
+                "the replica set has an arbiter, which cannot acknowledge writes, so losing one data-bearing \
+                 member can stop all locking; replace the arbiter with a secondary"
                     .to_owned(),
             );
         } else if !self.hello.contains_key("setName") {

@@ -7,6 +7,7 @@ use mongodb::bson::{Bson, Document};
 use mongodb::error::{Error, ErrorKind, WriteFailure};
 
 use crate::error::StoreError;
+use crate::store::support::tls;
 
 /// The actions on the collection that the store's user needs.
 pub(super) const RIGHTS: &str = "`find`, `insert`, `update` and `remove` on the collection";
@@ -15,7 +16,8 @@ const DUPLICATE_KEY: i32 = 11000;
 const WRITE_CONFLICT: i32 = 112;
 const UNAUTHORIZED: i32 = 13;
 const NAMESPACE_NOT_FOUND: i32 = 26;
-const COMMAND_NOT_FOUND: i32 = 59;
+/// Atlas forbids some commands on its shared tiers with this code.
+const ATLAS_ERROR: i32 = 8000;
 const ON_A_VIEW: i32 = 166;
 const ON_A_TIME_SERIES: i32 = 7_314_600;
 const NOT_VALID: i32 = 121;
@@ -24,12 +26,13 @@ const AUTHENTICATION_FAILED: i32 = 18;
 const NOT_PRIMARY: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
 /// The server finds these errors before it writes: wrong values, unknown commands and options, failed
 /// conversions.
-const NOTHING_DONE: [i32; 13] = [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 241, 40415];
+const NOTHING_DONE: [i32; 19] =
+    [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 168, 238, 241, 303, 323, 17276, 40324, 40415];
 
 /// The replica set may be electing a new primary, so the same request may succeed in a moment.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct NoPrimary(&'static str);
+struct NoPrimary(String);
 
 /// Why the server does not let the user in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +78,9 @@ pub(super) fn is_absent(error: &Error) -> bool {
 
 /// Whether the user may not ask this, or the server does not know the command.
 pub(super) fn is_forbidden(error: &Error) -> bool {
-    matches!(code(error), Some((UNAUTHORIZED | COMMAND_NOT_FOUND, _))) && !is_logged_out(error)
+    code(error)
+        .is_some_and(|(code, _)| matches!(code, UNAUTHORIZED | ATLAS_ERROR) || NOTHING_DONE.contains(&code))
+        && !is_logged_out(error)
 }
 
 fn is_logged_out(error: &Error) -> bool {
@@ -152,14 +157,14 @@ pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
 
 /// A copy that is still recognised as an election, if `error` is one.
 pub(super) fn copy_of_election(error: &StoreError) -> Option<StoreError> {
-    let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0);
+    let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0.clone());
     Some(if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) })
 }
 
 /// The error of a command that follows a write of the same request. An election is still retried.
 pub(super) fn after_write(error: StoreError) -> StoreError {
     match std::error::Error::source(&error).and_then(|why| why.downcast_ref()) {
-        Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why)),
+        Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why.clone())),
         None => after_unknown(error),
     }
 }
@@ -173,7 +178,8 @@ fn of_server(code: i32, code_name: &str) -> StoreError {
         // was lost.
         return StoreError::unknown(NoPrimary(
             "the MongoDB server is not the primary; unless an election is in progress, list all members \
-             in the URL and remove `directConnection`",
+             in the URL and remove `directConnection`"
+                .to_owned(),
         ));
     }
     match code {
@@ -210,10 +216,18 @@ fn of_selection(message: &str) -> StoreError {
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(BadLogin::Refused).not_retryable()
     } else if is_electing(message) {
-        StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment"))
+        StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment".to_owned()))
+    } else if servers(message).any(|server| server.contains("Type: Unknown") && !server.contains("Error")) {
+        // The first handshake with a distant server takes longer than one selection.
+        StoreError::refused(NoPrimary(out_of_reach(message)))
     } else {
         StoreError::refused(out_of_reach(message)).not_retryable_if(is_misconfigured(message))
     }
+}
+
+/// The driver's description of each server, starting with its address.
+fn servers(message: &str) -> impl Iterator<Item = &str> {
+    message.split("Address: ").skip(1)
 }
 
 /// Whether the version, the replica set's name, or every server's certificate or protocol is wrong.
@@ -224,7 +238,7 @@ fn is_misconfigured(message: &str) -> bool {
     let Some((_, servers)) = message.split_once("Address:") else {
         return message.contains("ReplicaSetNoPrimary");
     };
-    servers.split("Address:").all(|server| server.contains("certificate") || server.contains("wire protocol"))
+    servers.split("Address:").all(|server| tls::explain(server).is_some() || server.contains("wire protocol"))
 }
 
 /// Whether a member that could become the primary answers. The driver may still believe that there is one.
@@ -241,8 +255,10 @@ fn out_of_reach(message: &str) -> String {
         "a host name cannot be resolved"
     } else if says(" wire version ") {
         "the server is too old or too new for the driver, which needs MongoDB 4.4 or later"
-    } else if says("certificate") {
-        "the certificate of the server is not trusted; `tlsCAFile=` in the URL names one that is"
+    } else if let Some(why) = tls::explain(message) {
+        &why.replace("`cert=` and `key=`", "`tlsCertificateKeyFile=`")
+    } else if says("tls handshake eof") {
+        "the server closed the connection during the TLS handshake; check that this is its TLS port"
     } else if says("wire protocol") {
         "the response is not in MongoDB's protocol; check the host and port"
     } else if says("ReplicaSetNoPrimary") && !says("Servers:") {
@@ -250,8 +266,17 @@ fn out_of_reach(message: &str) -> String {
     } else if says("ReplicaSetNoPrimary") {
         "the replica set has no primary at the moment"
     } else {
-        "no writable server responded; check the address, and that the port matches the TLS setting"
+        "no writable server responded; check the address, and whether the server requires `tls=true` or a \
+         client certificate in `tlsCertificateKeyFile=`"
     };
+    if says("Type: ReplicaSet") && says("Address: ") && !says("Type: Rs") {
+        let members: Vec<_> = servers(message).filter_map(|server| server.split(',').next()).collect();
+        return format!(
+            "no MongoDB server is available at the replica set's addresses ({}): {why}; to reach a single \
+             member through a mapped port or a tunnel, add `directConnection=true`",
+            members.join(", ")
+        );
+    }
     format!("no MongoDB server is available: {why}")
 }
 
@@ -289,7 +314,7 @@ pub(super) fn of_read(error: &Error) -> StoreError {
     let failed = of_request(error);
     match std::error::Error::source(&failed) {
         Some(why) if failed.is_unknown() => match why.downcast_ref() {
-            Some(NoPrimary(why)) => StoreError::refused(NoPrimary(why)),
+            Some(NoPrimary(why)) => StoreError::refused(NoPrimary(why.clone())),
             None => StoreError::refused(why.to_string()),
         },
         _ => failed,

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use mongodb::bson::{Bson, Document, doc, oid::ObjectId};
 use mongodb::error::Error;
-use mongodb::options::{ReadConcern, ReturnDocument};
+use mongodb::options::{ReadConcern, ReturnDocument, WriteConcern};
 use mongodb::{Collection, IndexModel};
 
 use self::codec::Found;
@@ -35,6 +35,7 @@ use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistSta
 use crate::store::rules::ops::{Force, Reopen};
 use crate::store::support::listener::Listener;
 use crate::store::support::priority::Urgency;
+use crate::store::support::tls;
 
 /// How long the server may work on a step, including the wait for a majority. It is more than the core's own five
 /// seconds.
@@ -190,6 +191,10 @@ impl Store for MongoDbStore {
         "mongodb"
     }
 
+    fn location(&self) -> Option<String> {
+        Some(self.connection.location())
+    }
+
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Watch => self.listener.is_some(),
@@ -328,7 +333,9 @@ impl Store for MongoDbStore {
             };
             asked.map_err(|error| error::of_read(&error))
         });
-        Ok(server.await?.audit())
+        let mut audit = server.await?.audit();
+        audit.findings.extend(self.connection.is_unverified().then(|| tls::unverified(audit.level)));
+        Ok(audit)
     }
 }
 
@@ -336,9 +343,16 @@ async fn check(collection: &Collection<Document>) -> Result<(), Error> {
     // A sharded collection needs one `_id`. An `ObjectId` cannot be a key, because keys are texts.
     let nothing = doc! {"_id": ObjectId::new()};
     collection.find_one(nothing.clone()).max_time(MAX_TIME).await?;
-    let update = doc! {"$unset": {"lockattr": ""}};
-    collection.find_one_and_update(nothing.clone(), update).max_time(MAX_TIME).await?;
-    collection.find_one_and_delete(nothing).max_time(MAX_TIME).await?;
+    // A real pipeline, because some compatible services support only plain updates.
+    let update = queries::for_one(&Lease::new("check", Owner::random(), MAX_TIME), queries::take);
+    // Nothing is written, and locks should be listable while no majority is available.
+    let primary = || WriteConcern::nodes(1);
+    collection
+        .find_one_and_update(nothing.clone(), update)
+        .write_concern(primary())
+        .max_time(MAX_TIME)
+        .await?;
+    collection.find_one_and_delete(nothing).write_concern(primary()).max_time(MAX_TIME).await?;
     Ok(())
 }
 

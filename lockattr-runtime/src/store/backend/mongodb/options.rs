@@ -10,9 +10,10 @@ use mongodb::options::ClientOptions;
 use super::MongoDbStore;
 use super::connection::Connection;
 use super::connection::client::ClientCache;
-use super::url::servers;
+use super::url::{check_files, servers};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::tls;
 
 /// How long a request waits for a server that can be written to. It is less than every time-out of the core, which
 /// then tries again.
@@ -147,6 +148,9 @@ impl MongoDbOptions {
         let giver = self.giver.filter(|_| client.is_none());
         let clients = ClientCache::new(settings, giver, client);
         let connection = Arc::new(Connection::new(clients, database, self.collection));
+        if connection.is_unverified() {
+            tls::warn_unverified();
+        }
         MongoDbStore { connection, listener: self.notify.then(Arc::default) }
     }
 
@@ -159,6 +163,7 @@ impl MongoDbOptions {
     pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
         let url = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let settings = servers(url).await?;
+        check_files(&settings).map_err(|reason| LockError::Setup { reason })?;
         let store = self.open(settings);
         match store.check().await {
             Ok(()) => Ok(store),

@@ -6,7 +6,7 @@
 //! Invariant: no URL names a server, a database, a table or a protection that is not used. Errors and the log show names
 //! of parameters, and no values.
 
-#[cfg(any(feature = "mongodb-core", feature = "redis"))]
+#[cfg(feature = "redis")]
 mod clients;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod driver;
@@ -14,7 +14,7 @@ mod driver;
 mod hosts;
 pub(crate) mod split;
 
-#[cfg(any(feature = "mongodb-core", feature = "redis"))]
+#[cfg(feature = "redis")]
 pub(crate) use self::clients::leave_out;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) use self::driver::{Driver, Other, host_is_missing, read_by};
@@ -100,6 +100,7 @@ pub(crate) fn ignored<'a>(
 }
 
 /// The error for a parameter that is neither the store's nor the driver's, or for a value that it cannot have.
+#[allow(dead_code, reason = "not every store uses it")]
 pub(crate) fn unknown(takes: &str) -> String {
     format!("the store does not know a parameter after the URL's `?`, or its value; it takes {takes}")
 }
@@ -113,7 +114,7 @@ fn may_be_password(rest: &str) -> bool {
 
 /// Logs the names of parameters that are not used, if all of `rest` are parameters.
 #[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
-fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
+pub(crate) fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
     let parameters = names.collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() && !may_be_password(rest) {
         tracing::warn!(parameters, "these parameters of the store's URL have no effect on locks");
@@ -128,7 +129,7 @@ fn name_of(name: &str) -> String {
 
 /// A parameter's name in lower case and without `-` and `_`: programs differ in how they write it.
 #[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
-fn plain(name: &str) -> String {
+pub(crate) fn plain(name: &str) -> String {
     name_of(name).to_ascii_lowercase().replace(['-', '_'], "")
 }
 

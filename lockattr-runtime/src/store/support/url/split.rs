@@ -13,6 +13,19 @@ pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, 
     parts.map(|part| part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value))))
 }
 
+/// Names a parameter of `query` for an error, unless it may be part of a password that was not percent-encoded.
+#[cfg(any(feature = "etcd", feature = "mongodb-core", feature = "zookeeper"))]
+pub(crate) fn describe(query: &str, name: &str) -> String {
+    let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
+    let is_safe = query.split_once(name).is_some_and(|(_, rest)| !rest.contains('@'))
+        && !earlier.any(|other| other.to_ascii_lowercase().contains("pass"));
+    if is_safe {
+        format!("the URL parameter `{}=`", name.escape_debug())
+    } else {
+        "a URL parameter".to_owned()
+    }
+}
+
 /// The parameters that have a value.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(super) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mongodb::Client;
-use mongodb::options::{ClientOptions, Credential};
+use mongodb::options::{ClientOptions, Credential, Tls};
 
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
@@ -46,6 +46,10 @@ impl ClientCache {
 
     pub(crate) fn hosts(&self) -> Vec<String> {
         self.settings.hosts.iter().map(ToString::to_string).collect()
+    }
+
+    pub(crate) fn is_unverified(&self) -> bool {
+        matches!(&self.settings.tls, Some(Tls::Enabled(tls)) if tls.allow_invalid_certificates == Some(true))
     }
 
     /// The most connections to one server. Ten is the driver's default.

@@ -78,6 +78,14 @@ impl Connection {
         self.clients.hosts()
     }
 
+    pub(super) fn is_unverified(&self) -> bool {
+        self.clients.is_unverified()
+    }
+
+    pub(super) fn location(&self) -> String {
+        format!("mongodb://{}/{} (collection {})", self.hosts().join(","), self.database, self.collection)
+    }
+
     /// Servers, database and collection, for error messages.
     pub(super) fn place(&self) -> String {
         let hosts = self.hosts();

@@ -1,12 +1,15 @@
 //! Parses a `mongodb:` URL, and resolves the hosts of a `mongodb+srv:` URL.
 
-use mongodb::options::{ClientOptions, ConnectionString};
+mod parameters;
 
+use mongodb::options::{ClientOptions, ConnectionString, Tls};
+
+use self::parameters::translate;
 use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::keeper::Keeper;
-use crate::store::support::url::{leave_out, parameters, split, unknown};
+use crate::store::support::url::{parameters, split, unknown};
 
 impl MongoDbOptions {
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
@@ -33,7 +36,7 @@ impl MongoDbOptions {
                         `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`"
                 .to_owned());
         }
-        let url = leave_out(&url, |name| OF_OTHERS.contains(&name)).into_owned();
+        let url = translate(&url)?;
         let names_user = split::at_query(&url).0.contains('@');
         if self.giver.is_none() || names_user {
             return ConnectionString::parse(url).map_err(|_| WRONG.to_owned());
@@ -51,11 +54,6 @@ impl MongoDbOptions {
 const WRONG: &str = "invalid MongoDB URL or parameters; expected \
                      `mongodb://user:password@host:27017/database?authSource=admin`, with each special \
                      character in the credentials percent-encoded";
-/// Parameters of MongoDB's other drivers, above all of that for Node.js. This one refuses a URL that has them.
-const OF_OTHERS: [&str; 11] = [
-    "autoreconnect", "family", "keepalive", "poolsize", "timeoutms", "usecreateindex", "usefindandmodify",
-    "usenewurlparser", "useunifiedtopology", "waitqueuemultiple", "waitqueuetimeoutms",
-];
 
 /// Asks the name service for the servers if the URL is of the short form. On the keeper, since that needs tokio.
 pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, LockError> {
@@ -69,6 +67,19 @@ pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, Lock
         ))),
         Err(_) => Err(LockError::Setup { reason: WRONG.to_owned() }),
     }
+}
+
+/// The driver would report a missing client certificate as a broken connection.
+pub(super) fn check_files(settings: &ClientOptions) -> Result<(), String> {
+    let Some(Tls::Enabled(options)) = &settings.tls else { return Ok(()) };
+    for (name, path) in
+        [("tlsCAFile", &options.ca_file_path), ("tlsCertificateKeyFile", &options.cert_key_file_path)]
+    {
+        if let Some(Err(error)) = path.as_ref().map(std::fs::File::open) {
+            return Err(format!("cannot read the file in `{name}=`: {error}"));
+        }
+    }
+    Ok(())
 }
 
 fn is_plain(name: &str) -> bool {
@@ -103,7 +114,7 @@ mod tests {
     #[cfg(feature = "mongodb-srv")]
     #[test]
     fn the_short_form_names_one_host_to_ask_for() {
-        use mongodb::options::{HostInfo, Tls};
+        use mongodb::options::HostInfo;
 
         let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
         let read = MongoDbOptions::new().read(url).unwrap();
@@ -129,7 +140,7 @@ mod tests {
         for (url, word) in [
             ("mongodb://ann:hunter2@host:port/app", "special character"),
             ("mongodb://ann:hunt@er2:hunter2@host/app", "special character"),
-            ("mongodb://ann:hunter2@host/app?replicaSte=hunter2", "special character"),
+            ("mongodb://ann:hunter2@host/app?replicaSte=hunter2", "`replicaSte=`"),
             ("mongodb://ann:hunter2@host/app?lockattr_colection=hunter2", "lockattr_collection"),
             ("mongodb://ann:hunter2@host/app?lockattr_collection=a.hunter2$", "lockattr_collection"),
             #[cfg(not(feature = "mongodb-srv"))]

@@ -1,0 +1,124 @@
+//! What hosted deployments need: TLS, other drivers' URLs, missing commands and latency.
+
+use lockattr::store::{MongoDbStore, Store as _};
+use mongodb::Client;
+use mongodb::bson::doc;
+
+use super::server::shared;
+use crate::servers::{Server, mongodb::MongoDb, proxy};
+use crate::stores::certificate::{Authority, Identity};
+use crate::stores::common::{lease, outage, refusal, take};
+use crate::stores::latency::{ROUND_TRIP, locks_work};
+
+/// A server that requires a client certificate.
+fn secured() -> (Server, Authority, Identity) {
+    let authority = Authority::new();
+    let identity = authority.issue(&["127.0.0.1"]);
+    let (ca, both) = (authority.ca.to_str().unwrap(), identity.both.to_str().unwrap());
+    let tls = ["--tlsMode", "requireTLS", "--tlsCertificateKeyFile", both, "--tlsCAFile", ca];
+    (Server::start(MongoDb::alone(&tls)).unwrap(), authority, identity)
+}
+
+#[tokio::test]
+async fn tls_is_configured_by_the_url() {
+    let (server, authority, identity) = secured();
+    let (ca, both) = (authority.ca.display(), identity.both.display());
+    let connect = async |query: &str| MongoDbStore::connect(&format!("{}&{query}", server.url())).await;
+    for (query, is_unverified) in [
+        (format!("tls=true&tlsCAFile={ca}&tlsCertificateKeyFile={both}"), false),
+        (format!("ssl=True&ssl_ca_certs={ca}&ssl_certfile={both}"), false),
+        (format!("ca={ca}&cert={both}&tlsAllowInvalidHostnames=true"), false),
+        (format!("tlsAllowInvalidCertificates=true&cert={both}"), true),
+        (format!("insecure=true&cert={both}"), true),
+        (format!("sslValidate=false&sslPEMKeyFile={both}"), true),
+    ] {
+        let store = connect(&query).await.unwrap();
+        take(&store, &lease(&query)).await;
+        let audit = format!("{:?}", store.audit().await.unwrap());
+        assert_eq!(audit.contains("verification is disabled"), is_unverified, "{query}");
+    }
+    let (anonymous, to_plain) = (format!("ca={ca}"), format!("{}&tls=true", shared()));
+    let (untrusted, plain, anonymous, to_plain) =
+        tokio::join!(connect("tls=true"), connect(""), connect(&anonymous), MongoDbStore::connect(&to_plain));
+    for (text, remedy) in [
+        (refusal(untrusted), "`ca="),
+        (outage(plain), "`tls=true`"),
+        (anonymous.unwrap_err().to_string(), "`tlsCertificateKeyFile=`"),
+        (outage(to_plain), "TLS port"),
+    ] {
+        assert!(text.contains(remedy), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn parameters_of_other_drivers_work_or_are_named() {
+    let url = shared();
+    let options = "socketTimeoutMS=30000&authMechanism=DEFAULT&uuidRepresentation=standard&compressors=zlib\
+                   &zlibCompressionLevel=6&appName=MongoDB%20Compass&3t.uriVersion=3&retryWrites=False";
+    let location = MongoDbStore::connect(&format!("{url}&{options}")).await.unwrap().location().unwrap();
+    assert!(
+        location.ends_with("/lockattr (collection lockattr_lock)") && !location.contains('@'),
+        "{location}"
+    );
+    for name in [
+        "replicaSte", "maxPoolSize", "authMechanism", "tlsCRLFile", "key", "tlsCAFile",
+        "tlsCertificateKeyFile",
+    ] {
+        let error = MongoDbStore::connect(&format!("{url}&{name}=hunter2")).await.unwrap_err();
+        let text = error.to_string();
+        assert!(
+            text.contains(&format!("`{name}=`")) && !text.contains("hunter2") && !error.is_retryable(),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn missing_diagnostics_are_findings_and_missing_pipelines_are_fatal() {
+    let server = Server::start(MongoDb::with_faults()).unwrap();
+    let client = Client::with_uri_str(server.url()).await.unwrap();
+    let fail = async |commands: &[&str], code: i32| {
+        let data = doc! {"failCommands": commands, "errorCode": code};
+        let command = doc! {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data};
+        client.database("admin").run_command(command).await.unwrap();
+    };
+    let diagnostics = ["buildInfo", "listCollections", "listIndexes"];
+    for code in [13, 59, 115, 238, 8000] {
+        fail(&diagnostics, code).await;
+        let store = MongoDbStore::connect(&server.url()).await.unwrap();
+        let audit = format!("{:?}", store.audit().await.unwrap());
+        assert!(diagnostics.iter().all(|command| audit.contains(command)), "{code}: {audit}");
+    }
+    // Behind this proxy the server does not know `$$NOW`, like Amazon DocumentDB.
+    let address = proxy::start(server.place.address(), |client, server| async move {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        let ((mut requests, mut client), (mut responses, mut server)) =
+            (client.into_split(), server.into_split());
+        tokio::spawn(async move { tokio::io::copy(&mut responses, &mut client).await });
+        while let Ok(length) = requests.read_u32_le().await {
+            let mut request = vec![0; length as usize - 4];
+            requests.read_exact(&mut request).await?;
+            if let Some(at) = request.windows(5).position(|word| word == b"$$NOW") {
+                request[at + 4] = b'T';
+            }
+            server.write_u32_le(length).await?;
+            server.write_all(&request).await?;
+        }
+        std::io::Result::Ok(())
+    });
+    let text = refusal(MongoDbStore::connect(&server.url_at(address.await.unwrap())).await);
+    assert!(text.contains("pipeline updates"), "{text}");
+}
+
+#[tokio::test]
+#[ignore = "slow; ci/full.sh runs it"]
+async fn works_across_a_slow_link() {
+    let (server, authority, identity) = secured();
+    let tls = format!("ca={}&cert={}", authority.ca.display(), identity.both.display());
+    let direct = tls.replace("ca=", "tlsCAFile=").replace("cert=", "tlsCertificateKeyFile=");
+    let admin = Client::with_uri_str(format!("{}&{direct}", server.url())).await.unwrap().database("admin");
+    admin.run_command(doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["root"]}).await.unwrap();
+    let address = proxy::distant(server.place.address(), ROUND_TRIP).await.unwrap();
+    locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
+}
