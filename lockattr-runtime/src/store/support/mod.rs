@@ -30,7 +30,8 @@ pub(crate) mod task;
     feature = "mongodb-core",
     feature = "mysql",
     feature = "postgres",
-    feature = "redis"
+    feature = "redis",
+    feature = "zookeeper"
 ))]
 #[allow(dead_code, reason = "each store uses its part")]
 pub(crate) mod tls;

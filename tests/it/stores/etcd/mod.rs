@@ -2,6 +2,8 @@
 
 mod faults;
 mod proxy;
+#[cfg(feature = "etcd-tls")]
+mod tls;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -18,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
 use super::clusters;
-use super::common::{self, outage, refusal};
+use super::common::{self, refusal};
 use crate::servers::{Program, Server, etcd::Etcd, free_port};
 
 const TTL: Duration = Duration::from_secs(2);
@@ -38,7 +40,7 @@ async fn storage(name: String) -> EtcdStore {
         .get_or_init(async || {
             let _creating = crate::servers::shared::lock("etcd-users").unwrap();
             // Another process of this run may have done it.
-            if open().await.is_err() {
+            if EtcdStore::connect(&format!("etcd://{address}")).await.is_ok() {
                 protect(address).await;
             }
         })
@@ -236,19 +238,28 @@ async fn leases_outlive_a_change_of_users() {
     assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
 }
 
-#[cfg(feature = "etcd-tls")]
 #[tokio::test]
-async fn tls_is_checked_against_the_authority_that_the_url_names() {
-    let certificate = super::certificate::certificate();
-    let file = certificate.to_str().unwrap();
-    let server = Server::start(Etcd::alone().unwrap().secured(file, file)).unwrap();
+async fn credentials_can_be_deployed_before_authentication_is_enabled() {
+    let server = Server::start(Etcd::alone().unwrap().and(&["--bcrypt-cost", "4"])).unwrap();
     let address = server.place.address();
-    let store = store(&format!("etcds://{address}?ca={file}")).await;
-    common::use_all(&store).await.unwrap();
-    refusal(EtcdStore::connect(&format!("etcds://{address}")).await);
-    outage(EtcdStore::connect(&format!("etcd://{address}")).await);
-    let missing = EtcdStore::connect(&format!("etcds://{address}?ca=/nowhere.pem")).await.unwrap_err();
-    assert!(missing.to_string().contains("/nowhere.pem"), "{missing}");
+    let (store, held) = (store(&format!("etcd://ann:hunter2%3A%40@{address}")).await, common::lease("job"));
+    common::take(&store, &held).await;
+    protect(address).await;
+    assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
+    assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
+}
+
+#[tokio::test]
+async fn keys_start_with_a_slash_only_on_request() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    for (path, directory) in [("/a", "a/"), ("//b", "b/"), ("/%2Fc", "c/"), ("/d?leading_slash=true", "/d/")]
+    {
+        let store = store(&(server.url() + path)).await;
+        common::take(&store, &lease("job")).await;
+        assert_eq!(client.get(format!("{directory}record/job"), None).await.unwrap().count(), 1, "{path}");
+        assert_eq!(store.location(), Some(format!("{} (directory {directory})", server.url())));
+    }
 }
 
 #[tokio::test]

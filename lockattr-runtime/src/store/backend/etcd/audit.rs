@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::Client;
 
 use super::connection::Connection;
-use super::error::is_denied;
+use super::error::{Meaning, is_denied, is_login_required, is_outdated, meaning};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS;
@@ -15,22 +15,33 @@ const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let asked = |client: Arc<Client>| async move {
+        let mut is_restricted = false;
         let version = match client.maintenance_client().status().await {
-            Err(error) if is_denied(&error) => None,
+            Err(error) if is_login_required(&error) || is_outdated(&error) => return Err(error),
+            Err(error) if meaning(&error) == Meaning::Refused => {
+                is_restricted = is_denied(&error);
+                None
+            }
             status => Some(status?.version().to_owned()),
         };
         // A user without the right to see the members still learns the rest.
         let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
-        Ok((version, members))
+        Ok((version, is_restricted, members))
     };
-    let (version, members) = connection.read(asked).await?;
+    let (version, is_restricted, members) = connection.read(asked).await?;
     let mut findings = Vec::new();
-    if version.is_none() {
+    if is_restricted {
         // Every release that restricts `Status` is newer than `SAFE_LEADERS`.
         findings.push(Finding::new(
             Level::P2,
             "the version was not checked: this etcd reports it only to the root role",
         ));
+    } else if version.is_none() {
+        let text = "the server does not report its version; check that it is etcd 3.4.31, 3.5.13 or later";
+        findings.push(Finding::new(Level::P1, text));
+    }
+    if members.is_none() {
+        findings.push(Finding::new(Level::P2, "the cluster's size was not checked: listing members failed"));
     }
     if let Some(version) = version.filter(|version| !is_safe(version)) {
         let text = format!(

@@ -14,8 +14,9 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    pub(super) fn new(directory: &str) -> Self {
-        Self { directory: format!("{}/", directory.trim_matches('/')) }
+    pub(super) fn new(directory: &str, leading_slash: bool) -> Self {
+        let slash = if leading_slash { "/" } else { "" };
+        Self { directory: format!("{slash}{}/", directory.trim_matches('/')) }
     }
 
     pub(super) fn directory(&self) -> &str {
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_name_is_read_back() {
-        let codec = Codec::new("/app/locks/");
+        let codec = Codec::new("/app/locks/", false);
         assert_eq!(codec.recorded(&codec.record("a/b")), Some("a/b"));
         assert_eq!(codec.marked(&codec.mark("ü", 1)), Some(("ü", 1)));
         assert_eq!(codec.recorded(&codec.mark("a", 0)), None);
@@ -94,7 +95,7 @@ mod tests {
 
     #[test]
     fn a_page_begins_after_a_key_and_ends_with_the_prefix() {
-        let codec = Codec::new("x");
+        let codec = Codec::new("x", false);
         let is_in = |(first, end): &Range, name: &Vec<u8>| first <= name && name < end;
         for (prefix, after, inside, outside) in [
             ("", None, vec!["a", "🔒"], vec![]),

@@ -8,6 +8,7 @@ use std::io;
 use etcd_client::Error;
 
 use crate::error::StoreError;
+use crate::store::support::tls;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
@@ -53,6 +54,14 @@ pub(super) fn is_outdated(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: revision of auth store is old")
 }
 
+pub(super) fn is_auth_disabled(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: authentication is not enabled")
+}
+
+pub(super) fn is_login_required(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: user name is empty")
+}
+
 /// Whether a connection could not be made. One that breaks later may have carried the request.
 fn is_of_connecting(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |error| (**error).source());
@@ -66,10 +75,15 @@ fn is_of_connecting(error: &(dyn std::error::Error + 'static)) -> bool {
 
 /// The text for people, with the last cause, which says most.
 pub(super) fn text(error: &Error) -> String {
-    match error {
+    let text = match error {
         Error::GRpcStatus(status) if status.message() == FULL => format!(
             "{FULL}; free it with `etcdctl compact`, `defrag` and `alarm disarm`, and start etcd with \
              `--auto-compaction-retention=1`"
+        ),
+        Error::GRpcStatus(status) if is_denied(error) => format!(
+            "{}; grant `readwrite` on the directory, and add `leading_slash=true` to the URL if the granted \
+             prefix starts with `/`",
+            status.message()
         ),
         Error::GRpcStatus(status) => {
             let last = std::iter::successors(status.source(), |error| (**error).source()).last();
@@ -81,7 +95,8 @@ pub(super) fn text(error: &Error) -> String {
             last.map_or_else(|| error.to_string(), ToString::to_string)
         }
         error => error.to_string(),
-    }
+    };
+    tls::explain(&text).map_or(text, str::to_owned)
 }
 
 /// Whether the user has no right to it. Logins that have run out have other codes.
@@ -111,4 +126,15 @@ pub(super) fn of_request(error: &Error) -> StoreError {
         Meaning::NotSent | Meaning::Refused => StoreError::refused(text(error)),
     }
     .not_retryable_if(is_permanent(error))
+}
+
+/// In TLS 1.3 the server rejects a client certificate after the handshake, and the driver often loses the alert.
+pub(super) fn of_tls_connect(error: StoreError) -> StoreError {
+    let why = error.source().map(ToString::to_string).unwrap_or_default();
+    if !error.is_retryable() || !["closed", "pipe", "reset"].iter().any(|word| why.contains(word)) {
+        return error;
+    }
+    StoreError::refused(format!(
+        "{why}; check that this is the TLS port, and whether it requires a client certificate in `cert=` and `key=`"
+    ))
 }

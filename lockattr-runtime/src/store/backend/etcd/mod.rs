@@ -23,6 +23,7 @@ use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
 use crate::store::contract::{Audit, TtlRange, Watch};
 use crate::store::support::listener::Listener;
+use crate::store::support::tls;
 
 /// The shortest lease that etcd gives, with its usual election time-out.
 const SHORTEST: Duration = Duration::from_secs(2);
@@ -68,6 +69,9 @@ impl EtcdStore {
 pub struct Etcd {
     records: Records,
     listener: Listener,
+    /// The scheme and hosts, if known.
+    cluster: String,
+    is_unverified: bool,
 }
 
 impl fmt::Debug for Etcd {
@@ -77,9 +81,12 @@ impl fmt::Debug for Etcd {
 }
 
 impl Etcd {
-    fn new(connection: Connection, directory: &str) -> Self {
-        let records = Records { connection: Arc::new(connection), codec: Codec::new(directory) };
-        Self { records, listener: Listener::default() }
+    fn new(connection: Connection, options: &EtcdOptions) -> Self {
+        let records = Records {
+            connection: Arc::new(connection),
+            codec: Codec::new(&options.directory, options.leading_slash),
+        };
+        Self { records, listener: Listener::default(), cluster: "etcd".to_owned(), is_unverified: false }
     }
 
     /// The members and the directory, for error messages.
@@ -93,6 +100,10 @@ impl Cells for Etcd {
 
     fn name(&self) -> &'static str {
         "etcd"
+    }
+
+    fn location(&self) -> Option<String> {
+        Some(format!("{} (directory {})", self.cluster, self.records.codec.directory()))
     }
 
     fn ttl_range(&self) -> TtlRange {
@@ -130,6 +141,8 @@ impl Cells for Etcd {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        audit::audit(&self.records.connection).await
+        let mut audit = audit::audit(&self.records.connection).await?;
+        audit.findings.extend(self.is_unverified.then(|| tls::unverified(audit.level)));
+        Ok(audit)
     }
 }

@@ -2,10 +2,11 @@
 
 use etcd_client::Client;
 
-use super::connection::Connection;
-use super::url::{is_secure, settings};
+use super::connection::{Connection, Connector};
+use super::error::of_tls_connect;
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step};
+use crate::store::support::tls::Tls;
 
 /// Options for opening an [`EtcdStore`].
 ///
@@ -25,11 +26,12 @@ use crate::error::{LockError, Step};
 #[must_use]
 pub struct EtcdOptions {
     pub(super) directory: String,
+    pub(super) leading_slash: bool,
 }
 
 impl Default for EtcdOptions {
     fn default() -> Self {
-        Self { directory: "lockattr".to_owned() }
+        Self { directory: "lockattr".to_owned(), leading_slash: false }
     }
 }
 
@@ -45,13 +47,21 @@ impl EtcdOptions {
         self
     }
 
+    /// Starts keys with a slash, as in `/lockattr/`. By default, slashes around the directory are removed.
+    ///
+    /// Processes that differ in this setting do not exclude each other.
+    pub fn leading_slash(mut self, leading_slash: bool) -> Self {
+        self.leading_slash = leading_slash;
+        self
+    }
+
     /// Creates a store from an existing client, without sending any request.
     ///
     /// The client runs on your application's runtime, so locks are lost if that runtime stays blocked or
     /// shuts down. [`connect`](Self::connect) uses a background thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> EtcdStore {
-        EtcdStore::new(Etcd::new(Connection::of_client(client.clone()), &self.directory))
+        EtcdStore::new(Etcd::new(Connection::of_client(client.clone()), &self))
     }
 
     /// Connects to `url` and checks permissions. See [`EtcdStore::connect`] for the URL format.
@@ -61,15 +71,22 @@ impl EtcdOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<EtcdStore, LockError> {
-        let address = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let is_secure = is_secure(url);
-        let settings = settings(&address, is_secure).map_err(|reason| LockError::Setup { reason })?;
-        let scheme = if is_secure { "https" } else { "http" };
-        let hosts = address.hosts.iter().map(|host| format!("{scheme}://{host}")).collect();
-        let store = EtcdStore::new(Etcd::new(Connection::new(hosts, settings), &self.directory));
+        let setup = |reason| LockError::Setup { reason };
+        let (address, tls) = self.read(url).map_err(setup)?;
+        let connector = Connector::new(address.user, tls.as_ref()).map_err(setup)?;
+        let secure = if tls.is_some() { "s" } else { "" };
+        let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
+        let store = EtcdStore::new(Etcd {
+            cluster: format!("etcd{secure}://{}", address.hosts.join(",")),
+            is_unverified: tls.as_ref().is_some_and(Tls::is_insecure),
+            ..Etcd::new(Connection::new(hosts, connector), &self)
+        });
         match store.cells().records.check().await {
             Ok(()) => Ok(store),
-            Err(source) => Err(LockError::of_store(&store.cells().place(), Step::Connect, "etcd", source)),
+            Err(source) => {
+                let source = if tls.is_some() { of_tls_connect(source) } else { source };
+                Err(LockError::of_store(&store.cells().place(), Step::Connect, "etcd", source))
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: no part of a URL is repeated anywhere, since any may be the password.
 
 use super::{decoded, split};
+use crate::store::support::tls::{Tls, flag};
 
 /// What the URL of a cluster says, without its `%` codes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -38,6 +39,38 @@ impl Address {
             directory: if has_directory { Some(decoded(directory)?) } else { None },
             parameters: parameters.map(|(name, value)| pair((name, value?))).collect::<Option<_>>()?,
         })
+    }
+
+    /// Removes the TLS parameters, and returns them if `url` has the scheme `secure` or says `tls=true`.
+    pub(crate) fn take_tls(&mut self, url: &str, secure: &str) -> Result<Option<Tls>, String> {
+        let (scheme, _) = url.split_once(':').unwrap_or_default();
+        let (mut enabled, mut tls) = (scheme.eq_ignore_ascii_case(secure).then_some(true), Tls::default());
+        for (name, value) in std::mem::take(&mut self.parameters) {
+            if matches!(&*name, "tls" | "ssl" | "use_ssl") {
+                let value = flag(&name, &value)?;
+                if enabled.replace(value) == Some(!value) {
+                    return Err(format!("`{name}=` contradicts the rest of the URL; remove it"));
+                }
+            } else if !tls.take(&name, &value)? {
+                self.parameters.push((name, value));
+            }
+        }
+        match enabled {
+            Some(true) => Ok(Some(tls)),
+            _ if tls.is_empty() => Ok(None),
+            _ => {
+                Err(format!("`ca=`, `cert=`, `key=` and `insecure=` require TLS; use the `{secure}:` scheme"))
+            }
+        }
+    }
+
+    /// Appends a comma-separated list of hosts. Returns `None` if one is invalid.
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn add_hosts(&mut self, hosts: &str, port: &str) -> Option<()> {
+        for host in hosts.split(',') {
+            self.hosts.push(with_port(host, port)?);
+        }
+        Some(())
     }
 }
 

@@ -4,15 +4,22 @@
 //! caller has gone. No request waits for ever, and none that changes something is sent twice, unless etcd has
 //! refused it.
 
+mod connector;
+#[cfg(feature = "etcd-tls-no-provider")]
+mod unverified;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error};
+use etcd_client::{Client, Error};
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::error::{Meaning, is_outdated, is_permanent, meaning, of_request, text};
+pub(super) use self::connector::Connector;
+use super::error::{
+    Meaning, is_auth_disabled, is_login_required, is_outdated, is_permanent, meaning, of_request, text,
+};
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
@@ -22,12 +29,16 @@ use crate::store::support::task::queues::{self, Queues};
 const ANSWER: Duration = Duration::from_secs(8);
 /// After this time without an answer, later requests go to the next member, and so does a reading.
 const SLOW: Duration = Duration::from_millis(400);
+/// The limit to which [`SLOW`] grows for a distant cluster.
+const MAX_SLOW: Duration = Duration::from_secs(3);
 /// How many unused leases are revoked at a time. Any others expire by themselves.
 const MAX_REVOCATIONS: usize = 1_024;
 
 pub(super) struct Connection {
     members: Vec<Member>,
-    settings: ConnectOptions,
+    connector: Connector,
+    /// How long the last successful read took.
+    latency_ms: AtomicU64,
     /// The member that is asked.
     current: AtomicUsize,
     process: Process,
@@ -38,23 +49,37 @@ pub(super) struct Connection {
 struct Member {
     address: String,
     client: OnceCell<Arc<Client>>,
+    /// Stands in for `client` until authentication is enabled.
+    anonymous: OnceCell<Arc<Client>>,
     /// When the last login began that was made because the one before had become too old.
     login: Mutex<Option<Instant>>,
 }
 
 impl Member {
     fn new(address: String, client: OnceCell<Arc<Client>>) -> Self {
-        Self { address, client, login: Mutex::default() }
+        Self { address, client, anonymous: OnceCell::new(), login: Mutex::default() }
+    }
+
+    async fn log_in(&self, connector: &Connector) -> Result<Arc<Client>, Error> {
+        self.client.get_or_try_init(|| connector.connect(&self.address)).await.cloned()
     }
 
     /// Sends a request, and once more if etcd wants a new login first, which the driver does not see to.
-    async fn ask<T, W>(&self, client: Arc<Client>, request: &impl Fn(Arc<Client>) -> W) -> Result<T, Error>
+    async fn ask<T, W>(
+        &self,
+        connector: &Connector,
+        client: Arc<Client>,
+        request: &impl Fn(Arc<Client>) -> W,
+    ) -> Result<T, Error>
     where
         W: Future<Output = Result<T, Error>>,
     {
         let asked = Instant::now();
         match Box::pin(request(Arc::clone(&client))).await {
             Err(error) if is_outdated(&error) => {}
+            Err(error) if is_login_required(&error) && self.anonymous.initialized() => {
+                return Box::pin(request(self.log_in(connector).await?)).await;
+            }
             answer => return answer,
         }
         let mut login = self.login.lock().await;
@@ -71,15 +96,16 @@ impl Member {
 
 impl Connection {
     /// Connects nothing yet.
-    pub(super) fn new(addresses: Vec<String>, settings: ConnectOptions) -> Self {
+    pub(super) fn new(addresses: Vec<String>, connector: Connector) -> Self {
         let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
-        Self::of_members(members, settings)
+        Self::of_members(members, connector)
     }
 
-    fn of_members(members: Vec<Member>, settings: ConnectOptions) -> Self {
+    fn of_members(members: Vec<Member>, connector: Connector) -> Self {
         Self {
             members,
-            settings,
+            connector,
+            latency_ms: AtomicU64::new(0),
             current: AtomicUsize::new(0),
             process: Process::this(),
             queues: Queues::default(),
@@ -91,7 +117,7 @@ impl Connection {
     pub(super) fn of_client(client: Client) -> Self {
         let client = OnceCell::new_with(Some(Arc::new(client)));
         let member = Member::new("the client's members".to_owned(), client);
-        Self::of_members(vec![member], ConnectOptions::new())
+        Self::of_members(vec![member], Connector::default())
     }
 
     pub(super) fn hosts(&self) -> String {
@@ -114,11 +140,22 @@ impl Connection {
 
     /// Must run on the keeper.
     pub(super) async fn client(&self, member: usize) -> Result<Arc<Client>, Error> {
-        let Member { address, client, .. } = &self.members[member];
-        // In a box, as every future of the driver here: they are large.
-        let made =
-            async || Box::pin(Client::connect([address], Some(self.settings.clone()))).await.map(Arc::new);
-        client.get_or_try_init(made).await.cloned()
+        let member = &self.members[member];
+        if let Some(client) = member.client.get().or(member.anonymous.get()) {
+            return Ok(Arc::clone(client));
+        }
+        match member.log_in(&self.connector).await {
+            Err(error) if is_auth_disabled(&error) => {
+                let connector = self.connector.anonymous();
+                member.anonymous.get_or_try_init(|| connector.connect(&member.address)).await.cloned()
+            }
+            client => client,
+        }
+    }
+
+    /// How long a member may take before the next is tried: enough round trips for TCP, TLS, a login and a request.
+    fn slow(&self) -> Duration {
+        (Duration::from_millis(self.latency_ms.load(Ordering::Relaxed)) * 6).clamp(SLOW, MAX_SLOW)
     }
 
     /// Sends a request that may be repeated, to one member after the other until one answers.
@@ -133,20 +170,26 @@ impl Connection {
         let this = Arc::clone(self);
         let asked = async move {
             let (mut why, members) = (String::new(), this.members.len());
-            let mut permanent = 0;
+            let mut misconfigured = vec![false; members];
             for round in 0..2 * members {
                 queues::check_caller()?;
                 let (member, asked) = (this.current(), Instant::now());
                 // If none has answered, one that can be reached gets its time.
-                let patience = if round < members { SLOW } else { ANSWER };
-                let answer = async { this.members[member].ask(this.client(member).await?, &request).await };
+                let patience = if round < members { this.slow() } else { ANSWER };
+                let answer = async {
+                    this.members[member].ask(&this.connector, this.client(member).await?, &request).await
+                };
                 match timeout(patience, answer).await {
-                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Ok(answer)) => {
+                        let latency = u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX);
+                        this.latency_ms.store(latency, Ordering::Relaxed);
+                        return Ok(answer);
+                    }
                     Ok(Err(error)) if meaning(&error) == Meaning::Refused => {
                         return Err(of_request(&error));
                     }
                     Ok(Err(error)) => {
-                        permanent += usize::from(is_permanent(&error));
+                        misconfigured[member] = is_permanent(&error);
                         why = format!("{}: {}", this.members[member].address, text(&error));
                     }
                     Err(_) => {
@@ -154,11 +197,11 @@ impl Connection {
                     }
                 }
                 this.leave(member);
-                if round >= members && asked.elapsed() >= SLOW {
+                if round >= members && asked.elapsed() >= MAX_SLOW / 2 {
                     break;
                 }
             }
-            Err(StoreError::refused(why).not_retryable_if(permanent == 2 * members))
+            Err(StoreError::refused(why).not_retryable_if(!misconfigured.contains(&false)))
         };
         self.queues.run(&self.process, asked).await
     }
@@ -174,17 +217,17 @@ impl Connection {
     {
         let this = Arc::clone(self);
         let asked = async move {
-            let member = this.current();
-            let client = timeout(SLOW, this.client(member)).await;
+            let (member, slow) = (this.current(), this.slow());
+            let client = timeout(slow, this.client(member)).await;
             let Ok(Ok(client)) = client else {
                 this.leave(member);
                 let why = client.map(|failed| failed.err().as_ref().map(text).unwrap_or_default());
-                let why = why.unwrap_or_else(|_| format!("no response within {SLOW:?}"));
+                let why = why.unwrap_or_else(|_| format!("no response within {slow:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
             queues::check_caller()?;
-            let mut answer = Box::pin(this.members[member].ask(client, &request));
-            let answer = if let Ok(answer) = timeout(SLOW, &mut answer).await {
+            let mut answer = Box::pin(this.members[member].ask(&this.connector, client, &request));
+            let answer = if let Ok(answer) = timeout(slow, &mut answer).await {
                 answer
             } else {
                 this.leave(member);

@@ -1,0 +1,89 @@
+//! Creates the driver's client for one member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::{Client, ConnectOptions, Error};
+
+use crate::store::support::tls::Tls;
+
+const CONNECT: Duration = Duration::from_secs(2);
+/// How often a connection that waits for an answer is tested. etcd closes one that is tested more often than every five
+/// seconds, or while it waits for nothing.
+const TEST: Duration = Duration::from_secs(6);
+const TEST_ANSWER: Duration = Duration::from_secs(3);
+/// How often the system says something on any other, so that no firewall forgets it.
+const SIGN: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Default)]
+pub(crate) struct Connector {
+    settings: ConnectOptions,
+    user: Option<(String, String)>,
+    #[cfg(feature = "etcd-tls-no-provider")]
+    unverified: Option<super::unverified::Unverified>,
+}
+
+impl Connector {
+    pub(crate) fn new(user: Option<(String, String)>, tls: Option<&Tls>) -> Result<Self, String> {
+        let settings = ConnectOptions::new()
+            .with_connect_timeout(CONNECT)
+            .with_keep_alive(TEST, TEST_ANSWER)
+            .with_keep_alive_while_idle(false)
+            .with_tcp_keepalive(SIGN)
+            // A member without a leader then refuses instead of waiting for one.
+            .with_require_leader(true)
+            .with_auto_token_refresh(true);
+        let connector = Self {
+            settings,
+            user,
+            #[cfg(feature = "etcd-tls-no-provider")]
+            unverified: None,
+        };
+        match tls {
+            None => Ok(connector),
+            #[cfg(feature = "etcd-tls-no-provider")]
+            Some(tls) => connector.with_tls(tls),
+            #[cfg(not(feature = "etcd-tls-no-provider"))]
+            Some(_) => Err("this build has no TLS for etcd; enable lockattr's `etcd-tls` feature".to_owned()),
+        }
+    }
+
+    #[cfg(feature = "etcd-tls-no-provider")]
+    fn with_tls(mut self, tls: &Tls) -> Result<Self, String> {
+        use etcd_client::{Certificate, Identity, TlsOptions};
+
+        let (pem, mut options) = (tls.read()?, TlsOptions::new());
+        if let Some((cert, key)) = pem.identity {
+            options = options.identity(Identity::from_pem(cert, key));
+        }
+        if tls.is_insecure() {
+            crate::store::support::tls::warn_unverified();
+            self.unverified = Some(super::unverified::Unverified(options.clone()));
+        } else if let Some(ca) = pem.ca {
+            options = options.ca_certificate(Certificate::from_pem(ca));
+        } else {
+            options = options.with_native_roots();
+        }
+        self.settings = self.settings.with_tls(options);
+        Ok(self)
+    }
+
+    pub(super) fn anonymous(&self) -> Self {
+        Self { user: None, ..self.clone() }
+    }
+
+    /// The driver's futures are boxed because they are large.
+    pub(super) async fn connect(&self, address: &str) -> Result<Arc<Client>, Error> {
+        let settings = Some(match &self.user {
+            Some((name, password)) => self.settings.clone().with_user(name, password),
+            None => self.settings.clone(),
+        });
+        #[cfg(feature = "etcd-tls-no-provider")]
+        if let Some(channel) = self.unverified.clone() {
+            return Box::pin(Client::connect_with_balanced_channel([address], settings, channel))
+                .await
+                .map(Arc::new);
+        }
+        Box::pin(Client::connect([address], settings)).await.map(Arc::new)
+    }
+}

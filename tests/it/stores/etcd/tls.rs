@@ -1,0 +1,60 @@
+//! TLS from the URL.
+
+use lockattr::store::{EtcdStore, Store as _};
+
+use crate::servers::{Server, etcd::Etcd, proxy};
+use crate::stores::certificate::{Authority, Identity};
+use crate::stores::common::{lease, outage, refusal, take};
+use crate::stores::latency::{ROUND_TRIP, locks_work};
+
+/// A server that requires a client certificate.
+fn secured() -> (Server, Authority, Identity) {
+    let authority = Authority::new();
+    let identity = authority.issue(&["127.0.0.1"]);
+    let (ca, both) = (authority.ca.to_str().unwrap(), identity.both.to_str().unwrap());
+    let etcd =
+        Etcd::alone().unwrap().secured(both, both).and(&["--client-cert-auth", "--trusted-ca-file", ca]);
+    (Server::start(etcd).unwrap(), authority, identity)
+}
+
+#[tokio::test]
+async fn tls_is_configured_by_the_url() {
+    let (server, authority, identity) = secured();
+    let [ca, cert, key, both] =
+        [&authority.ca, &identity.cert, &identity.key, &identity.both].map(|path| path.display());
+    let (address, port) = (server.place.address(), server.place.port);
+    for (url, is_unverified) in [
+        (format!("etcds://{address}?ca={ca}&cert={cert}&key={key}"), false),
+        (format!("etcd://{address}?tls=true&cacert={ca}&cert={both}"), false),
+        (format!("etcds://localhost:{port}?insecure-skip-tls-verify=true&cert={both}"), true),
+    ] {
+        let store = EtcdStore::connect(&url).await.unwrap();
+        take(&store, &lease(&url)).await;
+        let audit = format!("{:?}", store.audit().await.unwrap());
+        assert_eq!(audit.contains("verification is disabled"), is_unverified, "{url}");
+    }
+    for (url, cause) in [
+        (format!("etcds://{address}?cert={both}"), "not trusted"),
+        (format!("etcds://localhost:{port}?ca={ca}&cert={both}"), "hostname"),
+    ] {
+        let text = refusal(EtcdStore::connect(&url).await);
+        assert!(text.contains(cause), "{text}");
+    }
+    for (query, cause) in [(format!("ca={ca}"), "`cert=`"), ("ca=/nowhere.pem".to_owned(), "cannot read")] {
+        let error = EtcdStore::connect(&format!("etcds://{address}?{query}")).await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+    outage(EtcdStore::connect(&format!("etcd://{address}")).await);
+}
+
+#[tokio::test]
+#[ignore = "slow; ci/full.sh runs it"]
+async fn works_across_a_slow_link() {
+    let (server, authority, identity) = secured();
+    let mut hosts = Vec::new();
+    for _ in 0..3 {
+        hosts.push(proxy::distant(server.place.address(), ROUND_TRIP).await.unwrap().to_string());
+    }
+    let (hosts, ca, both) = (hosts.join(","), authority.ca.display(), identity.both.display());
+    locks_work(&format!("etcds://ann:hunter2@{hosts}?ca={ca}&cert={both}")).await;
+}
