@@ -1,11 +1,12 @@
-//! ACLs and connection limits.
+//! ACLs, connection limits and latency.
 
 use lockattr::store::{Store as _, ZooKeeperStore};
 use lockattr::zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{ANN, shared, store};
-use crate::servers::{Server, zookeeper::ZooKeeper};
+use crate::servers::{Server, proxy, zookeeper::ZooKeeper};
 use crate::stores::common::{lease, outage, refusal, take};
+use crate::stores::latency::{ROUND_TRIP, locks_work};
 
 fn address() -> String {
     shared().replace("zookeeper://", "")
@@ -66,4 +67,28 @@ async fn the_connection_limit_is_named() {
     let server = Server::start(ZooKeeper::alone().and("maxClientCnxns=1")).unwrap();
     let text = outage(ZooKeeperStore::connect(&server.url()).await);
     assert!(text.contains("maxClientCnxns"), "{text}");
+}
+
+/// `tests/consumers/aws-lc` tests a build with the feature.
+#[tokio::test]
+async fn tls_without_the_drivers_feature_is_rejected() {
+    let ca = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&ca, "-----BEGIN CERTIFICATE-----").unwrap();
+    let url = format!("zookeepers://{}?ca={}", address(), ca.path().display());
+    let error = ZooKeeperStore::connect(&url).await.unwrap_err();
+    assert!(error.to_string().contains("--features tls"), "{error}");
+}
+
+#[tokio::test]
+async fn the_location_has_every_host_and_no_login() {
+    let address = address();
+    let store = store(&format!("zk://ann:hunter2@{address}/located?backup={address}")).await;
+    assert_eq!(store.location(), Some(format!("zookeeper://{address},{address}/located")));
+}
+
+#[tokio::test]
+#[ignore = "slow; ci/full.sh runs it"]
+async fn works_across_a_slow_link() {
+    let address = proxy::distant(address().parse().unwrap(), ROUND_TRIP).await.unwrap();
+    locks_work(&format!("zookeeper://ann:hunter2@{address}/far/away")).await;
 }

@@ -83,6 +83,10 @@ impl Cells for ZooKeeper {
         "zookeeper"
     }
 
+    fn location(&self) -> Option<String> {
+        Some(self.records.connection.url() + self.records.codec.root())
+    }
+
     fn ttl_range(&self) -> TtlRange {
         self.records.connection.ttl_range()
     }

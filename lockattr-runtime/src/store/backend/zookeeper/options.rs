@@ -8,7 +8,7 @@ use std::time::Duration;
 use zookeeper_client::Connector;
 
 use super::codec::Codec;
-use super::connection::Connection;
+use super::connection::{Connection, TLS, tls};
 use super::records::Records;
 use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step, StoreError};
@@ -83,7 +83,10 @@ impl ZooKeeperOptions {
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
-        let (hosts, root, connector) = self.read(url).map_err(setup)?;
+        let (hosts, root, mut connector, tls) = self.read(url).map_err(setup)?;
+        if let Some(tls) = tls {
+            connector = tls::configure(connector, &tls).map_err(setup)?;
+        }
         let codec = Codec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
         let place = format!("{}, {}", hosts.join(","), codec.root());
         let process = Process::this();
@@ -120,7 +123,7 @@ async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<
 async fn unreachable(hosts: Vec<String>) -> Option<StoreError> {
     let first_reason = move || {
         hosts.iter().find_map(|host| {
-            let name = host.trim_start_matches("tcp+tls://");
+            let name = host.trim_start_matches(TLS);
             let reached = name
                 .to_socket_addrs()
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| std::io::ErrorKind::NotFound.into()))

@@ -2,36 +2,38 @@
 
 use zookeeper_client::{Client, Connector};
 
+use super::connection::TLS;
 use super::options::ZooKeeperOptions;
-use crate::store::support::url::{Address, unknown};
+use crate::store::support::tls::Tls;
+use crate::store::support::url::{Address, split};
 
 const PORT: &str = "2181";
 
 impl ZooKeeperOptions {
-    /// The servers, the node below which all is, and how to connect.
-    pub(crate) fn read(self, url: &str) -> Result<(Vec<String>, String, Connector), String> {
-        let address = Address::read(url, PORT).ok_or(
+    /// The servers, the root, the connector, and the TLS settings that it still needs.
+    pub(crate) fn read(self, url: &str) -> Result<(Vec<String>, String, Connector, Option<Tls>), String> {
+        let mut address = Address::read(url, PORT).ok_or(
             "invalid ZooKeeper URL; expected `zookeeper://user:password@host1:2181,host2:2181/root`, with \
              each special character in the credentials percent-encoded",
         )?;
-        if !address.parameters.is_empty() {
-            return Err(unknown(
-                "none; all servers stand before the `?`, as in `zookeeper://host1:2181,host2:2181`",
-            ));
+        let tls = address.take_tls(url, "zookeepers")?;
+        for (name, value) in std::mem::take(&mut address.parameters) {
+            if name != "backup" || address.add_hosts(&value, PORT).is_none() {
+                return Err(format!(
+                    "{} is unsupported or invalid; ZooKeeper accepts `ca=`, `cert=`, `key=` and `backup=host:port`",
+                    split::describe(split::at_query(url).1, &name)
+                ));
+            }
         }
-        let is_secure = url.get(..11).is_some_and(|scheme| scheme.eq_ignore_ascii_case("zookeepers:"));
-        if is_secure && self.connector.is_none() {
-            return Err("`zookeepers:` needs the driver's own feature `tls`, and the certificates in \
-                        `ZooKeeperOptions::connector`"
-                .to_owned());
-        }
+        let is_secure = tls.is_some();
+        let tls = tls.filter(|tls| !tls.is_empty() || self.connector.is_none());
         let mut connector = self.connector.unwrap_or_else(Client::connector);
         if let Some((name, password)) = &address.user {
             connector = connector.with_auth("digest", format!("{name}:{password}").as_bytes());
         }
         let hosts = address.hosts.into_iter();
-        let hosts = hosts.map(|host| if is_secure { format!("tcp+tls://{host}") } else { host }).collect();
-        Ok((hosts, address.directory.unwrap_or(self.root), connector))
+        let hosts = hosts.map(|host| if is_secure { format!("{TLS}{host}") } else { host }).collect();
+        Ok((hosts, address.directory.unwrap_or(self.root), connector, tls))
     }
 }
 
@@ -43,9 +45,10 @@ mod tests {
     #[test]
     fn urls_are_read() {
         let options = ZooKeeperOptions::new().connector(Client::connector());
-        let read = |url| options.clone().read(url).map(|(hosts, root, _)| (hosts.join(","), root)).unwrap();
+        let read = |url| options.clone().read(url).map(|(hosts, root, ..)| (hosts.join(","), root)).unwrap();
         let (hosts, root) = read("zookeeper://ann:p%40ss@one,two:7/app/locks");
         assert_eq!((&*hosts, &*root), ("one:2181,two:7", "app/locks"));
+        assert_eq!(read("zk://a?backup=b:7,c").0, "a:2181,b:7,c:2181");
         assert_eq!(read("ZooKeepers://one"), ("tcp+tls://one:2181".to_owned(), "/lockattr".to_owned()));
     }
 
@@ -55,10 +58,12 @@ mod tests {
             ("zookeeper://", "zookeeper://user:password@"),
             ("zookeeper://hunter2@host", "special character"),
             ("zookeeper://ann:hunt@er2:hunter2@", "special character"),
-            ("zookeeper://ann:hunter2@one?timeout=hunter2", "after the URL's `?`"),
+            ("zookeeper://ann:hunter2@one?timeout=hunter2", "`timeout=`"),
             ("zookeeper://ann:hunter2@one/a/../b", "`..`"),
             ("zookeeper://ann:hunter2@one/zookeeper", "another root"),
             ("zookeepers://ann:hunter2@one", "ZooKeeperOptions::connector"),
+            ("zookeeper://one?ssl=true&insecure=true", "cannot skip"),
+            ("zookeeper://one?ca=hunter2", "`zookeepers:`"),
         ] {
             let why = ZooKeeperStore::connect(url).await.unwrap_err();
             let why = format!("{why} {why:?}");

@@ -7,6 +7,7 @@
 pub(crate) mod heartbeat;
 #[cfg(test)]
 mod tests;
+pub(super) mod tls;
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -25,6 +26,8 @@ use crate::store::contract::TtlRange;
 use crate::store::support::task::queues;
 use crate::time::Moment;
 
+/// The driver's prefix for a host that uses TLS.
+pub(super) const TLS: &str = "tcp+tls://";
 /// The shortest session of a server with the usual settings: two of its ticks.
 const USUAL: Duration = Duration::from_secs(4);
 /// More than any server allows.
@@ -203,11 +206,19 @@ impl Connection {
         self.connect(self.shortest, false).await
     }
 
+    pub(super) fn url(&self) -> String {
+        let secure = if self.hosts.starts_with(TLS) { "s" } else { "" };
+        format!("zookeeper{secure}://{}", self.hosts.replace(TLS, ""))
+    }
+
+    /// The driver does not report why connecting failed.
     fn silent(&self) -> StoreError {
+        let tls = " that its certificate matches `ca=` and the hostname, that it accepts `cert=`,";
         StoreError::refused(format!(
-            "no server of {} responded; check that the ensemble has a leader, and that this \
-                                     host has not reached `maxClientCnxns`",
-            self.hosts
+            "no server of {} responded; check that the ensemble has a leader,{} and that this host has not \
+             reached `maxClientCnxns`",
+            self.url(),
+            if self.hosts.starts_with(TLS) { tls } else { "" },
         ))
     }
 
