@@ -181,6 +181,10 @@ impl Running<'_> {
             Err(LockError::Lost { cause, .. }) => (cause.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), Duration::ZERO),
         };
+        let why = match self.held.renewal_error() {
+            Some(error) => format!("{why} ({error})"),
+            None => why,
+        };
         // First, since nobody may read what is said, and then this waits.
         if kills {
             self.ask_to_end(time_left);

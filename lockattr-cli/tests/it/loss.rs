@@ -138,7 +138,7 @@ fn a_store_that_dies_ends_the_command_before_the_lease() {
     assert!(killed.elapsed() < EXPIRES, "{:?}", killed.elapsed());
     let (code, said) = end(running);
     assert_eq!(code, 75, "{said}");
-    assert!(said.contains("could not be renewed"), "{said}");
+    assert!(said.contains("could not be renewed") && said.contains("refused"), "{said}");
 }
 
 #[cfg(feature = "zookeeper")]

@@ -30,7 +30,7 @@ impl LockError {
     /// Creates a [`Lost`](Self::Lost) error for use in tests.
     #[must_use]
     pub fn lost(key: &str, cause: LossCause) -> Self {
-        Self::Lost { locked: Locked::plain(key), cause, held_for: Duration::ZERO }
+        Self::Lost { locked: Locked::plain(key), cause, held_for: Duration::ZERO, renewal_error: None }
     }
 
     /// Creates a [`Store`](Self::Store) error for use in tests.

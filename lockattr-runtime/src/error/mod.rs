@@ -54,8 +54,9 @@ pub enum LockError {
     },
     /// The lock was lost after it was acquired. With `on_lost = cancel`, the body has already been cancelled.
     #[error(
-        "{locked} was lost after {held_for:.1?} because {cause}; another holder may have run since, so \
-         check for partial work before retrying"
+        "{locked} was lost after {held_for:.1?} because {cause}{}; another holder may have run since, so \
+         check for partial work before retrying",
+        text::last_renewal(renewal_error.as_deref())
     )]
     #[non_exhaustive]
     Lost {
@@ -65,6 +66,8 @@ pub enum LockError {
         cause: LossCause,
         /// How long the lock was held.
         held_for: Duration,
+        /// Why renewals were failing when the lock was lost, if they were.
+        renewal_error: Option<Arc<StoreError>>,
     },
     /// A store operation failed. The lock may or may not be held by someone else.
     #[error("{}", text::store_failed(locked, *step, store, source))]

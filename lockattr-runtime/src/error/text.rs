@@ -76,6 +76,10 @@ pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &Sto
     format!("{what} failed{perhaps}: {why}")
 }
 
+pub(super) fn last_renewal(error: Option<&StoreError>) -> String {
+    error.map(|error| format!(" (last renewal error: {})", causes(error))).unwrap_or_default()
+}
+
 /// All that an error's causes say. Many a driver's error repeats its own cause.
 pub(crate) fn causes(error: &StoreError) -> String {
     let mut text = String::new();

@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(crate) use self::state::IsKept;
 pub(crate) use self::state::{Grant, HandoffBudget, HeldState, Origin};
 use self::validity::Standing;
-use crate::error::{LockError, Locked, LossCause};
+use crate::error::{LockError, Locked, LossCause, Step};
 use crate::lease::FencingToken;
 
 /// A handle for checking a held lock and reading its fencing token.
@@ -143,6 +143,24 @@ impl Held {
             Standing::Held => Ok(()),
             Standing::Lost(cause) => Err(hold.lost_error(cause)),
             Standing::Closed => Err(hold.lost_error(LossCause::GivenBack)),
+        })
+    }
+
+    /// Returns the error that is keeping the lease from being renewed, or `None` if renewal is not failing.
+    ///
+    /// Renewal is retried until the lease expires, so the lock may still be held.
+    #[must_use]
+    pub fn renewal_error(&self) -> Option<LockError> {
+        self.holds().find_map(|hold| {
+            let source = hold.last_renewal_error()?;
+            let (locked, store) = (hold.locked().clone(), hold.store.name());
+            Some(LockError::Store {
+                locked,
+                step: Step::Renew,
+                store,
+                retryable: source.is_retryable(),
+                source,
+            })
         })
     }
 

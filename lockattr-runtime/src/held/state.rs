@@ -44,6 +44,8 @@ pub(crate) struct HeldState {
     /// A transaction may have pinned the lease, which must then not be passed on.
     pub(crate) pinned: AtomicBool,
     is_kept: Mutex<Option<IsKept>>,
+    /// The last error since the last successful renewal.
+    pub(crate) renewal_error: Mutex<Option<Arc<StoreError>>>,
 }
 
 /// Asks a store whether a transaction of the application still keeps these leases from everybody else.
@@ -101,6 +103,7 @@ impl HeldState {
             ended: Notify::new(),
             pinned: AtomicBool::new(false),
             is_kept: Mutex::default(),
+            renewal_error: Mutex::default(),
         }
     }
 
@@ -265,7 +268,17 @@ impl HeldState {
     }
 
     pub(crate) fn lost_error(&self, cause: LossCause) -> LockError {
-        LockError::Lost { locked: self.locked().clone(), cause, held_for: self.held_for() }
+        LockError::Lost {
+            locked: self.locked().clone(),
+            cause,
+            held_for: self.held_for(),
+            renewal_error: self.last_renewal_error(),
+        }
+    }
+
+    pub(super) fn last_renewal_error(&self) -> Option<Arc<StoreError>> {
+        // In a forked child, the mutex may be locked forever.
+        if self.env.is_forked() { None } else { self.renewal_error.lock().clone() }
     }
 }
 

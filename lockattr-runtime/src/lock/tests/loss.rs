@@ -47,6 +47,22 @@ async fn failed_renewals_are_no_loss_until_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_loss_carries_the_renewal_error_unless_renewal_recovered() {
+    for (fault, is_timeout) in [(Fault::Refuse, false), (Fault::Hang, true)] {
+        let (locker, store) = faulty();
+        let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
+        store.faults().once(Verb::Renew, fault);
+        tokio::time::sleep(10 * SECOND).await;
+        assert!(guard.held().renewal_error().is_none());
+        store.faults().always(Verb::Renew, fault);
+        guard.lost().await;
+        let text = guard.check().expect_err("it is lost").to_string();
+        assert!(text.contains("last renewal error: "), "{text}");
+        assert_eq!(text.contains("no response within"), is_timeout, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_renewal_never_makes_a_record_again() {
     let (locker, store) = faulty();
     let guard = locker.lock("k").expires(3 * SECOND).acquire().await.expect("it is free");

@@ -135,11 +135,14 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
     match answer {
         Some(Ok(Some(remaining))) => {
             slot.succeeded(sent, now);
+            *hold.renewal_error.lock() = None;
             let late = hold.step(|term| term.renewed(sent, now, remaining, random));
             observe::renewed(hold.locked(), shared.store.name(), now, late);
         }
         Some(Ok(None)) => hold.lose(LossCause::NotOurs),
         Some(Err(error)) => {
+            let error = Arc::new(error);
+            *hold.renewal_error.lock() = Some(Arc::clone(&error));
             // Stores report their own timeouts this way.
             if error.is_unknown() {
                 slot.timed_out();
@@ -149,6 +152,9 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
         }
         None if hold.last_standing() != Standing::Held => {}
         None => {
+            // An earlier error from the store says more than a timeout.
+            let timed_out = || Arc::new(StoreError::unknown(format!("no response within {limit:.1?}")));
+            hold.renewal_error.lock().get_or_insert_with(timed_out);
             slot.timed_out();
             hold.step(|term| term.renewal_failed(now, random));
             shared.store.reach().silent(now.since(sent));
