@@ -26,7 +26,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pin", &["store::contract", "store::backend", "held"]),
     ("lock::state", &["rt", "held"]),
     ("lock::engine", &["rt", "store::contract", "observe", "held", "lock::state"]),
-    ("lock::locker", &["rt", "store::contract", "store::connect", "held", "lock::engine"]),
+    ("lock::locker", &["rt", "store::contract", "store::connect", "held", "lock::state", "lock::engine"]),
     ("lock", &["rt", "store::contract", "observe", "held", "lock::state", "lock::engine", "lock::locker"]),
     ("registry", &["rt", "lock"]),
     ("macro_support", &["rt", "held", "lock", "registry"]),

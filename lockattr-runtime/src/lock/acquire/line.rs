@@ -187,7 +187,8 @@ impl Acquisition<'_> {
             }
             _ => return Err(self.failed(Reason::Busy)),
         };
-        let limit = shared.env.now() + GIVEN_BACK;
+        let limit = shared.env.now()
+            + self.lease.as_ref().map_or(GIVEN_BACK, |claim| shared.timeout(GIVEN_BACK, claim.leases()));
         loop {
             let changed = shared.leases.changed.notified();
             if !shared.leases.has_any(&going_back) || shared.env.now() >= limit {

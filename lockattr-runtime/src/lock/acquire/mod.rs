@@ -190,7 +190,10 @@ impl<'a> Acquisition<'a> {
             Waiting::new(watch, sent, stays)
         });
         let said = {
-            let request = pin!(send(shared, lease.leases(), waiting, self.retry.attempt_timeout(sent)));
+            let request = pin!({
+                let limit = shared.timeout(self.retry.attempt_timeout(sent), lease.leases());
+                send(shared, lease.leases(), waiting, limit)
+            });
             match self.ticket.as_ref().filter(|_| self.takes_turns) {
                 Some(ticket) => until(pin!(ticket.until(|| lease.has_turn())), request).await?,
                 None => request.await,

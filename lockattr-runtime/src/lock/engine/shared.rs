@@ -2,14 +2,14 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore};
 
 use super::throttle::Throttle;
-use crate::lease::Holder;
+use crate::lease::{Holder, Lease};
 use crate::lock::state::contention::Contention;
 use crate::lock::state::flow::Renewals;
 use crate::lock::state::polling::Budget;
@@ -53,6 +53,8 @@ pub(crate) struct Shared {
     /// Notified when the locker is dropped, which ends its stream of hints.
     pub(crate) gone: Arc<Notify>,
     waiting: Waiting,
+    /// The least timeout per key. Only set for a distant store.
+    min_timeout: OnceLock<Duration>,
     /// Each loop that gives something back in the background has a clone.
     pub(crate) releasing: Arc<()>,
 }
@@ -78,6 +80,7 @@ impl Shared {
             watching: AtomicBool::new(false),
             gone: Arc::default(),
             waiting: Waiting::default(),
+            min_timeout: OnceLock::new(),
             releasing: Arc::default(),
         });
         let mut lockers = LOCKERS.get().lock();
@@ -112,6 +115,20 @@ impl Shared {
     /// A number for this locker's store, by which the frames of bodies tell stores apart.
     pub(crate) fn store_id(&self) -> usize {
         Arc::as_ptr(&self.store).addr()
+    }
+
+    /// Records how long connecting took. A request may need as long, because it may have to open a connection.
+    pub(crate) fn connected_in(&self, elapsed: Duration) {
+        if elapsed > Duration::from_millis(500) {
+            self.min_timeout.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
+        }
+    }
+
+    /// Extends the `usual` timeout of a request for `leases` if the store is distant.
+    pub(crate) fn timeout(&self, usual: Duration, leases: &[Lease]) -> Duration {
+        let Some(per_key) = self.min_timeout.get() else { return usual };
+        let keys = u32::try_from(leases.len()).unwrap_or(u32::MAX);
+        usual.max(per_key.saturating_mul(keys).min(leases[0].ttl / 2))
     }
 
     /// Runs `work` for at most `limit`. `None` if it took longer.

@@ -159,7 +159,8 @@ impl Poller {
     async fn send(&self, request: WaitlistRequest) -> Option<WaitlistStatus> {
         let shared = &self.link.shared;
         let request = shared.store.waitlist(&self.waiter.lease, request);
-        let response = shared.within(TIMEOUT, shared.throttle.apply(&shared.env, TIMEOUT, request)).await;
+        let limit = shared.timeout(TIMEOUT, std::slice::from_ref(&self.waiter.lease));
+        let response = shared.within(limit, shared.throttle.apply(&shared.env, limit, request)).await;
         let response = response.unwrap_or_else(|| Err(StoreError::unknown("the request timed out")));
         response.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()
     }

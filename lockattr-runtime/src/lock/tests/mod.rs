@@ -13,6 +13,7 @@ mod again;
 mod blocking;
 mod cancel;
 mod collecting;
+mod connecting;
 #[cfg(feature = "metrics")]
 mod counted;
 mod forked;

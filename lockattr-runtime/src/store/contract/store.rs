@@ -27,7 +27,8 @@ use crate::lease::{
 /// # Cancel safety
 ///
 /// The locker drops an operation's future if the caller is cancelled, or after a timeout of one sixth of the
-/// TTL, capped at five seconds. A request that was already sent may still take effect.
+/// TTL, capped at five seconds unless the store is distant. A request that was already sent may still take
+/// effect.
 #[doc(alias = "backend", alias = "provider")]
 pub trait Store: Send + Sync + 'static {
     /// Returns the store's name for errors, spans and metrics, as one lowercase word.

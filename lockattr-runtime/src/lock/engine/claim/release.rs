@@ -33,13 +33,14 @@ impl Claim {
             keep = minimum_hold(&self.shared, hold);
         }
         let is_first = !std::mem::replace(&mut self.was_released, true);
+        let limit = self.shared.timeout(RELEASE_TIMEOUT, &self.leases);
         let answer = {
             let unused: Option<Box<[Lease]>> =
                 self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
             let work = pin!(send(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
-            self.shared.within(RELEASE_TIMEOUT, work).await
+            self.shared.within(limit, work).await
         };
-        let no_answer = || Err(StoreError::unknown(format!("no response within {RELEASE_TIMEOUT:?}")));
+        let no_answer = || Err(StoreError::unknown(format!("no response within {limit:.0?}")));
         let answer = answer.unwrap_or_else(no_answer).map(|answer| {
             let was_overtaken =
                 answer != Released::Released && self.shared.leases.is_release_repeated(self.leases[0].owner);

@@ -1,5 +1,7 @@
 //! A locker: one store, and how this process takes locks there.
 
+mod connect;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,48 +64,6 @@ impl Locker {
     #[must_use]
     pub fn new(store: impl Store) -> Self {
         Self::on(erase(store), Arc::new(Machine::new()))
-    }
-
-    /// Connects to the store at `url` and audits its configuration. Settings that weaken a guarantee are
-    /// logged as warnings.
-    ///
-    /// | URL | Store | Cargo feature |
-    /// |---|---|---|
-    /// | `memory:` | A new in-process store | |
-    /// | `sqlite:locks.db`, `sqlite:///var/lib/app/locks.db` | SQLite, for one machine | `sqlite` |
-    /// | `redis://user:password@host:6379/0`, `redis+unix:///run/redis.sock` | Redis or Valkey | `redis` |
-    /// | `redis+sentinel://host1,host2/mymaster`, `redis+cluster://host1,host2` | Redis Sentinel or Cluster | `redis` |
-    /// | `rediss://…` | Redis over TLS | `redis-tls` |
-    /// | `postgres://user:password@host/database` | PostgreSQL | `postgres` |
-    /// | `mysql://…`, `mariadb://…` | MySQL or MariaDB | `mysql` |
-    /// | `mongodb://host/database` | MongoDB | `mongodb` |
-    /// | `etcd://host1,host2,host3` | etcd | `etcd` |
-    /// | `zookeeper://host1,host2,host3/root` | ZooKeeper | `zookeeper` |
-    /// | `quorum:` and at least three URLs, separated by spaces | A [`Quorum`](crate::store::Quorum) of stores | |
-    ///
-    /// See each store's `connect` for its URL parameters.
-    ///
-    /// # Errors
-    ///
-    /// - [`LockError::Setup`] if the URL is invalid, its scheme is unknown, or the store's Cargo feature is
-    ///   disabled.
-    /// - [`LockError::Store`] if the store cannot be opened or reached.
-    ///
-    /// Error messages never contain the password.
-    pub async fn connect(url: &str) -> Result<Self, LockError> {
-        let mut locker = Self::on(crate::store::connect::connect(url).await?, Arc::new(Machine::new()));
-        let findings = locker.audit().await?.findings;
-        for finding in &findings {
-            let store = locker.shared.store.name();
-            if finding.is_urgent || finding.level < Level::P2 {
-                tracing::warn!(store, level = ?finding.level, "{}", finding.text);
-            } else {
-                tracing::debug!(store, "{}", finding.text);
-            }
-        }
-        let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
-        locker.urgent = (!urgent.is_empty()).then(|| Arc::new(urgent));
-        Ok(locker)
     }
 
     /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix or a second

@@ -1,0 +1,138 @@
+//! Connects a locker to the store that a URL names.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Locker;
+use crate::error::{LockError, Step, StoreError};
+use crate::lock::engine::shared::until;
+use crate::lock::state::retry::full_jitter;
+use crate::options::Wait;
+use crate::rt::env::{Env, Machine};
+use crate::rt::future::Boxed;
+use crate::store::connect::connect;
+use crate::store::contract::{Finding, Level};
+use crate::time::Moment;
+
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Locker {
+    /// Connects to the store at `url` and audits its configuration. Settings that weaken a guarantee are
+    /// logged as warnings, and so is a failed audit.
+    ///
+    /// | URL | Store | Cargo feature |
+    /// |---|---|---|
+    /// | `memory:` | A new in-process store | |
+    /// | `sqlite:locks.db`, `sqlite:///var/lib/app/locks.db` | SQLite, for one machine | `sqlite` |
+    /// | `redis://user:password@host:6379/0`, `redis+unix:///run/redis.sock` | Redis or Valkey | `redis` |
+    /// | `redis+sentinel://host1,host2/mymaster`, `redis+cluster://host1,host2` | Redis Sentinel or Cluster | `redis` |
+    /// | `rediss://…` | Redis over TLS | `redis-tls` |
+    /// | `postgres://user:password@host/database` | PostgreSQL | `postgres` |
+    /// | `mysql://…`, `mariadb://…` | MySQL or MariaDB | `mysql` |
+    /// | `mongodb://host/database` | MongoDB | `mongodb` |
+    /// | `etcd://host1,host2,host3` | etcd | `etcd` |
+    /// | `zookeeper://host1,host2,host3/root` | ZooKeeper | `zookeeper` |
+    /// | `quorum:` and at least three URLs, separated by spaces | A [`Quorum`](crate::store::Quorum) of stores | |
+    ///
+    /// See each store's `connect` for its URL parameters. Other clients' schemes, such as `jdbc:postgresql:`,
+    /// `postgresql+asyncpg:`, `mysql2:` and `zk:`, work too.
+    ///
+    /// To wait for a store that is starting, use [`connect_with_retry`](Self::connect_with_retry).
+    ///
+    /// # Errors
+    ///
+    /// - [`LockError::Setup`] if the URL is invalid, its scheme is unknown, or the store's Cargo feature is
+    ///   disabled.
+    /// - [`LockError::Store`] if the store cannot be opened or reached.
+    ///
+    /// Error messages never contain the password.
+    pub async fn connect(url: &str) -> Result<Self, LockError> {
+        let started = Moment::now();
+        let locker = Self::on(connect(url).await?, Arc::new(Machine::new())).audited().await?;
+        locker.shared.connected_in(Moment::now().since(started));
+        Ok(locker)
+    }
+
+    /// Like [`connect`](Self::connect), but retries for up to `wait` while the store is unreachable, starting
+    /// or failing over.
+    ///
+    /// The first failure is logged as a warning. The last attempt starts at the deadline, and may take as long
+    /// as the store's connection timeout.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::{Locker, LockError};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+    /// # let url = "memory:";
+    /// lockattr::install(Locker::connect_with_retry(url, Duration::from_secs(60)).await?);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the last attempt's error. One that is not [retryable](LockError::is_retryable), such as an
+    /// invalid URL or a wrong password, is returned immediately. A wrong host or port looks like an outage.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn connect_with_retry(url: &str, wait: impl Into<Wait>) -> Result<Self, LockError> {
+        let env: Env = Arc::new(Machine::new());
+        let deadline = match wait.into() {
+            Wait::AtMost(limit) => env.now() + limit,
+            Wait::Forever => Moment::NEVER,
+        };
+        let mut failures = 0_u32;
+        loop {
+            match Self::connect(url).await {
+                // Without the keeper, the sleep below would never end.
+                Err(error) if error.is_retryable() && env.now() < deadline && env.start().is_ok() => {
+                    if failures == 0 {
+                        tracing::warn!(%error, "failed to connect, retrying");
+                    }
+                }
+                result => return result,
+            }
+            failures = failures.saturating_add(1);
+            env.sleep_until(deadline.min(env.now() + full_jitter(failures, env.random()))).await;
+        }
+    }
+
+    /// Logs the audit's findings, and keeps the urgent ones.
+    pub(in crate::lock) async fn audited(mut self) -> Result<Self, LockError> {
+        let store = self.shared.store.name();
+        let findings = match self.in_time(self.shared.store.audit()).await {
+            Ok(audit) => audit.findings,
+            Err(error) => {
+                let error = self.store_error("the store's configuration", Step::Audit, error);
+                // For a store that connects lazily, the audit is the first request. A read tells an outage
+                // from a forbidden diagnostic command.
+                let key = self.store_key("lockattr-connect");
+                if self.in_time(self.shared.store.inspect(&key)).await.is_err() {
+                    return Err(error);
+                }
+                vec![Finding::new(Level::None, format!("the server's settings are unverified: {error}"))]
+            }
+        };
+        for finding in &findings {
+            if finding.is_urgent || finding.level < Level::P2 {
+                tracing::warn!(store, level = ?finding.level, "{}", finding.text);
+            } else {
+                tracing::debug!(store, "{}", finding.text);
+            }
+        }
+        let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
+        self.urgent = (!urgent.is_empty()).then(|| Arc::new(urgent));
+        Ok(self)
+    }
+
+    async fn in_time<T>(&self, request: Boxed<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
+        let env = &self.shared.env;
+        // Lazy, so that the memory store does not start the keeper.
+        let timeout = pin!(async { env.sleep_until(env.now() + AUDIT_TIMEOUT).await });
+        let response = until(timeout, request).await;
+        response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {AUDIT_TIMEOUT:?}"))))
+    }
+}
