@@ -155,6 +155,8 @@ step "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
 step "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
 # The command as the first process of a container, which only root may make.
 step "container" 600 waiting --ignored of_a_container
+step "CLI, distant and starting stores" 1800 \
+    nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'
 step "Redis 8 and Valkey 9" 1800 newer_redis
 step "MySQL 9" 1800 newer_mysql
 step "newest etcd" 1800 newer_etcd

@@ -13,6 +13,8 @@
     feature = "redis"
 ))]
 pub use lockattr_runtime::store::Credentials;
+#[doc(hidden)]
+pub use lockattr_runtime::store::normalize_url;
 pub use lockattr_runtime::store::{
     Audit, Cell, CellStore, Cells, Change, Feature, Finding, Level, MemoryStore, Quorum, QuorumOptions,
     Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,

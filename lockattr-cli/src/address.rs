@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process;
 
+use lockattr::store::normalize_url;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use url::{Position, Url};
 
@@ -64,6 +65,8 @@ pub(crate) fn this_program() -> Result<PathBuf, Failure> {
 
 /// Where the store is, without user, password and options.
 pub(crate) fn place(url: &str) -> String {
+    let normalized = normalize_url(url);
+    let url = normalized.as_deref().unwrap_or(url);
     let Some((scheme, rest)) = url.split_once(':') else { return "…".to_owned() };
     if scheme.eq_ignore_ascii_case("quorum") {
         return format!("quorum of {}", rest.split_whitespace().map(place).collect::<Vec<_>>().join(", "));
@@ -105,8 +108,8 @@ pub(crate) fn stores(url: &str) -> (&str, Vec<&str>) {
 
 /// The whole path of the file that a `sqlite:` URL names.
 pub(crate) fn file(url: &str) -> Option<PathBuf> {
-    let (_, rest) = url.split_once(':').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("sqlite"))?;
-    let path = rest.split('?').next()?;
+    let url = normalize_url(url).ok()?;
+    let path = url.strip_prefix("sqlite:")?.split('?').next()?;
     let path = percent_decode_str(path.strip_prefix("//").unwrap_or(path)).decode_utf8().ok()?;
     std::path::absolute(&*path).ok()
 }

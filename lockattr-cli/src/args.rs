@@ -166,11 +166,11 @@ pub(crate) struct Run {
     #[arg(short, long = "key", value_name = "KEY", required = true)]
     pub(crate) keys: Vec<String>,
 
-    /// Fail immediately if the lock is busy
+    /// Fail immediately if the lock is busy or the store is unreachable
     #[arg(short, long, conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
-    /// Maximum time to wait for the lock, or `forever`
+    /// Maximum time to wait for the store and the lock, or `forever`
     #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = wait)]
     pub(crate) wait: Wait,
 

@@ -71,6 +71,13 @@ impl From<LockError> for Failure {
         if code == UNAVAILABLE && text.contains("lockattr_migrate=true") {
             text.push_str("\nRun `lockattr migrate` to create the table.");
         }
+        if code == USAGE
+            && let Some((problem, rest)) = text.split_once(" the Cargo feature `")
+            && let Some((feature, _)) = rest.split_once(['-', '`'])
+        {
+            // The CLI has one feature per store, which includes TLS.
+            text = format!("{problem} a store that this build lacks; install with `--features {feature}`");
+        }
         Self { code, text }
     }
 }

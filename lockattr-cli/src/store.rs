@@ -5,47 +5,21 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lockattr::Locker;
-use lockattr::store::SqliteStore;
+use lockattr::store::{SqliteStore, normalize_url};
+use lockattr::{Locker, Wait};
 
 use crate::address::{file, place, stores};
 use crate::args::StoreArguments;
 use crate::exit::{Failure, complain};
 
-/// How long a store may take to be opened. A driver may wait for a silent server much longer.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// A backstop for a driver that waits on a silent server. It leaves time for a distant quorum.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The features that add stores, and how the schemes of their URLs begin: up to a `+` or `-`, as in `redis+sentinel:`.
-const STORES: [(&str, &[&str]); 7] = [
-    ("etcd", &["etcd", "etcds"]),
-    ("mongodb", &["mongodb"]),
-    ("mysql", &["mysql", "mariadb"]),
-    ("postgres", &["postgres", "postgresql"]),
-    ("redis", &["redis", "rediss", "unix", "valkey", "valkeys"]),
-    ("sqlite", &["sqlite"]),
-    ("zookeeper", &["zookeeper", "zookeepers"]),
-];
-
-/// The features that this build has.
-const BUILT: &[&str] = &[
-    #[cfg(feature = "etcd")]
-    "etcd",
-    #[cfg(feature = "mongodb")]
-    "mongodb",
-    #[cfg(feature = "mysql")]
-    "mysql",
-    #[cfg(feature = "postgres")]
-    "postgres",
-    #[cfg(feature = "redis")]
-    "redis",
-    "sqlite",
-    #[cfg(feature = "zookeeper")]
-    "zookeeper",
-];
+pub(crate) const NO_WAIT: Wait = Wait::AtMost(Duration::ZERO);
 
 /// Opens the store, and prints its warnings to stderr.
-pub(crate) async fn open(store: &StoreArguments) -> Result<Locker, Failure> {
-    open_quietly(store).await.inspect(warn)
+pub(crate) async fn open(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
+    open_quietly(store, wait).await.inspect(warn)
 }
 
 pub(crate) fn warn(locker: &Locker) {
@@ -54,9 +28,9 @@ pub(crate) fn warn(locker: &Locker) {
     }
 }
 
-pub(crate) async fn open_quietly(store: &StoreArguments) -> Result<Locker, Failure> {
+pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
     let locker = if let Some(url) = &store.url {
-        connect(url).await?
+        connect(url, wait).await?
     } else {
         // Nobody has named this file, so a failure is no wrong use.
         let store = SqliteStore::open(own_file()?).await;
@@ -79,55 +53,43 @@ pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Fail
             place(missing)
         )));
     }
-    open(store).await
+    open(store, NO_WAIT).await
 }
 
-/// Where the locks are, without secrets: answers name it, since the wrong store looks like one without locks.
-pub(crate) fn place_of(store: &StoreArguments) -> Result<String, Failure> {
-    store.url.as_deref().map_or_else(|| Ok(own_file()?.display().to_string()), |url| Ok(place(url)))
+/// The store's location and key prefix. Output names them, since the wrong store looks like one without locks.
+pub(crate) fn place_of(locker: &Locker) -> String {
+    let location = locker.location().unwrap_or_else(|| "the store".to_owned());
+    match locker.key_prefix() {
+        "" => location,
+        prefix => format!("{location} with prefix `{prefix}`"),
+    }
 }
 
-/// Connects to the store at `url`.
-pub(crate) async fn connect(url: &str) -> Result<Locker, Failure> {
-    check(url)?;
-    match tokio::time::timeout(PATIENCE, Box::pin(Locker::connect(url))).await {
+/// Connects to the store at `url`, retrying transient failures for up to `wait`.
+pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
+    normalized(url)?;
+    let limit = match wait {
+        Wait::AtMost(limit) => limit.saturating_add(CONNECT_TIMEOUT),
+        _ => Duration::MAX,
+    };
+    match tokio::time::timeout(limit, Box::pin(Locker::connect_with_retry(url, wait))).await {
         Ok(locker) => Ok(locker?),
         Err(_) => Err(Failure::unavailable(format!(
             "timed out after {}s connecting to the store; check the URL and that the server is reachable",
-            PATIENCE.as_secs()
+            limit.as_secs()
         ))),
     }
 }
 
-/// Refuses a URL that this command cannot use. The library's own advice is for programs that depend on it.
-pub(crate) fn check(url: &str) -> Result<(), Failure> {
-    check_for(url, BUILT)
-}
-
-fn check_for(url: &str, built: &[&str]) -> Result<(), Failure> {
-    let (scheme, rest) = url.trim().split_once(':').unwrap_or_default();
-    let scheme = scheme.to_ascii_lowercase();
-    match &*scheme {
-        "quorum" => return rest.split_whitespace().try_for_each(|url| check_for(url, built)),
-        "memory" => {
-            return Err(Failure::usage(
-                "`memory:` is a store within one process, and would keep nobody else out",
-            ));
-        }
-        _ => {}
+/// The URL of each store, as the library spells it.
+pub(crate) fn normalized(url: &str) -> Result<Vec<String>, Failure> {
+    let urls = stores(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
+    if urls.iter().any(|url| url.starts_with("memory:")) {
+        return Err(Failure::usage(
+            "`memory:` cannot exclude other processes; use a shared store, or omit the URL to lock on this host",
+        ));
     }
-    let family = scheme.split(['+', '-']).next().unwrap_or_default();
-    match STORES.iter().find(|(_, schemes)| schemes.contains(&family)) {
-        Some((feature, _)) if built.contains(feature) => Ok(()),
-        Some((feature, _)) => Err(Failure::usage(format!(
-            "this `lockattr` was installed without the store for `{scheme}:`; install with `--features {feature}`"
-        ))),
-        // The URL is not repeated: a mistyped one may begin with its password.
-        None => Err(Failure::usage(
-            "the store's URL has to begin with `redis://`, `rediss://`, `postgres://`, `mysql://`, `mongodb://`, \
-             `sqlite:` or `quorum:`",
-        )),
-    }
+    Ok(urls)
 }
 
 /// Where the locks are if no store is named: a file in a folder that is this user's alone.
@@ -147,31 +109,4 @@ pub(crate) fn own_file() -> Result<PathBuf, Failure> {
         ))
     })?;
     Ok(folder.join("locks.db"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn advice_is_for_users_of_the_command() {
-        let refused = |url| check_for(url, &["redis", "sqlite"]).map_err(|failure| failure.text);
-        for url in [
-            "redis://a", "VALKEYS://a", "rediss+sentinel://a/b", "redis-cluster://a", "sqlite:locks.db",
-            "quorum:redis://a redis://b redis://c",
-        ] {
-            assert_eq!(refused(url), Ok(()), "{url}");
-        }
-        for (url, advice) in [
-            ("postgresql://a/b", "install with `--features postgres`"),
-            ("quorum:redis://a mariadb://b redis://c", "install with `--features mysql`"),
-            ("foo", "begin with `redis://`"),
-            ("hunter2:x", "begin with `redis://`"),
-            ("", "begin with `redis://`"),
-            ("quorum:redis://a memory: redis://c", "within one process"),
-        ] {
-            let said = refused(url).unwrap_err();
-            assert!(said.contains(advice) && !said.contains("hunter2"), "{url}: {said}");
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use comfy_table::{Attribute, Cell, Color};
-use lockattr::store::{Audit, Check, CheckOutcome, Level, SelfTest};
+use lockattr::store::{Audit, Check, CheckOutcome, Finding, Level, SelfTest, normalize_url};
 use lockattr::{Locker, Moment};
 use serde_json::{Value, json};
 
@@ -11,11 +11,13 @@ use super::table::beside;
 use crate::address::place;
 use crate::args::StoreArguments;
 use crate::exit::{Answer, BUSY, Failure, UNAVAILABLE};
-use crate::store::{open_quietly, own_file};
+use crate::store::{NO_WAIT, open_quietly, own_file, place_of};
 use crate::text::milliseconds;
 
 /// The number of measurements.
 const TRIES: usize = 15;
+/// A distant store gets only three, once they have taken this long.
+const MEASURE_FOR: Duration = Duration::from_secs(2);
 /// A key of the doctor alone, to try whether locking works.
 const KEY: &str = "lockattr doctor";
 
@@ -32,11 +34,15 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         ..failure
     };
     let started = Moment::now();
-    let locker = open_quietly(store).await.map_err(not_run)?;
+    let locker = open_quietly(store, NO_WAIT).await.map_err(not_run)?;
     let connected = Moment::now().since(started);
     let round_trips = measure(async || look(&locker).await).await.map_err(not_run)?;
-    let report = locker.self_test(&open_quietly(store).await.map_err(not_run)?).await?;
-    let mut audit = locker.audit().await?;
+    let report = locker.self_test(&open_quietly(store, NO_WAIT).await.map_err(not_run)?).await?;
+    let mut audit = locker.audit().await.unwrap_or_else(|error| {
+        // The self-test shows exclusive grants, but not what survives a crash.
+        let text = format!("the server's settings are unverified: {error}");
+        Audit::new(Level::P1, vec![Finding::new(Level::P1, text)])
+    });
     let cycles = if report.passed() {
         measure(async || cycle(&locker).await).await?
     } else {
@@ -44,7 +50,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         Vec::new()
     };
     let (scheme, place) = match &store.url {
-        Some(url) => (url.split(':').next().unwrap_or_default().to_ascii_lowercase(), place(url)),
+        Some(url) => (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), place(url)),
         None => ("sqlite".to_owned(), own_file()?.display().to_string()),
     };
     let code = if audit.level >= Level::P1 {
@@ -62,6 +68,8 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         json!({
             "store": scheme,
             "place": place,
+            "location": locker.location(),
+            "prefix": locker.key_prefix(),
             "connect_ms": milliseconds(connected),
             "round_trip_ms": milliseconds(median(&round_trips)),
             "lock_ms": report.passed().then(|| milliseconds(median(&cycles))),
@@ -71,6 +79,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         })
         .to_string()
     } else {
+        let place = place_of(&locker);
         let place = if store.url.is_some() { place } else { format!("{place} (default; no URL is set)") };
         page(&place, connected, &round_trips, &cycles, &report, &audit)
     };
@@ -112,7 +121,7 @@ fn checks(report: &SelfTest) -> String {
 /// How long `step` took each time, in order.
 async fn measure(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Duration>, Failure> {
     let mut times = Vec::with_capacity(TRIES);
-    for _ in 0..TRIES {
+    while times.len() < 3 || times.len() < TRIES && times.iter().sum::<Duration>() < MEASURE_FOR {
         let started = Moment::now();
         step().await?;
         times.push(Moment::now().since(started));
@@ -129,7 +138,7 @@ async fn look(locker: &Locker) -> Result<(), Failure> {
 
 /// Takes a lock and gives it back, or sees that another doctor has it.
 async fn cycle(locker: &Locker) -> Result<(), Failure> {
-    match locker.lock(KEY).expires(Duration::from_secs(5)).try_acquire().await? {
+    match locker.lock(KEY).expires(Duration::from_secs(30)).try_acquire().await? {
         Some(guard) => Ok(guard.release().await?),
         None => Ok(()),
     }

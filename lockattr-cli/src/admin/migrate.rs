@@ -1,9 +1,9 @@
 //! The table that a store on an SQL server needs.
 
-use crate::address::{place, stores};
+use crate::address::place;
 use crate::args::StoreArguments;
 use crate::exit::{Answer, Failure};
-use crate::store::{check, connect, warn};
+use crate::store::{NO_WAIT, connect, normalized, warn};
 
 /// Makes the table of the store, or of each store of a quorum.
 pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answer, Failure> {
@@ -11,7 +11,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answe
         return Ok("The default SQLite store needs no migration.".to_owned().into());
     };
     let mut lines = Vec::new();
-    for url in stores(url).1 {
+    for url in &normalized(url)? {
         let Some(statement) = statement(url)? else {
             lines.push(format!("{}{} needs no migration.", if print { "-- " } else { "" }, place(url)));
             continue;
@@ -21,17 +21,19 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answe
             continue;
         }
         let separator = if url.contains('?') { '&' } else { '?' };
-        warn(&connect(&format!("{url}{separator}lockattr_migrate=true")).await?);
-        lines.push(format!("The lock table is ready in {}.", place(url)));
+        let locker = connect(&format!("{url}{separator}lockattr_migrate=true"), NO_WAIT).await?;
+        warn(&locker);
+        lines
+            .push(format!("The lock table is ready in {}.", locker.location().unwrap_or_else(|| place(url))));
     }
     Ok(lines.join("\n").into())
 }
 
 /// The statement that makes the table; `None` for a store without one.
+#[allow(clippy::unnecessary_wraps, reason = "only the SQL stores can fail")]
 fn statement(url: &str) -> Result<Option<String>, Failure> {
-    check(url)?;
     let (scheme, _) = url.split_once(':').unwrap_or_default();
-    Ok(match scheme.to_ascii_lowercase().as_str() {
+    Ok(match scheme {
         #[cfg(feature = "postgres")]
         "postgres" | "postgresql" => {
             let options = lockattr::store::PostgresOptions::new();

@@ -27,9 +27,10 @@ use crate::text::{
 const PAGE: usize = 1000;
 
 pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
-    let records = all(&open_existing(store).await?, prefix).await?;
+    let locker = open_existing(store).await?;
+    let records = all(&locker, prefix).await?;
     if records.is_empty() && !json {
-        let place = place_of(store)?;
+        let place = place_of(&locker);
         return Ok(match prefix {
             "" => format!("No locks are held in {place}."),
             // What was typed may be a URL.
@@ -152,7 +153,7 @@ pub(crate) async fn end(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \
              token.",
             styled(BOLD, typed(key)),
-            place_of(store)?,
+            place_of(&locker),
             quoted(&typed(key))
         )
     } else if by.is_empty() {
@@ -172,14 +173,15 @@ pub(crate) async fn end(
 
 /// Reopens the `--once-per` window of `key`.
 pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Result<Answer, Failure> {
-    let outcome = open_existing(store).await?.reopen(key).await?;
+    let locker = open_existing(store).await?;
+    let outcome = locker.reopen(key).await?;
     let key = typed(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {
         Reopened::Reopened => (None, format!("Reopened the window of {name}; its job can run once more.")),
         Reopened::NotUsed => (
             Some("not_used"),
-            format!("Nothing was reopened: {name} has no used window in {}.", place_of(store)?),
+            format!("Nothing was reopened: {name} has no used window in {}.", place_of(&locker)),
         ),
         _ => (
             Some("taken"),

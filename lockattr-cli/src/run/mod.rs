@@ -16,6 +16,7 @@ pub(crate) mod watchdog;
 
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use lockattr::lease::FencingToken;
 use lockattr::{Guard, LockError, Locker, Moment};
@@ -26,11 +27,14 @@ use self::report::{Ending, Facts, Outcome, Say, object};
 use self::signals::Signals;
 use self::supervise::{Ended, hold};
 use self::terminal::Terminal;
-use self::wait::{Unlocked, acquire, is_settled};
+use self::wait::{UNDO, Unlocked, acquire, connect, is_settled};
 use crate::args::{Run, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
-use crate::store::{open, place_of};
+use crate::store::place_of;
 use crate::text::{quoted, time};
+
+/// How long a failed release is retried. This outlasts a typical leader election.
+const RELEASE_RETRY: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     let say = Say { json, verbose: options.verbose };
@@ -71,12 +75,13 @@ async fn attempt(
     }
     nested::refuse_long(&options.keys)?;
     let mut signals = Signals::listen()?;
-    let locker = signals.or(open(store)).await.map_err(Ending::interrupted)??;
-    let locker = locker.lock_delay(options.lock_delay);
+    let asked = Moment::now();
+    let connected = signals.or(connect(store, options, say)).await;
+    facts.waited = Moment::now().since(asked);
+    let locker = connected.map_err(Ending::interrupted)??.lock_delay(options.lock_delay);
     signals.or(nested::refuse(&locker, &options.keys)).await.map_err(Ending::interrupted)??;
 
-    let asked = Moment::now();
-    let acquired = acquire(&locker, options, &mut signals, say).await;
+    let acquired = acquire(&locker, options, asked, &mut signals, say).await;
     let taken = Moment::now();
     facts.waited = taken.since(asked);
     let guard = match acquired {
@@ -85,7 +90,7 @@ async fn attempt(
     };
     let held = guard.held();
     facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
-    let place = place_of(store).unwrap_or_default();
+    let place = place_of(&locker);
     say.detail(&format!(
         "acquired {} in {place} after {}, token {}",
         names(options),
@@ -94,7 +99,7 @@ async fn attempt(
     ));
 
     let ended = hold(&held, options, store, &mut signals, say).await;
-    let lost = give_back(&locker, guard, options, say).await;
+    let lost = give_back(&locker, guard, options, &mut signals, say).await;
     facts.held = Some(Moment::now().since(taken));
     let Ended { status, lost: known, is_stopped } = ended.map_err(|error| {
         Ending::from(Failure { code: NOT_EXECUTABLE, text: format!("failed to start the command: {error}") })
@@ -115,18 +120,28 @@ async fn attempt(
 }
 
 /// Gives the lock back. The answer is why it was lost, if that shows only now.
-async fn give_back(locker: &Locker, guard: Guard, options: &Run, say: Say) -> Option<String> {
-    let left = guard.remaining();
+async fn give_back(
+    locker: &Locker,
+    guard: Guard,
+    options: &Run,
+    signals: &mut Signals,
+    say: Say,
+) -> Option<String> {
+    let expiry = Moment::now() + guard.remaining();
     match guard.release().await {
         Ok(()) => say.detail(&format!("released {}", names(options))),
         Err(LockError::Lost { cause, .. }) => return Some(cause.to_string()),
-        // The library goes on trying, for as long as this process is there.
-        Err(_) if is_settled(locker).await => {}
         Err(error) => {
-            say.line(&format!(
-                "{error}\nIf the release did not reach the store, the lock expires within {}.",
-                time(left)
-            ));
+            let limit =
+                Moment::now().until(expiry).min(if error.is_retryable() { RELEASE_RETRY } else { UNDO });
+            say.detail(&format!("{error}; retrying for up to {}", time(limit)));
+            // The library retries for as long as this process lives.
+            if signals.or(is_settled(locker, limit)).await != Ok(true) {
+                say.line(&format!(
+                    "{error}\nIf the release did not reach the store, the lock expires within {}.",
+                    time(Moment::now().until(expiry) + options.expires / 10)
+                ));
+            }
         }
     }
     None

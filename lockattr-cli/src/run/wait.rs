@@ -4,6 +4,7 @@
 
 use std::convert::Infallible;
 use std::io::{IsTerminal as _, Write as _, stderr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,19 +12,24 @@ use std::time::Duration;
 use crossterm::cursor::MoveToColumn;
 use crossterm::queue;
 use crossterm::terminal::{Clear, ClearType, DisableLineWrap, EnableLineWrap};
+use lockattr::lease::Holder;
 use lockattr::{Guard, LockError, Locker, Moment, Wait};
 use rustix::process::Signal;
 
 use super::report::{Say, patiently};
 use super::signals::Signals;
 use super::terminal::Terminal;
-use crate::args::Run;
-use crate::text::{DIM, limit, quoted, styled, taken, time};
+use crate::args::{Run, StoreArguments};
+use crate::exit::Failure;
+use crate::store::{NO_WAIT, open};
+use crate::text::{DIM, holders, limit, quoted, styled, taken, time};
 
 /// A longer wait than this is explained.
 const LONG: Duration = Duration::from_secs(1);
+/// A distant store connects sooner than this, so that cron has nothing to mail.
+const SLOW_CONNECT: Duration = Duration::from_secs(15);
 /// How long a wait that was given up may take to be undone in the store.
-const UNDO: Duration = Duration::from_secs(2);
+pub(super) const UNDO: Duration = Duration::from_secs(4);
 
 /// Why a wait ended without the lock.
 pub(super) enum Unlocked {
@@ -31,24 +37,47 @@ pub(super) enum Unlocked {
     Error(LockError),
 }
 
-/// Takes the lock, or waits for it.
+fn total_wait(options: &Run) -> Wait {
+    if options.nonblock { NO_WAIT } else { options.wait }
+}
+
+fn is_narrated(options: &Run, say: Say) -> bool {
+    // A run that may be skipped without a word says nothing in a log.
+    let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
+    say.is_plain() && has_reader && total_wait(options) != NO_WAIT
+}
+
+/// Opens the store, or waits for it.
+pub(super) async fn connect(store: &StoreArguments, options: &Run, say: Say) -> Result<Locker, Failure> {
+    let mut connecting = pin!(open(store, total_wait(options)));
+    if let Ok(result) = tokio::time::timeout(SLOW_CONNECT, &mut connecting).await {
+        return result;
+    }
+    if is_narrated(options, say) {
+        say.line("still connecting to the store; run `lockattr doctor` to see why");
+    }
+    connecting.await
+}
+
+/// Acquires the lock within the rest of the wait, which began at `started`.
 pub(super) async fn acquire(
     locker: &Locker,
     options: &Run,
+    started: Moment,
     signals: &mut Signals,
     say: Say,
 ) -> Result<Guard, Unlocked> {
-    let wait = if options.nonblock { Wait::AtMost(Duration::ZERO) } else { options.wait };
+    let wait = match total_wait(options) {
+        Wait::AtMost(total) => Wait::AtMost(total.saturating_sub(Moment::now().since(started))),
+        forever => forever,
+    };
     let acquired = {
         let request = request(locker, options).wait(wait);
-        // A run that may be skipped without a word says nothing in a log.
-        let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
-        let told = say.is_plain() && has_reader && wait != Wait::AtMost(Duration::ZERO);
         let work = async {
             tokio::select! {
                 biased;
                 taken = request.acquire() => taken,
-                never = narrate(locker, options, wait, say), if told => match never {},
+                never = narrate(locker, options, started, say), if is_narrated(options, say) => match never {},
             }
         };
         signals.or(Box::pin(work)).await
@@ -59,7 +88,10 @@ pub(super) async fn acquire(
         Err(signal) => Unlocked::Signal(signal),
     };
     // The store may have granted the last request. Its release is on the way.
-    if !is_settled(locker).await && options.once_per.is_some() && matches!(unlocked, Unlocked::Signal(_)) {
+    if !is_settled(locker, UNDO).await
+        && options.once_per.is_some()
+        && matches!(unlocked, Unlocked::Signal(_))
+    {
         say.line(&format!(
             "the store did not respond, so the window may be used although the command did not start; run `lockattr \
              reopen {}` to reopen it",
@@ -69,9 +101,12 @@ pub(super) async fn acquire(
     Err(unlocked)
 }
 
-/// Whether the store has heard of all releases that are on the way, after a short wait.
-pub(super) async fn is_settled(locker: &Locker) -> bool {
-    tokio::time::timeout(UNDO, locker.shutdown(Duration::ZERO)).await.is_ok()
+/// Whether all pending releases reach the store within `limit`.
+pub(super) async fn is_settled(locker: &Locker, limit: Duration) -> bool {
+    // `shutdown` gives up silently after five seconds, so only an earlier return means success.
+    let settled =
+        async { while tokio::time::timeout(UNDO, locker.shutdown(Duration::ZERO)).await.is_err() {} };
+    tokio::time::timeout(limit, settled).await.is_ok()
 }
 
 fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
@@ -95,10 +130,9 @@ fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
 }
 
 /// Names the holder of the lock: in a line that moves while the terminal is this run's, otherwise once, as in a log.
-async fn narrate(locker: &Locker, options: &Run, wait: Wait, say: Say) -> Infallible {
-    let started = Moment::now();
+async fn narrate(locker: &Locker, options: &Run, started: Moment, say: Say) -> Infallible {
     tokio::time::sleep(LONG).await;
-    let most = match wait {
+    let most = match options.wait {
         Wait::AtMost(most) => Some(limit(most)),
         _ => None,
     };
@@ -124,26 +158,34 @@ async fn narrate(locker: &Locker, options: &Run, wait: Wait, say: Say) -> Infall
 
 /// The first of the keys that is taken, and its holder.
 async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
+    let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
-        match locker.inspect(key).await {
-            Ok(record) => {
-                if let Some(taken) = record.and_then(|record| taken(&record, key)) {
-                    return (key, taken);
-                }
-            }
+        let record = match locker.inspect(key).await {
+            // The store may have granted the key, with its response still on the way.
+            Ok(Some(record)) if !holders(&record.state).into_iter().any(is_this_process) => record,
+            Ok(_) => continue,
             Err(error) => {
                 return (key, format!("but the store is failing: {}", error.to_string().replace('\n', " ")));
             }
+        };
+        if let Some(taken) = taken(&record, key) {
+            return (key, taken);
         }
-    }
-    let why = match options.once_per {
-        Some(window) => format!("which was already acquired in this {} window", limit(window)),
-        None if !options.lock_delay.is_zero() => {
+        if let (Some(window), Some(_)) = (options.once_per, record.window_remaining) {
+            return (key, format!("which was already acquired in this {} window", limit(window)));
+        }
+        let why = if options.lock_delay.is_zero() {
+            "which is not held: the store is slow, or another waiter is ahead".to_owned()
+        } else {
             format!("which is not held, but may be blocked by --lock-delay {}", limit(options.lock_delay))
-        }
-        None => "which was held a moment ago".to_owned(),
-    };
-    (&options.keys[0], why)
+        };
+        guess = (key, why);
+    }
+    guess
+}
+
+fn is_this_process(holder: &Holder) -> bool {
+    holder.pid == std::process::id() && *holder.host == *rustix::system::uname().nodename().to_string_lossy()
 }
 
 /// A line of the terminal that is written again and again, and taken away in the end.

@@ -94,7 +94,7 @@ fn wrong_use_is_told_from_all_else() {
         assert_code(user.lockattr(words), 64, "");
     }
     // The locks of this machine alone would keep no other host out.
-    assert_code(User::of("").lockattr("run -k k -- true"), 64, "has to begin with `redis://`");
+    assert_code(User::of("").lockattr("run -k k -- true"), 64, "`redis:`");
     let mut empty = user.lockattr("run -k");
     empty.args(["", "--", "true"]);
     assert_code(empty, 64, "the key is empty");
@@ -124,7 +124,7 @@ fn advice_is_for_users_of_the_command() {
     let user = User::new();
     for words in ["--url foo list", "--url foo:bar doctor", "--url foo migrate", "--url foo run -k k -- true"]
     {
-        assert_code(user.lockattr(words), 64, "has to begin with `redis://`");
+        assert_code(user.lockattr(words), 64, "`redis:`");
     }
     #[cfg(not(feature = "postgres"))]
     {
@@ -140,7 +140,7 @@ fn advice_is_for_users_of_the_command() {
 #[test]
 fn a_store_that_is_not_there_is_not_busy() {
     let user = User::of(&format!("redis://127.0.0.1:{}", free_port().unwrap()));
-    for words in ["run -k k -E 3 -- true", "list", "show k", "break k --token 1", "doctor", "watch"] {
+    for words in ["run -k k -w 0.2 -E 3 -- true", "list", "show k", "break k --token 1", "doctor", "watch"] {
         assert_code(user.lockattr(words), 69, "refused");
     }
 }

@@ -4,6 +4,8 @@
 #[path = "../../../tests/servers/mod.rs"]
 mod servers;
 
+mod connecting;
+mod distant;
 mod doctor;
 mod exits;
 mod groups;

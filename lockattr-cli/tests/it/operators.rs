@@ -26,7 +26,10 @@ fn object(user: &User, words: &str) -> Value {
 fn a_lock_is_listed_and_shown() {
     let user = User::new();
     let nothing = said(&user, "list");
-    assert!(nothing.starts_with("No locks are held in /") && nothing.ends_with("/locks.db.\n"), "{nothing}");
+    assert!(
+        nothing.starts_with("No locks are held in sqlite:/") && nothing.ends_with("/locks.db.\n"),
+        "{nothing}"
+    );
     assert_eq!(object(&user, "list --json"), json!([]));
     assert_eq!(said(&user, "show k"), "k is free.\n");
 
@@ -202,7 +205,10 @@ fn the_doctor_says_what_locks_are_worth() {
     let members: Vec<_> = file.as_object().unwrap().keys().collect();
     assert_eq!(
         members,
-        ["checks", "connect_ms", "findings", "level", "lock_ms", "place", "round_trip_ms", "store"]
+        [
+            "checks", "connect_ms", "findings", "level", "location", "lock_ms", "place", "prefix",
+            "round_trip_ms", "store"
+        ]
     );
 
     // A cache that may drop locks.
@@ -226,6 +232,8 @@ fn pages_and_statements_are_printed() {
     for (url, table) in [
         #[cfg(feature = "postgres")]
         ("postgres://nowhere/x?lockattr_table=locks.jobs", r#""locks"."jobs""#),
+        #[cfg(feature = "postgres")]
+        ("jdbc:postgresql://nowhere/x?lockattr_table=locks.jobs", r#""locks"."jobs""#),
         // A socket needs no host.
         #[cfg(feature = "postgres")]
         ("postgres://ann:secret@/x?host=/cloudsql/p:r:i&lockattr_table=locks.jobs", r#""locks"."jobs""#),

@@ -37,6 +37,7 @@ const MEMBER: Owner = Owner::from_uuid(Uuid::from_u128(2));
 /// Parses the URL of any store, and returns the error message if it is rejected.
 #[must_use]
 pub fn url_error(url: &str) -> Option<String> {
+    let url = &*super::support::scheme::normalize(url);
     let (scheme, rest) = match scheme::split(url) {
         Ok(parts) => parts,
         Err(error) => return Some(error.to_string()),

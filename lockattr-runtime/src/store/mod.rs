@@ -35,6 +35,8 @@ pub use backend::redis::{RedisOptions, RedisStore};
 pub use backend::sqlite::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]
 pub use backend::zookeeper::{ZooKeeper, ZooKeeperOptions, ZooKeeperStore};
+#[doc(hidden)]
+pub use connect::scheme::normalize_url;
 pub use contract::{
     Audit, Feature, Finding, Level, Store, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
 };

@@ -1,6 +1,7 @@
 //! The schemes of URLs, and what to write instead of what others give out.
 
 use crate::error::LockError;
+use crate::store::support::scheme::normalize;
 
 /// The schemes by the Cargo feature that adds them, and whether this build has it.
 pub(super) const SCHEMES: [(Option<&str>, bool, &[&str]); 11] = [
@@ -23,16 +24,6 @@ const REDIS: [&str; 9] = [
 ];
 const REDISS: [&str; 6] =
     ["rediss", "valkeys", "rediss+sentinel", "valkeys+sentinel", "rediss+cluster", "valkeys+cluster"];
-
-/// What other programs call these schemes.
-const OTHERS: [(&str, &str); 6] = [
-    ("file", "sqlite"),
-    ("mysql2", "mysql"),
-    ("pgsql", "postgres"),
-    ("postgis", "postgres"),
-    ("sqlite3", "sqlite"),
-    ("zk", "zookeeper"),
-];
 
 /// The schemes by the port that their servers usually have.
 const PORTS: [(&str, &str); 6] = [
@@ -72,6 +63,22 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
     Err(instead(&scheme, rest).map_or_else(|| unknown(&scheme), setup))
 }
 
+/// Returns a single store's URL with the store's own scheme, without connecting. For the CLI; not public API.
+///
+/// # Errors
+///
+/// Returns [`LockError::Setup`] if the scheme is unknown or its feature is disabled.
+pub fn normalize_url(url: &str) -> Result<String, LockError> {
+    let url = normalize(url.trim());
+    let (scheme, rest) = split(&url)?;
+    let is_enabled = SCHEMES.iter().any(|(_, is_enabled, names)| *is_enabled && names.contains(&&*scheme));
+    if is_enabled {
+        Ok(url[..url.len() - rest.len()].to_ascii_lowercase() + rest)
+    } else {
+        Err(unknown(&scheme))
+    }
+}
+
 fn is_known(scheme: &str) -> bool {
     SCHEMES.iter().any(|(.., names)| names.contains(&scheme))
 }
@@ -85,20 +92,10 @@ fn instead(scheme: &str, rest: &str) -> Option<String> {
         return Some(format!("the URL lacks its scheme; write `{missing}://{scheme}:{port}`"));
     }
     if scheme == "jdbc" {
-        return Some(
-            "this is a URL for Java; leave out `jdbc:`, and write user and password before the host, as in \
-             `mysql://user:password@host/database`"
-                .to_owned(),
-        );
+        return Some("unsupported JDBC URL; use `jdbc:postgresql://`, `jdbc:mysql://`, `jdbc:mariadb://` or `jdbc:sqlite:`".to_owned());
     }
-    if let Some((_, ours)) = OTHERS.iter().find(|(theirs, _)| *theirs == scheme) {
-        return Some(format!("no store has the URL scheme `{scheme}:`; write `{ours}:`"));
-    }
-    let (ours, _) = scheme.split_once('+')?;
-    let has_driver =
-        is_known(ours) && ["maria", "mysql", "postgres", "sqlite"].iter().any(|sql| ours.starts_with(sql));
-    has_driver.then(|| {
-        format!("no store has the URL scheme `{scheme}:`, which names a driver of another language; write `{ours}:`")
+    (scheme == "file" || scheme.starts_with("sqlite+")).then(|| {
+        "clients disagree on which file this URL names; use `sqlite:` followed by an absolute path".to_owned()
     })
 }
 

@@ -132,6 +132,10 @@ impl Store for SqliteStore {
         "sqlite"
     }
 
+    fn location(&self) -> Option<String> {
+        Some(format!("sqlite:{}", self.0.file.path.display()))
+    }
+
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::AtomicMany => true,

@@ -1,0 +1,125 @@
+//! Stores that are starting, restarting or slow, and what the output says about them.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::servers::redis::Redis;
+use crate::servers::{self, Server};
+use crate::support::{User, code, send_to, text};
+
+fn line_with(child: &mut Child, words: &str) -> String {
+    let mut lines = BufReader::new(child.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
+    lines.find(|line| line.contains(words)).unwrap()
+}
+
+fn assert_waits_for(mut server: Server) {
+    server.kill().unwrap();
+    let listener = TcpListener::bind(server.place.address()).unwrap();
+    let user = User::of(&server.url());
+    let run = user.lockattr("run -k k --wait 60 -- true").stderr(Stdio::piped()).spawn().unwrap();
+    // The first connection is dropped, and later ones are refused until the server is up.
+    drop((listener.accept().unwrap(), listener));
+    server.start_again().unwrap();
+    let output = run.wait_with_output().unwrap();
+    assert_eq!(code(output.status), 0, "{}", text(&output));
+}
+
+macro_rules! waits_for {
+    ($($(#[$attribute:meta])* $name:ident, $feature:literal: $program:expr;)*) => {$(
+        #[cfg(feature = $feature)]
+        #[test]
+        $(#[$attribute])*
+        fn $name() {
+            assert_waits_for(Server::start($program).unwrap());
+        }
+    )*};
+}
+
+waits_for! {
+    waits_for_redis, "redis": Redis::default();
+    waits_for_postgres, "postgres": servers::postgres::Postgres::default().migrating();
+    #[ignore = "slow; run by ci/full.sh"]
+    waits_for_mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
+    #[ignore = "slow; run by ci/full.sh"]
+    waits_for_mongodb, "mongodb": servers::mongodb::MongoDb::default();
+    #[ignore = "slow; run by ci/full.sh"]
+    waits_for_etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    #[ignore = "slow; run by ci/full.sh"]
+    waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
+}
+
+#[test]
+fn a_wrong_url_or_password_is_not_retried() {
+    let server = Server::start(Redis::default()).unwrap();
+    for (url, expected, words) in [
+        (format!("redis://ann:wrong@{}", server.place.address()), 69, "password"),
+        (format!("'{}'", server.url()), 64, "quotation mark"),
+        ("quorum:sqlite:a.db memory: sqlite:b.db".to_owned(), 64, "cannot exclude"),
+    ] {
+        let output = User::of(&url).lockattr("run -k k --wait forever -- true").output().unwrap();
+        assert!(code(output.status) == expected && text(&output).contains(words), "{}", text(&output));
+    }
+}
+
+fn failing_release() -> (Server, User, Child) {
+    let mut server = Server::start(Redis::durable()).unwrap();
+    let user = User::of(&server.url());
+    let mut run = user.hold("-v -k k", "started; while [ ! -e go ]; do sleep 0.05; done");
+    server.kill().unwrap();
+    fs::write(user.file("go"), "").unwrap();
+    line_with(&mut run, "retrying for up to");
+    (server, user, run)
+}
+
+#[test]
+fn a_release_is_retried_through_an_outage() {
+    let (mut server, user, mut run) = failing_release();
+    // Longer than `Locker::shutdown` waits.
+    std::thread::sleep(Duration::from_millis(5500));
+    server.start_again().unwrap();
+    assert_eq!((code(run.wait().unwrap()), &*user.state("k")), (0, "free"));
+}
+
+#[test]
+fn a_signal_abandons_the_release_and_keeps_the_exit_code() {
+    let (_server, _user, mut run) = failing_release();
+    send_to(&run, Signal::TERM);
+    line_with(&mut run, "the lock expires within");
+    assert_eq!(code(run.wait().unwrap()), 0);
+}
+
+#[test]
+fn output_names_the_effective_file_and_prefix() {
+    let user = User::of("jdbc:sqlite:locks.db");
+    for words in ["--prefix app: run -v -k k -- true", "--prefix app: list"] {
+        let said = text(&user.lockattr(words).output().unwrap());
+        assert!(said.contains(" in sqlite:/") && said.contains("/locks.db with prefix `app:`"), "{said}");
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_slow_store_is_not_blamed_on_another_holder() {
+    use lockattr::sqlx::{Connection as _, Executor as _, PgConnection};
+
+    let server = Server::start(servers::postgres::Postgres::default()).unwrap();
+    let user = User::of(&server.url());
+    assert!(user.lockattr("migrate").output().unwrap().status.success());
+    let mut blocker = PgConnection::connect(&server.url()).await.unwrap();
+    let stall = "create function stall() returns trigger language plpgsql as
+            'begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.05); end loop; return new; end';
+        create trigger stall after insert on lockattr_lock for each row execute function stall();
+        select pg_advisory_lock(1)";
+    blocker.execute(stall).await.unwrap();
+    let mut run =
+        user.lockattr("run -k k -w 60 --once-per 1d -- true").stderr(Stdio::piped()).spawn().unwrap();
+    let line = line_with(&mut run, "waiting");
+    blocker.close().await.unwrap();
+    assert_eq!(code(run.wait().unwrap()), 0);
+    assert!(line.ends_with("the store is slow to respond"), "{line}");
+}

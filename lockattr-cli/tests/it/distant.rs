@@ -1,0 +1,47 @@
+//! The CLI on every store at a round trip of 400 ms.
+
+use std::time::Duration;
+
+use crate::servers::{self, Server, proxy};
+use crate::support::{User, code, stop, text};
+
+async fn assert_works(server: &Server) {
+    let address = proxy::distant(server.place.address(), Duration::from_millis(400)).await.unwrap();
+    let (near, far) = (User::of(&server.url()), User::of(&server.url_at(address)));
+    let commands = move || {
+        let holder = near.hold("-k held", "started; exec sleep 1000");
+        let results = [
+            ("run -k a --wait 1 --expires 15 -- sleep 15", 0),
+            ("run -k a -k b -k c -k d -k e -n -- true", 0),
+            ("run -k held --wait 10 -- true", 1),
+            ("doctor", 0),
+        ]
+        .map(|(words, expected)| (words, expected, far.lockattr(words).output().unwrap()));
+        stop(holder);
+        for (words, expected, output) in results {
+            assert_eq!(code(output.status), expected, "{words}: {}", text(&output));
+        }
+        assert_eq!(text(&near.lockattr("list --json").output().unwrap()), "[]\n");
+    };
+    tokio::task::spawn_blocking(commands).await.unwrap();
+}
+
+macro_rules! works_on {
+    ($($name:ident, $feature:literal: $program:expr;)*) => {$(
+        #[cfg(feature = $feature)]
+        #[tokio::test]
+        #[ignore = "slow; run by ci/full.sh"]
+        async fn $name() {
+            assert_works(&Server::start($program).unwrap()).await;
+        }
+    )*};
+}
+
+works_on! {
+    redis, "redis": servers::redis::Redis::durable();
+    postgres, "postgres": servers::postgres::Postgres::default().migrating();
+    mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
+    mongodb, "mongodb": servers::mongodb::MongoDb::default();
+    etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
+}
