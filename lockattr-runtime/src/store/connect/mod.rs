@@ -61,8 +61,8 @@ fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
         let (scheme, rest) = split(url)?;
         let store: Arc<dyn ErasedStore> = match &*scheme {
             "memory" if matches!(rest, "" | "//") => erase(MemoryStore::new()),
-            "quorum" => return Err(setup("a quorum is made of stores, and a quorum cannot be one of them")),
-            "memory" => return Err(setup("the URL of the memory store is `memory:` and nothing more")),
+            "quorum" => return Err(setup("quorums cannot be nested; list the stores in one quorum")),
+            "memory" => return Err(setup("the memory store takes no path or parameters; use `memory:`")),
             #[cfg(feature = "etcd-tls-no-provider")]
             "etcds" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
             #[cfg(feature = "etcd")]
@@ -111,7 +111,7 @@ mod tests {
         for url in ["memory:", "memory://", "MEMORY:"] {
             assert_eq!(connect(url).await.map(|store| store.name()).ok(), Some("memory"));
         }
-        assert!(refusal("memory:/tmp/x").await.contains("nothing more"));
+        assert!(refusal("memory:/tmp/x").await.contains("takes no path"));
     }
 
     #[tokio::test]
@@ -134,8 +134,8 @@ mod tests {
         );
         assert!(!text.contains("hunter2") && !text.contains("host"), "{text}");
         assert!(!refusal("//user:hunter2@host").await.contains("user"));
-        assert!(refusal("locks.db").await.contains("begins with a scheme"));
-        assert!(refusal("").await.contains("begins with a scheme"));
+        assert!(refusal("locks.db").await.contains("has no scheme"));
+        assert!(refusal("").await.contains("has no scheme"));
     }
 
     /// Reads a URL and connects to nothing.

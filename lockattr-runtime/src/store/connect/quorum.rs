@@ -5,26 +5,26 @@ use crate::store::backend::quorum::{Quorum, QuorumOptions};
 use crate::store::support::scheme::normalize;
 
 impl Quorum {
-    /// A quorum of the stores that these URLs name, with the default [`QuorumOptions`]. The stores may be of
+    /// Connects to a quorum of the stores at `urls`, with the default [`QuorumOptions`]. They may be of
     /// different kinds.
     ///
-    /// Redis servers may be down: the first request connects to each of them. Other stores are opened at once.
+    /// Redis stores connect on first use, so their servers may be down. Other stores connect immediately.
     ///
     /// # Errors
     ///
-    /// The errors of [`Quorum::new`], [`LockError::Setup`] if a URL is wrong or given twice, and
-    /// [`LockError::Store`] if a store other than Redis cannot be opened. Neither error shows a password.
+    /// Returns the errors of [`Quorum::new`], [`LockError::Setup`] if a URL is invalid or repeated, and
+    /// [`LockError::Store`] if a store other than Redis cannot be opened. No error contains a password.
     pub async fn connect<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Result<Self, LockError> {
         QuorumOptions::new().connect(urls).await
     }
 }
 
 impl QuorumOptions {
-    /// Adds the stores that these URLs name, and makes the quorum. See [`Quorum::connect`].
+    /// Adds the stores at `urls` and builds the quorum. See [`Quorum::connect`].
     ///
     /// # Errors
     ///
-    /// Those of [`Quorum::connect`].
+    /// See [`Quorum::connect`].
     pub async fn connect<U: AsRef<str>>(
         mut self,
         urls: impl IntoIterator<Item = U>,
@@ -36,8 +36,7 @@ impl QuorumOptions {
                 && urls[..index].iter().any(|other| normalize(other.as_ref()) == normalize(url))
             {
                 let reason = format!(
-                    "number {} of the quorum's URLs repeats an earlier one, and would count twice; each store must \
-                     be different",
+                    "URL number {} of the quorum is a duplicate and would vote twice; use distinct stores",
                     index + 1
                 );
                 return Err(LockError::Setup { reason });

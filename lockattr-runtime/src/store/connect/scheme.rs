@@ -43,15 +43,11 @@ pub(super) fn setup(reason: impl Into<String>) -> LockError {
 pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
     if url.starts_with(['"', '\'', '`']) {
         return Err(setup(
-            "the URL begins with a quotation mark, which is no part of it; some programs do not take the quotation marks \
-             away that stand around a value in an environment file",
+            "the URL starts with a quotation mark; remove the quotes, which `docker run --env-file` does not strip",
         ));
     }
     let Some((scheme, rest)) = url.split_once(':') else {
-        return Err(setup(format!(
-            "a store's URL begins with a scheme, as in `memory:` or `sqlite:locks.db`; the schemes are {}",
-            schemes()
-        )));
+        return Err(setup(format!("the URL has no scheme; use one of {}", schemes())));
     };
     let scheme = scheme.to_ascii_lowercase();
     // Some write `redis-sentinel:`.
@@ -89,7 +85,7 @@ fn instead(scheme: &str, rest: &str) -> Option<String> {
     if let Some((port, missing)) = PORTS.iter().find(|(known, _)| *known == port)
         && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
     {
-        return Some(format!("the URL lacks its scheme; write `{missing}://{scheme}:{port}`"));
+        return Some(format!("the URL has no scheme; use `{missing}://{scheme}:{port}`"));
     }
     if scheme == "jdbc" {
         return Some("unsupported JDBC URL; use `jdbc:postgresql://`, `jdbc:mysql://`, `jdbc:mariadb://` or `jdbc:sqlite:`".to_owned());
@@ -102,15 +98,14 @@ fn instead(scheme: &str, rest: &str) -> Option<String> {
 pub(super) fn unknown(scheme: &str) -> LockError {
     let known = SCHEMES.iter().find(|(.., names)| names.contains(&scheme));
     setup(match known {
-        Some((Some(feature), ..)) => format!(
-            "`{scheme}:` needs the Cargo feature `{feature}` of lockattr, which this build does not have; add it to the \
-             dependency's `features`"
-        ),
+        Some((Some(feature), ..)) => {
+            format!("`{scheme}:` needs the Cargo feature `{feature}`; enable it on the lockattr dependency")
+        }
         // A mistyped URL may have anything before its first colon, so that part is not shown.
         _ if !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)) => {
-            format!("the URL does not begin with a scheme; the schemes are {}", schemes())
+            format!("the URL has no scheme; use one of {}", schemes())
         }
-        _ => format!("no store has the URL scheme `{scheme}:`; the schemes are {}", schemes()),
+        _ => format!("unknown URL scheme `{scheme}:`; use one of {}", schemes()),
     })
 }
 
@@ -119,7 +114,7 @@ fn schemes() -> String {
         let names = names.iter().map(|name| format!("`{name}:`")).collect::<Vec<_>>().join(", ");
         match feature {
             Some(feature) if *is_here => format!("{names} (feature `{feature}`)"),
-            Some(feature) => format!("{names} (feature `{feature}`, not in this build)"),
+            Some(feature) => format!("{names} (feature `{feature}`, disabled)"),
             None => names,
         }
     });

@@ -17,14 +17,14 @@ use crate::rt::future::Boxed;
 /// How long the application's function may take.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// User and password for a new connection.
+/// The username and password for a new connection.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
 /// use lockattr::store::Credentials;
 ///
 /// let both = Credentials::new("ann", "secret");
-/// // The user is the one in the URL.
+/// // Uses the username from the URL.
 /// let token = Credentials::password("secret");
 /// assert!(!format!("{both:?} {token:?}").contains("secret"));
 /// ```
@@ -35,13 +35,13 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// A user and a password.
+    /// Creates credentials from a username and a password.
     #[must_use]
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self { user: Some(user.into()), password: password.into() }
     }
 
-    /// A password or a token for the user that the URL or the options name.
+    /// Creates credentials from a password or token, keeping the username from the URL or options.
     #[must_use]
     pub fn password(password: impl Into<String>) -> Self {
         Self { user: None, password: password.into() }
@@ -91,14 +91,9 @@ impl Giver {
         });
         match timeout(PATIENCE, answer).await {
             Ok(Ok(Ok(credentials))) => Ok(credentials),
-            Ok(Ok(Err(why))) => {
-                Err(format!("the program has no user and password for a new connection: {why}"))
-            }
-            Ok(Err(_)) => Err("the program's function that gives user and password has panicked".to_owned()),
-            Err(_) => Err(
-                "the program's function that gives user and password has not answered within five seconds"
-                    .to_owned(),
-            ),
+            Ok(Ok(Err(why))) => Err(format!("the credentials provider failed: {why}")),
+            Ok(Err(_)) => Err("the credentials provider panicked".to_owned()),
+            Err(_) => Err("the credentials provider did not return within five seconds".to_owned()),
         }
     }
 }
@@ -129,7 +124,7 @@ mod tests {
         {
             // Nothing listens there.
             let error = options.connect("mongodb://127.0.0.1:1/app").await.unwrap_err();
-            assert!(error.to_string().contains("user and password has panicked"), "{error}");
+            assert!(error.to_string().contains("provider panicked"), "{error}");
             assert!(matches!(error, LockError::Store { source, .. } if !source.is_unknown()));
         }
     }

@@ -88,7 +88,7 @@ async fn listen_again<W: Future<Output = StoreError>>(hints: Broadcast, listen: 
 
 fn tell(error: &StoreError, pause: Duration) {
     let why = error.source().map(tracing::field::display);
-    tracing::debug!(why, ?pause, "no hints of released locks for now; waiters ask again instead");
+    tracing::debug!(why, ?pause, "release notifications are unavailable, falling back to polling");
 }
 
 /// Runs `work` until `over` is notified. `work` is dropped on this task, and its connection with it.

@@ -100,9 +100,11 @@ pub(crate) fn check_fork(is_forked: bool, inherited: Inherited) -> Result<(), &'
         Inherited::Store => "this process was forked after the store was opened; open it again in the child",
         #[cfg(feature = "redis")]
         Inherited::RedisStore => {
-            "this process was forked after the store was made; make it again in the child"
+            "this process was forked after the store was created; create a new one in the child"
         }
-        Inherited::Quorum => "this process was forked after the quorum was made; make it again in the child",
+        Inherited::Quorum => {
+            "this process was forked after the quorum was created; create a new one in the child"
+        }
     })
 }
 

@@ -98,7 +98,7 @@ pub(crate) async fn run_unqueued<T: Send + 'static>(
 }
 
 fn keeper_ended() -> StoreError {
-    StoreError::unknown("the thread that talks to the store has ended")
+    StoreError::unknown("the store's background task terminated")
 }
 
 /// Fails if the caller of the current request has gone. Call it before sending, after any wait for a connection.

@@ -31,7 +31,7 @@ pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), S
     let (place, query) = split::at_query(url);
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for (name, value) in split::parameters(query) {
-        let value = value.ok_or("each part of the URL after its `?` is a name, `=` and a value")?;
+        let value = value.ok_or("a URL parameter has no value; use `name=value`")?;
         if name.to_ascii_lowercase().starts_with("lockattr") {
             ours.push((name.to_owned(), value.to_owned()));
         } else {
@@ -55,7 +55,7 @@ pub(crate) fn check_user(url: &str) -> Result<(), String> {
     };
     if is_cut && !host.is_empty() && !host.ends_with('@') {
         return Err(
-            "a name or password in the URL has a `/` or a `#`; write them as `%2F` and `%23`".to_owned()
+            "the URL's username or password contains `/` or `#`; encode them as `%2F` and `%23`".to_owned()
         );
     }
     Ok(())
@@ -74,9 +74,8 @@ pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: 
     for (what, value, names) in used {
         if ignored(url, reads, names).any(|named| named != *value) {
             return Err(format!(
-                "after its `?` the URL names another {what}, and that was ignored so far: the locks are where the rest \
-                 of the URL says; leave it out to go on with them, and once no older process runs, name the other \
-                 {what} as in {form}"
+                "an unsupported URL parameter names another {what}; remove it to keep the locks where they are or, once no \
+                 older process runs, move them by setting the {what} as in {form}"
             ));
         }
     }
@@ -102,7 +101,7 @@ pub(crate) fn ignored<'a>(
 /// The error for a parameter that is neither the store's nor the driver's, or for a value that it cannot have.
 #[allow(dead_code, reason = "not every store uses it")]
 pub(crate) fn unknown(takes: &str) -> String {
-    format!("the store does not know a parameter after the URL's `?`, or its value; it takes {takes}")
+    format!("unknown parameter or invalid value after the URL's `?`; the store takes {takes}")
 }
 
 /// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`
@@ -117,7 +116,7 @@ fn may_be_password(rest: &str) -> bool {
 pub(crate) fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
     let parameters = names.collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() && !may_be_password(rest) {
-        tracing::warn!(parameters, "these parameters of the store's URL have no effect on locks");
+        tracing::warn!(parameters, "ignoring URL parameters that have no effect on locks");
     }
 }
 

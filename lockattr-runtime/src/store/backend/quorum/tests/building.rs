@@ -50,9 +50,9 @@ async fn it_is_made_of_a_list_of_urls() {
     for (url, word) in [
         ("quorum:", "this has 0"),
         ("quorum:memory:", "this has 1"),
-        ("quorum:memory: memory: quorum:memory:", "cannot be one of them"),
-        ("quorum:memory: memory: nothing://:hunter2@host", "no store has the URL scheme `nothing:`"),
-        ("quorum:memory:,memory:,memory:", "nothing more"),
+        ("quorum:memory: memory: quorum:memory:", "cannot be nested"),
+        ("quorum:memory: memory: nothing://:hunter2@host", "unknown URL scheme `nothing:`"),
+        ("quorum:memory:,memory:,memory:", "takes no path"),
     ] {
         let error = Locker::connect(url).await.expect_err(url).to_string();
         assert!(error.contains(word) && !error.contains("hunter2"), "{url}: {error}");
