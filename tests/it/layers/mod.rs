@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("store::adapter", &["rt", "store::contract", "store::rules"]),
     ("store::support", &["rt", "store::contract", "store::rules", "store::adapter"]),
     ("store::backend", &["rt", "store::contract", "store::rules", "store::adapter", "store::support"]),
-    ("store::connect", &["rt", "store::contract", "store::backend"]),
+    ("store::connect", &["rt", "store::contract", "store::support", "store::backend"]),
     ("store::fault", &["rt", "store::contract"]),
     ("observe", &["rt", "store::contract"]),
     ("held", &["rt", "store::contract", "observe"]),
