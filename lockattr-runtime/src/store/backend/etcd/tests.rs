@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use etcd_client::Client;
 
+use super::connection::Connector;
 use super::error::{Meaning, meaning, text};
-use super::url::settings;
-use crate::store::support::url::Address;
 
 /// Kinds of frames in HTTP/2.
 const HEADERS: u8 = 1;
@@ -132,10 +131,9 @@ async fn a_full_database_is_no_refusal() {
 #[tokio::test]
 async fn only_a_connection_that_waits_for_an_answer_is_tested() {
     let member = Member::start(None);
-    let settings = settings(&Address::default(), false).unwrap();
-    let client = Client::connect([&member.address], Some(settings)).await.unwrap();
+    let client = Connector::new(None, None).unwrap().connect(&member.address).await.unwrap();
     let ask = || {
-        let mut client = client.clone();
+        let mut client = Client::clone(&client);
         tokio::spawn(async move { client.get("a", None).await.map(drop) })
     };
     let given_up = ask();

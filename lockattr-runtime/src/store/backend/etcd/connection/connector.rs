@@ -73,7 +73,7 @@ impl Connector {
     }
 
     /// The driver's futures are boxed because they are large.
-    pub(super) async fn connect(&self, address: &str) -> Result<Arc<Client>, Error> {
+    pub(crate) async fn connect(&self, address: &str) -> Result<Arc<Client>, Error> {
         let settings = Some(match &self.user {
             Some((name, password)) => self.settings.clone().with_user(name, password),
             None => self.settings.clone(),
