@@ -158,6 +158,7 @@ step "container" 600 waiting --ignored of_a_container
 step "CLI, distant and starting stores" 1800 \
     nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'
 step "Redis 8 and Valkey 9" 1800 newer_redis
+step "distant SQL servers" 600 waiting --ignored a_distant_sql_server
 step "MySQL 9" 1800 newer_mysql
 step "newest etcd" 1800 newer_etcd
 step "newest PostgreSQL" 1800 newer_postgres

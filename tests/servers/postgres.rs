@@ -17,12 +17,19 @@ pub(crate) struct Postgres {
     settings: Vec<String>,
     /// Options for the locker, at the end of the URL.
     told: &'static str,
+    /// The primary's URL, for a standby.
+    primary: Option<String>,
 }
 
 impl Postgres {
     /// A server with these extra settings, each as `name=value`.
     pub(crate) fn with(settings: &[&str]) -> Self {
-        Self { settings: settings.iter().map(ToString::to_string).collect(), told: "" }
+        Self { settings: settings.iter().map(ToString::to_string).collect(), ..Self::default() }
+    }
+
+    /// A streaming standby of the server at `url`.
+    pub(crate) fn standby_of(url: String) -> Self {
+        Self { primary: Some(url), ..Self::with(&["fsync=off"]) }
     }
 
     /// Lets lockers create the table.
@@ -50,12 +57,13 @@ impl Program for Postgres {
 
     fn prepare(&self, place: &Place) -> Result<(), Failure> {
         give(&place.directory)?;
-        let mut initdb = as_nobody(&program("initdb")?);
-        initdb.arg("-D").arg(Self::data(place));
-        initdb.args([
-            "--auth", "trust", "--username", "postgres", "--encoding", "UTF8", "--no-locale", "--no-sync",
-        ]);
-        let made = initdb.current_dir(&place.directory).output()?;
+        let (name, arguments): (_, &[&str]) = match &self.primary {
+            Some(url) => ("pg_basebackup", &["--dbname", url, "--write-recovery-conf", "--checkpoint=fast"]),
+            None => ("initdb", &["--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale"]),
+        };
+        let mut command = as_nobody(&program(name)?);
+        command.args(arguments).args(["--no-sync", "-D"]).arg(Self::data(place));
+        let made = command.current_dir(&place.directory).output()?;
         if !made.status.success() {
             return Err(String::from_utf8_lossy(&made.stderr).into());
         }
@@ -66,11 +74,7 @@ impl Program for Postgres {
         TcpStream::connect(place.address())?;
         let log = fs::read_to_string(place.directory.join("log"))?;
         let started = log.rsplit("starting PostgreSQL").next().unwrap_or_default();
-        if started.contains("ready to accept connections") {
-            Ok(())
-        } else {
-            Err("the server is still starting".into())
-        }
+        if started.contains("ready to accept") { Ok(()) } else { Err("the server is still starting".into()) }
     }
 
     fn url(&self, address: SocketAddr) -> String {

@@ -268,22 +268,6 @@ async fn semi_synchronous_replication_that_the_server_has_given_up_is_found() {
 
 #[cfg(feature = "mysql-tls")]
 #[tokio::test]
-async fn tls_works_and_a_certificate_that_is_not_trusted_is_reported() {
-    let certificate = crate::stores::certificate::certificate();
-    let file = certificate.display();
-    let server = Server::start(&[&format!("ssl-cert={file}"), &format!("ssl-key={file}")]);
-    let port = server.0.place.port;
-    let url = format!("mysql://root@localhost:{port}/app?lockattr_migrate=true&ssl-mode=verify_identity");
-    // After this the server refuses this user's connections without TLS.
-    server.tell("alter user root@localhost require ssl; alter user root@127.0.0.1 require ssl").await;
-    let store = MySqlStore::connect(&format!("{url}&ssl-ca={file}")).await.unwrap();
-    use_all(&store).await.unwrap();
-    let text = refusal(&url).await;
-    assert!(text.contains("TLS") && text.contains("ssl-ca"), "{text}");
-}
-
-#[cfg(feature = "mysql-tls")]
-#[tokio::test]
 async fn a_server_without_tls_is_reported() {
     // MySQL makes its own certificate.
     let plain = Server::start(if is_mysql() { &["tls-version="] } else { &[] });

@@ -2,8 +2,11 @@
 
 mod access;
 mod faults;
+mod hosted;
 pub(crate) mod server;
 mod sessions;
+#[cfg(feature = "mysql-tls")]
+mod tls;
 
 lockattr::conformance! {
     name: suite,

@@ -2,7 +2,10 @@
 
 mod access;
 mod faults;
+mod hosted;
 pub(crate) mod server;
+#[cfg(feature = "postgres-tls")]
+mod tls;
 
 lockattr::conformance! {
     name: suite,

@@ -3,8 +3,6 @@
 //! Invariant: no message shows a password, an owner or a key. Only the server's main message is passed on, and only
 //! for errors that do not repeat a value or a part of the statement.
 
-use std::io::ErrorKind;
-
 use sqlx::error::DatabaseError;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlDatabaseError};
 
@@ -33,6 +31,8 @@ fn is_read_only(number: u16) -> bool {
 
 impl Server for MySql {
     const PRODUCT: &'static str = "MySQL";
+    const TLS_FEATURE: &'static str = "mysql-tls";
+    const IS_WRITABLE: Option<&'static str> = None;
     const GREETING: Option<&'static str> = Some(queries::GREETING);
     // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
     const STUCK_COMMITS: &'static str = "\
@@ -41,7 +41,14 @@ impl Server for MySql {
         and exists (select 1 from information_schema.processlist \
         where state like 'Waiting for semi-sync ACK%' and time >= 5 and info is not null)";
 
-    fn of_connecting(error: &sqlx::Error) -> String {
+    fn address(options: &MySqlConnectOptions) -> String {
+        match options.get_socket() {
+            Some(socket) => socket.display().to_string(),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        }
+    }
+
+    fn of_connecting(error: &sqlx::Error) -> Option<String> {
         of_connecting(error)
     }
 
@@ -184,8 +191,8 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
         ),
         DEADLOCK => "the MySQL server undid the request, because it conflicted with another transaction".to_owned(),
         LOCK_WAIT_TIMEOUT | LOCKED => {
-            "another transaction has locked the record or the table; `pin` late in a transaction, and commit at once. Or an \
-             earlier request has not ended, as while a replica that has to confirm it is away"
+            "another session has locked the row or the table; run `mysqldump` with `--single-transaction`, commit promptly \
+             after `pin`, and check that semi-synchronous replicas are up"
                 .to_owned()
         }
         1021 | 1114 => "the MySQL server's disk or table is full".to_owned(),
@@ -198,17 +205,17 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
     }
 }
 
-fn of_connecting(error: &sqlx::Error) -> String {
+fn of_connecting(error: &sqlx::Error) -> Option<String> {
     let with_tls = if cfg!(feature = "mysql-tls") {
         "write `ssl-mode=required` in the URL"
     } else {
         "add the Cargo feature `mysql-tls` of lockattr"
     };
     if let Some(said) = error.as_database_error() {
-        return match number(said) {
+        return Some(match number(said) {
             1044 | 1045 | 1698 => format!(
-                "the MySQL server does not accept the user name and password, or not from here, or only with TLS; for TLS, \
-                 {with_tls}"
+                "the MySQL server denied access; check the username, password and allowed hosts; if the account requires TLS, \
+                 {with_tls}, and pass any client certificate as `cert=` and `key=`"
             ),
             1049 => "the MySQL server has no database of that name".to_owned(),
             1040 => "the MySQL server has no connection left (`max_connections`)".to_owned(),
@@ -218,37 +225,19 @@ fn of_connecting(error: &sqlx::Error) -> String {
             3159 => format!("the MySQL server takes only connections with TLS: {with_tls}"),
             1129 | 1130 => "the MySQL server takes no connection from this host".to_owned(),
             number => format!("the MySQL server says error {number}"),
-        };
+        });
     }
-    match error {
-        sqlx::Error::Io(error) => match error.kind() {
-            ErrorKind::ConnectionRefused => "nothing listens there: the connection was refused".to_owned(),
-            ErrorKind::NotFound => "there is no such socket".to_owned(),
-            ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
-            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-                "it closed the connection at once; is it a MySQL server?".to_owned()
-            }
-            ErrorKind::InvalidData => format!(
-                "the TLS connection failed: {error}; `ssl-ca=file` in the URL names a certificate to trust"
-            ),
-            _ => error.to_string(),
-        },
-        sqlx::Error::Tls(error) => format!(
-            "the TLS connection failed: {error}; TLS needs the Cargo feature `mysql-tls` of lockattr, and \
-             `ssl-mode=disabled` in the URL switches it off"
-        ),
+    Some(match error {
         sqlx::Error::Protocol(why) if why.contains("authentication") => {
             "the server checks this user by a method that the driver does not have; give the locks a user with \
              `mysql_native_password` or `caching_sha2_password`"
                 .to_owned()
         }
-        sqlx::Error::Protocol(_) => "its answer is not in MySQL's protocol".to_owned(),
         sqlx::Error::Configuration(error) if error.to_string().starts_with("RSA") => {
             format!("the server checks the user's password by `caching_sha2_password`, which needs TLS: {with_tls}")
         }
-        // The text of a configuration error may repeat the settings, with the password.
-        _ => "the connection's settings cannot be used".to_owned(),
-    }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -260,8 +249,8 @@ mod tests {
         // The driver's text when it is built without RSA.
         let error = sqlx::Error::Configuration("RSA auth backend disabled; …".into());
         let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
-        assert!(of_connecting(&error).contains(remedy));
+        assert!(of_connecting(&error).unwrap().contains(remedy));
         let other = sqlx::Error::Configuration("hunter2 is no number".into());
-        assert!(!of_connecting(&other).contains("hunter2"));
+        assert!(!MySql::explain_connect(&other, "host:1").0.contains("hunter2"));
     }
 }

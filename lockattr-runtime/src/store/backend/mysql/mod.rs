@@ -134,7 +134,13 @@ impl MySqlStore {
 
     async fn examine(&self) -> Result<(), StoreError> {
         self.0.table.show();
-        let rows = self.run(Urgency::InLine, queries::server(&self.0.table)).await?;
+        let rows = match self.ask(Urgency::InLine, queries::server(&self.0.table)).await {
+            Err(failed) if error::is_forbidden(&failed) => {
+                tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
+                return self.run(Urgency::InLine, queries::check(&self.0.table)).await.map(drop);
+            }
+            rows => rows.map_err(|failed| error::of_request(failed, &self.0.table))?,
+        };
         let row = rows.first().ok_or_else(unexpected)?;
         let product: &str = row.try_get("product").map_err(unreadable)?;
         if product.contains("TiDB") {
@@ -183,6 +189,14 @@ fn done(rows: &[MySqlRow], column: &str) -> Result<i64, StoreError> {
 impl Store for MySqlStore {
     fn name(&self) -> &'static str {
         "mysql"
+    }
+
+    fn location(&self) -> Option<String> {
+        let (login, table) = (&self.0.connections.login, self.0.table.plain());
+        let options = login.hosts().pop()?;
+        let (database, table) =
+            table.split_once('.').unwrap_or((options.get_database().unwrap_or_default(), table));
+        Some(format!("mysql://{}/{database} (table {table})", login.addresses()))
     }
 
     fn supports(&self, feature: Feature) -> bool {
@@ -250,9 +264,10 @@ impl Store for MySqlStore {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
+        let login = &self.0.connections.login;
         match self.ask(Urgency::InLine, queries::AUDIT.to_owned()).await {
-            Ok(rows) => Ok(audit::Server::read(&rows)?.audit()),
-            Err(failed) if error::is_forbidden(&failed) => Ok(audit::forbidden()),
+            Ok(rows) => Ok(login.audit(audit::Server::read(&rows)?.audit())),
+            Err(failed) if error::is_forbidden(&failed) => Ok(login.audit(audit::forbidden())),
             Err(failed) => Err(error::of_request(failed, &self.0.table)),
         }
     }

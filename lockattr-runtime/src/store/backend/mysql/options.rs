@@ -9,7 +9,8 @@ use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 use super::{MySqlStore, Shared, error, not_connected, queries, url};
 use crate::error::{LockError, StoreError};
 use crate::store::support::credentials::{Credentials, Giver};
-use crate::store::support::sql::{Login, Pool, Settings, Table, Urgency, parameters, unknown};
+use crate::store::support::scheme::normalize;
+use crate::store::support::sql::{Login, Pool, Settings, Table, Target, Urgency, parameters, unknown};
 
 const QUOTE: char = '`';
 
@@ -107,7 +108,7 @@ impl MySqlOptions {
     }
 
     fn open_with(self, settings: Settings<MySql>) -> MySqlStore {
-        let login = Login { settings, giver: self.giver };
+        let login = Login::new(settings, self.giver);
         MySqlStore(Arc::new(Shared { connections: Arc::new(Pool::new(login)), table: self.table }))
     }
 
@@ -132,13 +133,10 @@ impl MySqlOptions {
     /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if the server or the table cannot be reached
     /// or used. The error says why, and never shows a password.
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
-        let options = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let place = match options.get_socket() {
-            Some(socket) => socket.display().to_string(),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
-        };
+        let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.migrate;
-        let store = self.open(options);
+        let store = self.open_with(Settings::Url(target));
+        let place = store.0.connections.login.addresses();
         let checked = async {
             if migrate {
                 store.create().await?;
@@ -152,8 +150,8 @@ impl MySqlOptions {
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<MySqlConnectOptions, String> {
-        let (url, ours) = parameters(url)?;
+    pub(crate) fn read(&mut self, url: &str) -> Result<Target<MySqlConnectOptions>, String> {
+        let (url, ours) = parameters(&normalize(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
                 ("lockattr_migrate", "true") => self.migrate = true,
@@ -199,7 +197,7 @@ mod tests {
         let mut options = MySqlOptions::new();
         for scheme in ["mysql", "mariadb"] {
             let url = format!("{scheme}://ann:p%40ss@host:7000/app?lockattr_migrate=true&lockattr_table=a.b");
-            let read = options.read(&url).unwrap();
+            let read = options.read(&url).unwrap().hosts.remove(0);
             assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
             assert_eq!((options.migrate, options.table.quoted()), (true, "`a`.`b`"));
         }

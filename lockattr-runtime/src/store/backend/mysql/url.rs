@@ -1,67 +1,78 @@
 //! What a `mysql:` URL says to the driver.
 
-use sqlx::mysql::MySqlConnectOptions;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
-use crate::store::support::sql::{Driver, Other, Place, Table, check_places, host_is_missing, read_by};
+use crate::store::support::sql::url::{Driver, Other, around_hosts, pairs, rewrite};
+use crate::store::support::sql::{Place, Table, Target, check_places};
+use crate::store::support::url::{decoded, ignored};
+
+const SOCKETS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
 
 /// The names are those of MySQL's own programs, and of drivers for Java, Go and JavaScript.
 const DRIVER: Driver = Driver {
     // Not the character set and the time zone: the store's statements depend on neither, and other drivers have other names
     // for both, which the server would refuse.
-    reads: &["socket", "statement-cache-capacity"],
-    mode: ("ssl-mode", &["disabled", "preferred", "required", "verify_ca", "verify_identity"]),
-    tls: &[("sslca", "ssl-ca"), ("sslcert", "ssl-cert"), ("sslkey", "ssl-key")],
+    reads: &["socket", "user", "password", "statement-cache-capacity"],
+    modes: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
+    key_variable: None,
     others: &[
-        Other {
-            names: &["ssl", "tls", "usessl", "requiressl"],
-            harmless: &["false", "0", "no", "disable"],
-            implied_by: "required",
-            advice: "is written `ssl-mode=`, from `disabled` to `verify_identity`",
-        },
-        Other {
-            names: &["sslaccept", "verifyservercertificate"],
-            harmless: &["false", "accept_invalid_certs"],
-            implied_by: "verify_identity",
-            advice: "is written `ssl-mode=verify_identity`",
-        },
         Other {
             names: &["sslcapath", "sslcrl", "sslcrlpath", "sslcipher", "tlsciphersuites"],
             harmless: &[],
-            implied_by: "",
+            implied_by: None,
             advice: "is not supported; `ssl-ca=` names a file with the certificates to trust",
         },
         Other {
             names: &["tlsversion", "enabledtlsprotocols"],
             harmless: &["tlsv1.2", "tlsv1.2,tlsv1.3"],
-            implied_by: "",
+            implied_by: None,
             advice: "is not supported with this value; leave it out for TLS 1.2 or 1.3 as the server prefers",
         },
         Other {
             names: &["user", "username", "password", "pass"],
             harmless: &[],
-            implied_by: "",
+            implied_by: None,
             advice: "stands before the host, as in `mysql://user:password@host/database`",
         },
     ],
 };
 
+const INVALID: &str = "invalid MySQL URL; use `mysql://user:password@host:3306/database` or \
+    `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock`, and percent-encode special characters in the password";
+
 /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-pub(super) fn read(url: &str, table: &Table) -> Result<MySqlConnectOptions, String> {
+pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOptions>, String> {
+    let (before, host, after) = around_hosts(url);
+    if host.contains(',') {
+        return Err("a MySQL URL cannot have several hosts; use the primary, or an address that follows it"
+            .to_owned());
+    }
     // The driver accepts no user before a host that is missing, and takes this host if there is none.
-    let named = host_is_missing(url)?.map(|(before, after)| format!("{before}localhost{after}"));
-    let url = named.as_deref().unwrap_or(url);
-    let (place, parameters) = read_by(&DRIVER, url)?;
-    let options: MySqlConnectOptions = format!("{place}?{}", parameters.join("&")).parse().map_err(|_| {
-        "the URL of the MySQL server cannot be used; it is written as in \
-         `mysql://user:password@host:3306/database`, or `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock`, \
-         with `%` before the hexadecimal code of each special character in a name or password"
-            .to_owned()
-    })?;
+    let lacks_host = host.is_empty() && before.ends_with('@');
+    let url = if lacks_host { &format!("{before}localhost{after}") } else { url };
+    let rewritten = rewrite(&DRIVER, url)?;
+    let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID)?;
+    // sqlx ignores JDBC's login parameters.
+    for (name, value) in pairs(&rewritten.url) {
+        let value = decoded(value).ok_or(INVALID);
+        match name {
+            "user" => options = options.username(&value?),
+            "password" => options = options.password(&value?),
+            _ => {}
+        }
+    }
+    // Given a host, version 0.1.0 connects to it and ignores these names, so obeying them would move its locks.
+    if lacks_host
+        && options.get_socket().is_none()
+        && let Some(socket) = ignored(url, &[], SOCKETS).find(|path| !path.is_empty())
+    {
+        options = options.socket(socket);
+    }
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
     let used: [Place<'_>; 5] = [
         ("server", options.get_host(), &["host", "hostname", "hostaddr", "server", "servername"]),
-        ("server", socket, &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"]),
+        ("server", socket, SOCKETS),
         ("port", &port, &["port"]),
         (
             "database",
@@ -72,7 +83,9 @@ pub(super) fn read(url: &str, table: &Table) -> Result<MySqlConnectOptions, Stri
     ];
     let form = "`mysql://user:password@host:3306/database?socket=/path&lockattr_table=name`";
     check_places(url, &["socket"], &used, form)?;
-    Ok(options)
+    let is_unverified = (rewritten.opts_out || rewritten.has_ca)
+        && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);
+    Ok(Target { hosts: vec![options], is_unverified, warning: None })
 }
 
 #[cfg(test)]
@@ -88,7 +101,8 @@ mod tests {
             ("useSSL=true&ssl-mode=required", "Required"),
             ("useSSL=false", "Preferred"),
         ] {
-            let read = read(&format!("mysql://host/app?{query}"), &Table::default('`')).unwrap();
+            let read =
+                read(&format!("mysql://host/app?{query}"), &Table::default('`')).unwrap().hosts.remove(0);
             assert_eq!(format!("{:?}", read.get_ssl_mode()), expected, "{query}");
         }
     }
@@ -96,12 +110,15 @@ mod tests {
     #[test]
     fn a_name_for_the_certificate_is_not_ignored() {
         let read = read("mysql://host/app?tls-sni-servername=db.example", &Table::default('`'));
-        assert!(read.is_err_and(|why| why.contains("ssl-mode")));
+        assert!(read.is_err_and(|why| why.contains("`tls-sni-servername=`")));
     }
 
     #[test]
     fn a_user_without_a_host_is_read() {
-        let read = read("mysql://ann:p%40ss@/app?socket=/cloudsql/x", &Table::default('`')).unwrap();
+        let read = read("mysql://ann:p%40ss@/app?unix_socket=/cloudsql/x", &Table::default('`'))
+            .unwrap()
+            .hosts
+            .remove(0);
         assert_eq!((read.get_username(), read.get_host()), ("ann", "localhost"));
         assert_eq!(read.get_socket().and_then(|socket| socket.to_str()), Some("/cloudsql/x"));
     }

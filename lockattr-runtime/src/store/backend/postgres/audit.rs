@@ -7,6 +7,13 @@ use super::codec::unreadable;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
+/// The audit of a server that rejects the query.
+pub(super) fn forbidden() -> Audit {
+    let text = "cannot read the server's settings, so locks may not survive a crash or a failover; allow \
+                `current_setting` and reading `pg_class`";
+    Audit::new(Level::None, vec![Finding::new(Level::None, text)])
+}
+
 /// Which settings of the server put leases at risk.
 pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
     let is = |column: &str, value: &str| -> Result<bool, StoreError> {
@@ -33,13 +40,18 @@ pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
         is("persistence", "u")?,
         "the table is unlogged: a crash of the server empties it; `alter table … set logged`",
     );
-    let replicas = row.try_get::<i64, _>("replicas").map_err(unreadable)?;
+    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(unreadable)?;
     find(
-        replicas > 0 && is("standbys", "")?,
+        replicas > Some(0) && is("standbys", "")?,
         "there are replicas, or a backup that looks like one, and `synchronous_standby_names` is empty: a fail-over may lose \
          the last grants",
     );
     let level = if findings.is_empty() { Level::P2 } else { Level::None };
+    if replicas.is_none() && is("standbys", "")? {
+        let text = "cannot check for asynchronous replicas, with which a failover may lose locks; grant `select` on \
+                    `pg_stat_replication` and `pg_replication_slots`";
+        findings.push(Finding::new(Level::P2, text));
+    }
     // The level stays, since a table per tenant is a valid setup.
     if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(unreadable)? {
         let name: &str = row.try_get("name").map_err(unreadable)?;

@@ -3,8 +3,6 @@
 //! Invariant: no message shows a password, an owner or a key. Only the server's main message is passed on,
 //! which names tables and roles; the values of a row are in its detail.
 
-use std::io::ErrorKind;
-
 use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, Postgres};
 
@@ -26,6 +24,12 @@ const LOCKED: &str = "55P03";
 /// Whether other callers took one of several keys first, see `step_all`.
 pub(super) fn is_overtaken(failed: &Failed) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == OVERTAKEN)
+}
+
+/// Whether the role may not run the statement, or the server lacks a view, column, function or setting in it.
+pub(super) fn is_forbidden(failed: &Failed) -> bool {
+    let code = failed.database_error().and_then(DatabaseError::code);
+    code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
 
 /// Whether the server, or this user of it, takes no writes.
@@ -57,13 +61,23 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
 
 impl Server for Postgres {
     const PRODUCT: &'static str = "PostgreSQL";
+    const TLS_FEATURE: &'static str = "postgres-tls";
+    const IS_WRITABLE: Option<&'static str> =
+        Some("select 1 where current_setting('transaction_read_only') = 'off'");
     const GREETING: Option<&'static str> = None;
     // The server truncates the text, so the store's statements are recognised by how they begin.
     const STUCK_COMMITS: &'static str = "\
         select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
         and query like 'set transaction isolation level read committed; set local lock_timeout%'";
 
-    fn of_connecting(error: &sqlx::Error) -> String {
+    fn address(options: &PgConnectOptions) -> String {
+        match options.get_socket() {
+            Some(socket) => socket.display().to_string(),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        }
+    }
+
+    fn of_connecting(error: &sqlx::Error) -> Option<String> {
         of_connecting(error)
     }
 
@@ -199,10 +213,13 @@ pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
     }
 }
 
-fn of_connecting(error: &sqlx::Error) -> String {
+fn of_connecting(error: &sqlx::Error) -> Option<String> {
     if let Some(said) = error.as_database_error() {
-        return match said.code().as_deref() {
+        return Some(match said.code().as_deref() {
             Some("28P01") => "the PostgreSQL server does not accept the user name and password".to_owned(),
+            Some("28000") if said.message().contains("certificate") => {
+                "the PostgreSQL server requires a client certificate for this role; add `cert=` and `key=` to the URL".to_owned()
+            }
             Some("28000") => {
                 let remedy = if cfg!(feature = "postgres-tls") {
                     "write `sslmode=require` in the URL"
@@ -217,29 +234,14 @@ fn of_connecting(error: &sqlx::Error) -> String {
             Some("53300") => "the PostgreSQL server has no connection left (`max_connections`)".to_owned(),
             Some("57P03") => "the PostgreSQL server is still starting, or shutting down".to_owned(),
             _ => format!("the PostgreSQL server says: {}", said.message()),
-        };
+        });
     }
-    match error {
-        sqlx::Error::Io(error) => match error.kind() {
-            ErrorKind::ConnectionRefused => "nothing listens there: the connection was refused".to_owned(),
-            ErrorKind::NotFound => "there is no such socket".to_owned(),
-            ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
-            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-                "it closed the connection at once; is it a PostgreSQL server?".to_owned()
-            }
-            _ => error.to_string(),
-        },
-        sqlx::Error::Tls(error) => format!(
-            "the TLS connection failed: {error}; TLS needs the Cargo feature `postgres-tls` of lockattr, and \
-             `sslmode=disable` in the URL switches it off"
-        ),
+    Some(match error {
         sqlx::Error::Protocol(why) if why.contains("authentication") => {
             "the server checks this user by a method that the driver does not have, such as GSSAPI; give the locks a user \
              with a password, by `scram-sha-256` in the server's `pg_hba.conf`"
                 .to_owned()
         }
-        sqlx::Error::Protocol(_) => "its answer is not in PostgreSQL's protocol".to_owned(),
-        // The text of a configuration error may repeat the settings, with the password.
-        _ => "the connection's settings cannot be used".to_owned(),
-    }
+        _ => return None,
+    })
 }

@@ -12,7 +12,7 @@ mod records;
 mod url;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use sqlx::Row as _;
@@ -63,6 +63,8 @@ pub struct PostgresStore(Arc<Shared>);
 struct Shared {
     connections: Arc<Pool<Postgres>>,
     table: Table,
+    /// The schema of an unqualified table, once it has been checked.
+    schema: OnceLock<String>,
     notifies: bool,
     listener: Listener,
 }
@@ -142,8 +144,9 @@ impl PostgresStore {
             return error;
         }
         // The connection that said so is closed, and a new one leads to the server that is the primary now.
-        let server = self.ask(Urgency::First, queries::SERVER.to_owned()).await.ok();
-        let is = |column| server.as_ref().and_then(|rows| rows.first()?.try_get::<bool, _>(column).ok());
+        let text = format!("{}; {}", queries::SERVER, queries::READ_ONLY_SOURCE);
+        let server = self.ask(Urgency::First, text).await.ok();
+        let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
         match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
             (Some(false), Some(true), Some(true)) => error::of_read_only_user(),
             (Some(false), Some(true), Some(false)) => error::of_read_only_primary(),
@@ -151,17 +154,37 @@ impl PostgresStore {
         }
     }
 
+    /// Runs a query that locking does not depend on. Returns `None` if the server rejects it.
+    async fn diagnose(&self, text: String) -> Result<Option<PgRow>, StoreError> {
+        match self.ask(Urgency::InLine, text).await {
+            Ok(mut rows) => rows.pop().ok_or_else(unexpected).map(Some),
+            Err(failed) if error::is_forbidden(&failed) => Ok(None),
+            Err(failed) => Err(self.explain(failed).await),
+        }
+    }
+
     async fn check(&self) -> Result<(), StoreError> {
-        self.0.table.show();
-        let rows = self.run(Urgency::InLine, queries::PRODUCT.to_owned()).await?;
-        let product: &str = rows.first().ok_or_else(unexpected)?.try_get("product").map_err(unreadable)?;
+        let table = &self.0.table;
+        table.show();
+        self.check_server().await?;
+        self.run(Urgency::InLine, queries::check(table)).await?;
+        if !table.plain().contains('.')
+            && let Some(row) = self.diagnose(queries::schema(table)).await?
+        {
+            self.0.schema.set(row.try_get("schema").map_err(unreadable)?).ok();
+        }
+        Ok(())
+    }
+
+    async fn check_server(&self) -> Result<(), StoreError> {
+        let row = self.diagnose(queries::PRODUCT.to_owned()).await?;
+        let product: &str = row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(unreadable)?;
         if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
             return Err(StoreError::refused(format!(
                 "the server is {name}, which speaks PostgreSQL's protocol, but lacks what the locks need; use another store"
             )).not_retryable());
         }
-        let rows = self.run(Urgency::InLine, queries::SERVER.to_owned()).await?;
-        let row = rows.first().ok_or_else(unexpected)?;
+        let Some(row) = self.diagnose(queries::SERVER.to_owned()).await? else { return Ok(()) };
         if row.try_get("is_standby").map_err(unreadable)? {
             return Err(StoreError::refused(
                 "the PostgreSQL server is a read-only standby; give the address of the primary",
@@ -173,13 +196,21 @@ impl PostgresStore {
         if row.try_get("is_read_only").map_err(unreadable)? {
             warn!("the PostgreSQL user's transactions are read-only: locks can be listed, and not acquired");
         }
-        self.run(Urgency::InLine, queries::check(&self.0.table)).await.map(drop)
+        Ok(())
     }
 }
 
 impl Store for PostgresStore {
     fn name(&self) -> &'static str {
         "postgres"
+    }
+
+    fn location(&self) -> Option<String> {
+        let login = &self.0.connections.login;
+        let options = login.hosts().pop()?;
+        let database = options.get_database().unwrap_or(options.get_username());
+        let schema = self.0.schema.get().map_or(String::new(), |schema| format!("{schema}."));
+        Some(format!("postgres://{}/{database} (table {schema}{})", login.addresses(), self.0.table.plain()))
     }
 
     fn supports(&self, feature: Feature) -> bool {
@@ -258,7 +289,14 @@ impl Store for PostgresStore {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        let rows = self.run(Urgency::InLine, queries::audit(&self.0.table)).await?;
-        audit::audit(rows.first().ok_or_else(unexpected)?)
+        let login = &self.0.connections.login;
+        for replicas in [queries::REPLICAS, "null::bigint"] {
+            if let Some(row) = self.diagnose(queries::audit(&self.0.table, replicas)).await? {
+                return Ok(login.audit(audit::audit(&row)?));
+            }
+        }
+        // A missing lock table causes the same errors.
+        self.run(Urgency::InLine, queries::check(&self.0.table)).await?;
+        Ok(login.audit(audit::forbidden()))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use sqlx::Row as _;
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
@@ -12,7 +12,10 @@ use super::{PostgresStore, Shared, error, queries, url};
 use crate::error::{LockError, Step, StoreError};
 use crate::store::support::credentials::{Credentials, Giver};
 use crate::store::support::listener::Listener;
-use crate::store::support::sql::{Login, Pool, Settings, Table, Urgency, ignored, parameters, unknown};
+use crate::store::support::scheme::normalize;
+use crate::store::support::sql::{
+    Login, Pool, Settings, Table, Target, Urgency, ignored, parameters, unknown,
+};
 
 const QUOTE: char = '"';
 
@@ -127,8 +130,9 @@ impl PostgresOptions {
 
     fn open_with(self, settings: Settings<Postgres>) -> PostgresStore {
         PostgresStore(Arc::new(Shared {
-            connections: Arc::new(Pool::new(Login { settings, giver: self.giver })),
+            connections: Arc::new(Pool::new(Login::new(settings, self.giver))),
             table: self.table,
+            schema: OnceLock::new(),
             notifies: self.notify,
             listener: Listener::default(),
         }))
@@ -155,11 +159,7 @@ impl PostgresOptions {
     /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if the server or the table cannot be reached or
     /// used. The error says why, and never shows a password.
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
-        let options = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let place = match options.get_socket() {
-            Some(socket) => socket.display().to_string(),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
-        };
+        let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.migrate;
         // A table's own schema goes before all others.
         let schemas: Vec<_> = if self.table.plain().contains('.') {
@@ -167,7 +167,8 @@ impl PostgresOptions {
         } else {
             ignored(url, &[], &["currentschema", "schema", "searchpath"]).collect()
         };
-        let store = self.open(options);
+        let store = self.open_with(Settings::Url(target));
+        let place = store.0.connections.login.addresses();
         let checked = async {
             for schemas in &schemas {
                 store.check_schema(schemas).await?;
@@ -184,8 +185,8 @@ impl PostgresOptions {
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<PgConnectOptions, String> {
-        let (url, ours) = parameters(url)?;
+    pub(crate) fn read(&mut self, url: &str) -> Result<Target<PgConnectOptions>, String> {
+        let (url, ours) = parameters(&normalize(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
                 ("lockattr_migrate", "true") => self.migrate = true,
@@ -249,10 +250,14 @@ mod tests {
     fn urls_are_read() {
         let mut options = PostgresOptions::new();
         let url = "postgres://ann:p%40ss@host:7000/app?lockattr_migrate=true&sslmode=disable&lockattr_table=a.b&lockattr_notify=true";
-        let read = options.read(url).unwrap();
+        let read = options.read(url).unwrap().hosts.remove(0);
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
         assert_eq!((options.migrate, options.notify, options.table.quoted()), (true, true, "\"a\".\"b\""));
-        let read = options.read("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false").unwrap();
+        let read = options
+            .read("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")
+            .unwrap()
+            .hosts
+            .remove(0);
         assert_eq!(read.get_socket().map(|socket| socket.display().to_string()).as_deref(), Some("/run/x"));
         assert_eq!((options.migrate, read.get_username()), (false, "ann"));
     }

@@ -55,7 +55,7 @@ pub(super) fn ddl(table: &Table) -> String {
 
 /// Fails if the table is missing, has another shape or may not be read.
 pub(super) fn check(table: &Table) -> String {
-    format!("{ALONE}select {COLUMNS}, pg_is_in_recovery() as is_standby from {} l limit 0", table.quoted())
+    format!("{ALONE}select {COLUMNS} from {} l limit 0", table.quoted())
 }
 
 /// The name of the server's program. Others speak PostgreSQL's protocol, too.
@@ -63,8 +63,12 @@ pub(super) const PRODUCT: &str = "select version() as product";
 
 pub(super) const SERVER: &str = "\
 select pg_is_in_recovery() as is_standby, current_setting('transaction_read_only') = 'on' as is_read_only, \
-(select source in ('client', 'database user', 'user') from pg_settings where name = 'default_transaction_read_only') \
- as is_of_user, current_setting('server_version_num')::bigint as version";
+current_setting('server_version_num')::bigint as version";
+
+/// Whether the role, not the server, is configured to be read-only.
+pub(super) const READ_ONLY_SOURCE: &str = "\
+select source in ('client', 'database user', 'user') as is_of_user from pg_settings \
+where name = 'default_transaction_read_only'";
 
 /// The schema that has the table, or would get it.
 pub(super) fn schema(table: &Table) -> String {
@@ -247,15 +251,19 @@ pub(super) fn collect(table: &Table, retention: Duration, limit: usize) -> Strin
 
 /// Neither a backup nor a process that captures changes is a replica, but the server lists them as such. The user may see
 /// their names, and without more rights not their states.
-pub(super) fn audit(table: &Table) -> String {
+pub(super) const REPLICAS: &str = "\
+select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
+and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
+(select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
+
+/// `replicas` is the expression that counts them.
+pub(super) fn audit(table: &Table, replicas: &str) -> String {
     format!(
         "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
          current_setting('full_page_writes') as full_page_writes, \
          current_setting('synchronous_standby_names') as standbys, \
          current_setting('default_transaction_isolation') as isolation, \
-         (select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
-         and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
-         (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')) as replicas, \
+         ({replicas}) as replicas, \
          t.relpersistence::text as persistence, t.relnamespace::regnamespace::text || '.' || t.relname::text as name, \
          (select min(o.relnamespace::regnamespace::text) from pg_class o where {is_unqualified} and o.relname = t.relname \
          and o.oid <> t.oid and o.relkind in ('r', 'p') and o.relpersistence <> 't') as other_schema \

@@ -4,7 +4,8 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
-use crate::store::support::sql::{Driver, Other, Place, Table, check_places, host_is_missing, read_by};
+use crate::store::support::sql::url::{Driver, Other, around_hosts, pairs, rewrite};
+use crate::store::support::sql::{Mode, Place, Table, Target, check_places};
 use crate::store::support::url::split;
 
 /// The names are those of libpq (PostgreSQL's manual, "Parameter Key Words"), and some of other languages' drivers.
@@ -13,42 +14,19 @@ const DRIVER: Driver = Driver {
         "host", "hostaddr", "port", "dbname", "user", "password", "application_name", "options", "options[",
         "statement-cache-capacity",
     ],
-    mode: ("sslmode", &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
-    tls: &[
-        ("sslrootcert", "sslrootcert"),
-        ("sslca", "sslrootcert"),
-        ("sslcert", "sslcert"),
-        ("sslkey", "sslkey"),
-    ],
+    modes: ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"],
+    key_variable: Some("PGSSLKEY"),
     others: &[
         Other {
-            names: &["ssl", "tls", "usessl", "requiressl"],
-            harmless: &["false", "0", "no", "disable"],
-            implied_by: "require",
-            advice: "is written `sslmode=`, from `disable` to `verify-full`",
-        },
-        Other {
-            names: &["sslaccept"],
-            harmless: &["accept_invalid_certs"],
-            implied_by: "verify-full",
-            advice: "is written `sslmode=verify-full`",
-        },
-        Other {
-            names: &["channelbinding", "requireauth"],
+            names: &["requireauth"],
             harmless: &["disable", "prefer"],
-            implied_by: "verify-full",
-            advice: "is not supported; `sslmode=verify-full` makes sure of the server in another way",
-        },
-        Other {
-            names: &["sslpassword"],
-            harmless: &[],
-            implied_by: "",
-            advice: "is not supported; give `sslkey=` a file without a password",
+            implied_by: Some(Mode::VerifyFull),
+            advice: "is not supported; add `sslmode=verify-full` to authenticate the server",
         },
         Other {
             names: &["sslcrl", "sslcrldir", "requirepeer"],
             harmless: &[],
-            implied_by: "",
+            implied_by: None,
             advice: "is not supported, and the store does not connect without what it promises; leave it out",
         },
         Other {
@@ -57,40 +35,80 @@ const DRIVER: Driver = Driver {
                 "sslcompression",
             ],
             harmless: &["tlsv1", "tlsv1.1", "tlsv1.2", "postgres", "0", "1"],
-            implied_by: "",
+            implied_by: None,
             advice: "is not supported with this value; leave it out for TLS 1.2 or 1.3 as the server prefers",
         },
         Other {
             names: &["sslcertmode", "gssencmode"],
             harmless: &["allow", "disable", "prefer"],
-            implied_by: "",
+            implied_by: None,
             advice: "is not supported with this value; `sslmode=` protects the connection",
         },
         Other {
             names: &["targetsessionattrs"],
             harmless: &["any", "read-write", "primary"],
-            implied_by: "",
+            implied_by: None,
             advice: "asks for a server that takes no writes, and locks need the primary",
         },
-        Other { names: &["username"], harmless: &[], implied_by: "", advice: "is written `user=`" },
+        Other { names: &["username"], harmless: &[], implied_by: None, advice: "is written `user=`" },
     ],
 };
 
+const INVALID: &str = "invalid PostgreSQL URL; use `postgres://user:password@host:5432/database` or \
+    `postgres:///database?host=/run/postgresql&user=name`, and percent-encode special characters in the password";
+const REPEATED_HOST: &str = "the URL repeats `host=`, and only the last one is used; for failover between a primary and \
+    its standbys, write `host=a,b`";
+
 /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-pub(super) fn read(url: &str, table: &Table) -> Result<PgConnectOptions, String> {
-    let moved = host_is_missing(url)?.map(|(before, after)| with_user_after_path(before, after));
-    let url = moved.as_deref().unwrap_or(url);
-    let (place, mut parameters) = read_by(&DRIVER, url)?;
-    // To this driver `system` is the name of a file. Without a file it trusts the system's certificates.
-    let trusts_system = parameters.iter().any(|parameter| parameter == "sslrootcert=system");
-    parameters.retain(|parameter| parameter != "sslrootcert=system");
-    let read = unlogged(|| format!("{place}?{}", parameters.join("&")).parse());
-    let mut options: PgConnectOptions = read.map_err(|_| {
-        "the URL of the PostgreSQL server cannot be used; it is written as in \
-         `postgres://user:password@host:5432/database`, or `postgres:///database?host=/run/postgresql&user=name`, \
-         with `%` before the hexadecimal code of each special character in a name or password"
-            .to_owned()
-    })?;
+pub(super) fn read(url: &str, table: &Table) -> Result<Target<PgConnectOptions>, String> {
+    let url = match around_hosts(url) {
+        (before, "", after) if before.ends_with('@') => &with_user_after_path(before, after),
+        _ => url,
+    };
+    let rewritten = rewrite(&DRIVER, url)?;
+    let (mut hosts, mut is_unverified) = (Vec::new(), false);
+    for single in split_hosts(&rewritten.url)? {
+        let mut options: PgConnectOptions = unlogged(|| single.parse()).map_err(|_| INVALID)?;
+        check_location(url, &options, table)?;
+        match options.get_ssl_mode() {
+            // As in libpq. sqlx would ignore the CA.
+            PgSslMode::Require if rewritten.has_ca => options = options.ssl_mode(PgSslMode::VerifyCa),
+            PgSslMode::Prefer | PgSslMode::Require => is_unverified = rewritten.opts_out || rewritten.has_ca,
+            _ => {}
+        }
+        hosts.push(options);
+    }
+    // Treating these as a list would move the locks of existing URLs.
+    let repeats_host = pairs(url).filter(|(name, _)| *name == "host").count() > 1;
+    Ok(Target { hosts, is_unverified, warning: repeats_host.then_some(REPEATED_HOST) })
+}
+
+/// Returns a URL for each entry of libpq's comma-separated lists. A list with one entry applies to all hosts.
+fn split_hosts(url: &str) -> Result<Vec<String>, String> {
+    let list = |text: &str| -> Vec<String> {
+        text.replace("%2C", ",").replace("%2c", ",").split(',').map(str::to_owned).collect()
+    };
+    let is_list = |name: &str| matches!(name, "host" | "hostaddr" | "port");
+    let (before, hosts, after) = around_hosts(url);
+    let mut parts = vec![
+        (before.to_owned(), hosts.split(',').map(str::to_owned).collect()),
+        (split::at_query(after).0.to_owned(), vec!["?".to_owned()]),
+    ];
+    for (name, value) in pairs(after) {
+        parts.push((format!("&{name}="), if is_list(name) { list(value) } else { vec![value.to_owned()] }));
+    }
+    let lists = || parts.iter().map(|(_, list)| list).filter(|list| list.len() > 1);
+    let count = lists().next().map_or(1, Vec::len);
+    if lists().any(|list| list.len() != count || list.iter().any(String::is_empty)) {
+        return Err(
+            "the URL's lists of hosts and ports must have the same length and no empty entries".to_owned()
+        );
+    }
+    let nth = |n: usize| parts.iter().flat_map(|(text, list)| [&**text, &*list[n % list.len()]]).collect();
+    Ok((0..count).map(nth).collect())
+}
+
+fn check_location(url: &str, options: &PgConnectOptions, table: &Table) -> Result<(), String> {
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
     // The server takes the user's name for the database if it gets none.
@@ -103,16 +121,7 @@ pub(super) fn read(url: &str, table: &Table) -> Result<PgConnectOptions, String>
         ("table", table.plain(), &["table", "tablename"]),
     ];
     let form = "`postgres://user:password@host:5432/database?lockattr_table=name`";
-    check_places(url, &["host", "hostaddr", "port", "dbname"], &used, form)?;
-    // As PostgreSQL's own programs do. This driver would not look at the certificate.
-    if trusts_system {
-        options = options.ssl_mode(PgSslMode::VerifyFull);
-    } else if parameters.iter().any(|parameter| parameter.starts_with("sslrootcert="))
-        && matches!(options.get_ssl_mode(), PgSslMode::Require)
-    {
-        options = options.ssl_mode(PgSslMode::VerifyCa);
-    }
-    Ok(options)
+    check_places(url, &["host", "hostaddr", "port", "dbname"], &used, form)
 }
 
 /// Without a password, the driver looks for one in `~/.pgpass`, and logs the lines there that it cannot read.
@@ -148,7 +157,26 @@ mod tests {
     use super::*;
 
     fn options(url: &str) -> PgConnectOptions {
-        read(url, &Table::default('"')).unwrap()
+        read(url, &Table::default('"')).unwrap().hosts.remove(0)
+    }
+
+    #[test]
+    fn only_commas_make_a_list_of_hosts() {
+        let read = |rest: &str| read(&format!("postgres://{rest}"), &Table::default('"'));
+        for (rest, expected, warns) in [
+            ("u:p,q@a:1,b:2/d?options=x,y", "a:1 b:2", false),
+            ("u:p@/d?host=a%2Cb&port=1,2", "a:1 b:2", false),
+            ("/d?host=a,b&port=1", "a:1 b:1", false),
+            ("a,b/d?host=c&port=1", "c:1 c:1", false),
+            ("/d?host=a&host=b&port=1", "b:1", true),
+        ] {
+            let target = read(rest).unwrap();
+            let hosts = target.hosts.iter().map(|host| format!("{}:{}", host.get_host(), host.get_port()));
+            assert_eq!((&*hosts.collect::<Vec<_>>().join(" "), target.warning.is_some()), (expected, warns));
+        }
+        for rest in ["a,/d", "/d?host=a,b&port=1,2,3"] {
+            assert!(read(rest).unwrap_err().contains("lists of hosts"), "{rest}");
+        }
     }
 
     #[test]

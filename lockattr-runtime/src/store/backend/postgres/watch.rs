@@ -22,13 +22,14 @@ const LOOK: Duration = Duration::from_secs(30);
 
 /// Receives notifications until that fails, and returns the reason.
 pub(super) async fn listen(connections: Arc<Pool<Postgres>>, table: Table, hints: Broadcast) -> StoreError {
-    let options = match connections.options().await {
+    let options = match connections.login.options().await {
         Ok(options) => options,
         Err(why) => return StoreError::refused(why),
     };
+    let address = Postgres::address(&options);
     StoreError::refused(match receive(options, &table, &hints).await {
         Ok(()) => "the listening connection broke".to_owned(),
-        Err(error) => Postgres::of_connecting(&error),
+        Err(error) => Postgres::explain_connect(&error, &address).0,
     })
 }
 

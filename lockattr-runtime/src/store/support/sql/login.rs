@@ -1,39 +1,99 @@
-//! The settings of each new connection. They may change while the program runs.
+//! Opens connections: their settings, which may change while the program runs, and the choice among several hosts.
 
-use sqlx::{ConnectOptions as _, Database, Pool};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use super::server::{Options, Server};
+use sqlx::{ConnectOptions as _, Connection as _, Database, Executor, Pool};
+use tokio::time::timeout;
+
+use super::server::{Failed, Options, Server};
+use crate::store::contract::{Audit, Finding};
 use crate::store::support::credentials::Giver;
+use crate::store::support::tls;
+
+/// For each host. A login over TLS takes up to nine round trips.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where the settings come from.
 pub(crate) enum Settings<DB: Database> {
     Own(Options<DB>),
+    Url(Target<Options<DB>>),
     /// The application may give its pool other ones, for a password that rotates.
     Pool(Pool<DB>),
 }
 
+/// A parsed URL.
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Target<O> {
+    /// Never empty.
+    pub(crate) hosts: Vec<O>,
+    /// Whether it opts out of certificate verification, or names a CA that is not used.
+    pub(crate) is_unverified: bool,
+    pub(crate) warning: Option<&'static str>,
+}
+
 pub(crate) struct Login<DB: Database> {
-    pub(crate) settings: Settings<DB>,
-    pub(crate) giver: Option<Giver>,
+    settings: Settings<DB>,
+    giver: Option<Giver>,
+    /// The index of the host that was the primary last.
+    primary: AtomicUsize,
+}
+
+pub(super) struct NotConnected {
+    pub(super) why: Failed,
+    /// Whether a server responded with an error, so that open connections may still work.
+    pub(super) is_from_server: bool,
+}
+
+impl From<String> for NotConnected {
+    fn from(why: String) -> Self {
+        Self { why: Failed::Before(why), is_from_server: false }
+    }
 }
 
 impl<DB: Server> Login<DB> {
-    /// The settings for a connection that is made now. An error says why there are none.
-    pub(crate) async fn options(&self) -> Result<Options<DB>, String> {
-        let options = self.without_giver();
-        let Some(giver) = &self.giver else { return Ok(options) };
-        let credentials = giver.ask().await?;
-        let (user, password) = credentials.parts();
-        Ok(DB::log_in(options, user, password))
+    pub(crate) fn new(settings: Settings<DB>, giver: Option<Giver>) -> Self {
+        if matches!(&settings, Settings::Url(target) if target.is_unverified) {
+            tls::warn_unverified();
+        }
+        Self { settings, giver, primary: AtomicUsize::new(0) }
     }
 
-    pub(super) fn without_giver(&self) -> Options<DB> {
-        let options = match &self.settings {
-            Settings::Own(options) => options.clone(),
-            Settings::Pool(pool) => (*pool.connect_options()).clone(),
+    /// The settings for each host, without the credentials callback's.
+    pub(crate) fn hosts(&self) -> Vec<Options<DB>> {
+        let hosts = match &self.settings {
+            Settings::Own(options) => vec![options.clone()],
+            Settings::Url(target) => target.hosts.clone(),
+            Settings::Pool(pool) => vec![(*pool.connect_options()).clone()],
         };
         // The driver would log the statements, and they contain owners.
-        DB::adapt(options).disable_statement_logging()
+        hosts.into_iter().map(|options| DB::adapt(options).disable_statement_logging()).collect()
+    }
+
+    pub(crate) fn addresses(&self) -> String {
+        self.hosts().iter().map(DB::address).collect::<Vec<_>>().join(",")
+    }
+
+    /// Adds the findings about the URL.
+    pub(crate) fn audit(&self, mut audit: Audit) -> Audit {
+        if let Settings::Url(target) = &self.settings {
+            audit.findings.extend(target.is_unverified.then(|| tls::unverified(audit.level)));
+            audit.findings.extend(target.warning.map(|text| Finding::new(audit.level, text).urgent()));
+        }
+        audit
+    }
+
+    /// The current settings for the last known primary.
+    #[cfg(feature = "postgres")]
+    pub(crate) async fn options(&self) -> Result<Options<DB>, String> {
+        Ok(self.with_credentials().await?.swap_remove(self.primary.load(Ordering::Relaxed)))
+    }
+
+    async fn with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
+        let Some(giver) = &self.giver else { return Ok(self.hosts()) };
+        let credentials = giver.ask().await?;
+        let (user, password) = credentials.parts();
+        Ok(self.hosts().into_iter().map(|options| DB::log_in(options, user, password)).collect())
     }
 
     /// Never drops the pool, for a process that was forked and does not own it.
@@ -41,5 +101,73 @@ impl<DB: Server> Login<DB> {
         if let Settings::Pool(pool) = &self.settings {
             std::mem::forget(pool.clone());
         }
+    }
+}
+
+impl<DB: Server> Login<DB>
+where
+    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
+{
+    /// Connects to the only host, or to the first that accepts writes. It starts at the last known primary, so that
+    /// an unreachable host delays only the failover.
+    pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, NotConnected> {
+        let hosts = self.with_credentials().await?;
+        let first = self.primary.load(Ordering::Relaxed);
+        let mut reasons = Vec::new();
+        let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
+        for index in (first..hosts.len()).chain(0..first) {
+            let address = DB::address(&hosts[index]);
+            let reason = match timeout(CONNECT_TIMEOUT, Self::open(&hosts[index], hosts.len() > 1)).await {
+                Ok(Ok(Some(connection))) => {
+                    if self.primary.swap(index, Ordering::Relaxed) != index {
+                        on_failover();
+                    }
+                    return Ok(connection);
+                }
+                Ok(Ok(None)) => {
+                    has_logged_in = true;
+                    "read-only".to_owned()
+                }
+                Ok(Err(error)) => {
+                    let (reason, is_permanent) = DB::explain_connect(&error, &address);
+                    is_rejected |= is_permanent;
+                    is_from_server |= error.as_database_error().is_some();
+                    reason
+                }
+                Err(_) => {
+                    format!("connecting to the {} server timed out after {CONNECT_TIMEOUT:?}", DB::PRODUCT)
+                }
+            };
+            reasons.push(if hosts.len() > 1 { format!("{address}: {reason}") } else { reason });
+        }
+        let mut why = reasons.join("; ");
+        if hosts.len() > 1 {
+            why = format!("found no primary among the hosts ({why})");
+        }
+        // A standby that accepts the login may yet be promoted.
+        let why =
+            if is_rejected && !has_logged_in { Failed::Misconfigured(why) } else { Failed::Before(why) };
+        Err(NotConnected { why, is_from_server })
+    }
+
+    /// Returns `None` if the host must be writable and is not.
+    async fn open(
+        options: &Options<DB>,
+        must_be_writable: bool,
+    ) -> Result<Option<DB::Connection>, sqlx::Error> {
+        let mut connection = DB::Connection::connect_with(options).await?;
+        if let Some(greeting) = DB::GREETING
+            && let Err(error) = (&mut connection).execute(greeting).await
+            && !error.as_database_error().is_some_and(DB::is_greeted)
+        {
+            return Err(error);
+        }
+        if let Some(query) = DB::IS_WRITABLE.filter(|_| must_be_writable)
+            && (&mut connection).fetch_all(sqlx::raw_sql(query)).await?.is_empty()
+        {
+            connection.close().await.ok();
+            return Ok(None);
+        }
+        Ok(Some(connection))
     }
 }

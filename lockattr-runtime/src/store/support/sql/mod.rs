@@ -13,15 +13,17 @@ mod pool;
 mod rows;
 mod server;
 mod table;
+mod tls;
+pub(crate) mod url;
 
-pub(crate) use self::login::{Login, Settings};
+pub(crate) use self::login::{Login, Settings, Target};
 pub(crate) use self::pool::Pool;
 pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::server::{Failed, Server};
 pub(crate) use self::table::Table;
+#[cfg(feature = "postgres")]
+pub(crate) use self::tls::Mode;
 pub(crate) use super::priority::Urgency;
 #[cfg(feature = "postgres")]
 pub(crate) use super::url::ignored;
-pub(crate) use super::url::{
-    Driver, Other, Place, check_places, host_is_missing, parameters, read_by, unknown,
-};
+pub(crate) use super::url::{Place, check_places, parameters, unknown};

@@ -7,6 +7,7 @@ use sqlx::error::DatabaseError;
 
 use crate::error::StoreError;
 use crate::store::support::batch::Response;
+use crate::store::support::tls;
 
 pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>::Options;
 
@@ -14,6 +15,10 @@ pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>
 pub(crate) trait Server: Database + Sized {
     /// The server's name in errors.
     const PRODUCT: &'static str;
+    /// The Cargo feature for TLS.
+    const TLS_FEATURE: &'static str;
+    /// Returns a row if the session can write. `None` if URLs have only one host.
+    const IS_WRITABLE: Option<&'static str>;
     /// The first statements on a new connection.
     const GREETING: Option<&'static str>;
     /// Returns a row for each session whose commit has been waiting for five seconds or more.
@@ -28,14 +33,70 @@ pub(crate) trait Server: Database + Sized {
     /// Sets the password and, if there is one, the user.
     fn log_in(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
 
-    /// Explains why no connection could be made.
-    fn of_connecting(error: &sqlx::Error) -> String;
+    /// The host and port, or the socket.
+    fn address(options: &Options<Self>) -> String;
+
+    /// Explains the connection errors that are specific to this server.
+    fn of_connecting(error: &sqlx::Error) -> Option<String>;
+
+    /// Returns why connecting to `address` failed, and whether that is permanent.
+    fn explain_connect(error: &sqlx::Error, address: &str) -> (String, bool) {
+        let (why, is_permanent) = match error {
+            sqlx::Error::Io(error) => explain_io(error, Self::PRODUCT, address),
+            sqlx::Error::Database(error) => (error.message().to_owned(), Self::rejects_login(&**error)),
+            sqlx::Error::Tls(error) => {
+                let text = error.to_string();
+                let why = if text.contains("without TLS") {
+                    format!("the URL requires TLS; enable lockattr's Cargo feature `{}`", Self::TLS_FEATURE)
+                } else if text.contains("does not support TLS") {
+                    "the URL requires TLS, but the server does not offer it; enable TLS on the server"
+                        .to_owned()
+                } else {
+                    format!("invalid TLS settings; check the hostname, and {TLS_FILES}")
+                };
+                (why, true)
+            }
+            // Its text may repeat the settings, with the password.
+            sqlx::Error::Configuration(_) => {
+                (format!("invalid connection settings; with TLS, {TLS_FILES}"), true)
+            }
+            // A proxy whose server is down can cause other protocol errors, by closing the connection.
+            error => (
+                format!("the response is not in the {} protocol; check the host and port", Self::PRODUCT),
+                matches!(error, sqlx::Error::Protocol(message) if message.contains("authentication")),
+            ),
+        };
+        (Self::of_connecting(error).unwrap_or(why), is_permanent)
+    }
 
     /// Whether this response to a new connection will repeat until the client or the server is reconfigured.
     fn rejects_login(error: &dyn DatabaseError) -> bool;
 
     /// Whether the connection should not be used again after this answer.
     fn ends(error: &dyn DatabaseError) -> bool;
+}
+
+const TLS_FILES: &str =
+    "check that the CA, the client certificate and its key are readable, unencrypted PEM files";
+
+fn explain_io(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
+    let (text, is_socket) = (error.to_string(), address.contains('/'));
+    let why = match error.kind() {
+        // This is how rustls reports a failed handshake.
+        ErrorKind::InvalidData => {
+            return (format!("the TLS handshake failed: {}", tls::explain(&text).unwrap_or(&text)), true);
+        }
+        ErrorKind::NotFound | ErrorKind::PermissionDenied | ErrorKind::IsADirectory if !is_socket => {
+            return (format!("{text}; with TLS, {TLS_FILES}"), true);
+        }
+        ErrorKind::ConnectionRefused => "connection refused",
+        ErrorKind::NotFound => "no such socket",
+        ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
+            "it closed the connection; check the host and port"
+        }
+        _ => &text,
+    };
+    (format!("the {product} server cannot be reached: {why}"), error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// How a request failed.
@@ -52,22 +113,6 @@ pub(crate) enum Failed {
 }
 
 impl Failed {
-    pub(super) fn of_connecting<DB: Server>(error: &sqlx::Error) -> Self {
-        let mut why = DB::of_connecting(error);
-        let is_permanent = match error {
-            sqlx::Error::Database(error) => DB::rejects_login(&**error),
-            sqlx::Error::Io(error) => {
-                why = format!("the {} server cannot be reached: {why}", DB::PRODUCT);
-                // rustls reports a failed handshake as `InvalidData`.
-                matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied)
-            }
-            // A proxy whose server is down can cause other protocol errors, by closing the connection.
-            sqlx::Error::Protocol(message) => message.contains("authentication"),
-            error => matches!(error, sqlx::Error::Tls(_) | sqlx::Error::Configuration(_)),
-        };
-        if is_permanent { Self::Misconfigured(why) } else { Self::Before(why) }
-    }
-
     /// The server's error, if the server reported one.
     pub(crate) fn database_error(&self) -> Option<&dyn DatabaseError> {
         let Self::Said(error) = self else { return None };

@@ -8,16 +8,12 @@
 
 #[cfg(feature = "redis")]
 mod clients;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
-mod driver;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod hosts;
 pub(crate) mod split;
 
 #[cfg(feature = "redis")]
 pub(crate) use self::clients::leave_out;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
-pub(crate) use self::driver::{Driver, Other, host_is_missing, read_by};
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) use self::hosts::Address;
 
@@ -107,7 +103,7 @@ pub(crate) fn unknown(takes: &str) -> String {
 /// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`
 /// that is not encoded.
 #[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
-fn may_be_password(rest: &str) -> bool {
+pub(crate) fn may_be_password(rest: &str) -> bool {
     rest.contains('@') || rest.to_ascii_lowercase().contains("pass")
 }
 
@@ -122,7 +118,7 @@ pub(crate) fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>)
 
 /// A parameter's name as the drivers read it.
 #[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
-fn name_of(name: &str) -> String {
+pub(crate) fn name_of(name: &str) -> String {
     decoded(name).unwrap_or_else(|| name.to_owned())
 }
 

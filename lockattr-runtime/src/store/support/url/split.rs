@@ -28,7 +28,7 @@ pub(crate) fn describe(query: &str, name: &str) -> String {
 
 /// The parameters that have a value.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-pub(super) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+pub(crate) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
     parameters(query).filter_map(|(name, value)| Some((name, value?)))
 }
 

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, Connection as _, Executor};
+use sqlx::{AssertSqlSafe, Executor};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::idle::{IdleList, InUse, NotOpen};
 use super::commits::Commits;
-use super::login::Login;
-use super::server::{Failed, Options, Server};
+use super::login::{Login, NotConnected};
+use super::server::{Failed, Server};
 use crate::lease::Lease;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
@@ -35,14 +35,13 @@ const MOST: usize = 4;
 /// Acquisitions and other requests that can wait use at most this many, and so do releases: thousands of locks may be given
 /// back at once. A renewal waits behind a few of them at most.
 const SHARED: usize = MOST - 1;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection that gives no answer for this long may have lost its server. Then the idle ones have lost it too.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Longer than the core's own five seconds, so the core has gone on by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool<DB: Server> {
-    login: Login<DB>,
+    pub(crate) login: Login<DB>,
     idle_list: IdleList<DB::Connection>,
     all: Semaphore,
     shared: Semaphore,
@@ -77,11 +76,6 @@ where
             commits: Commits::default(),
             process: Process::this(),
         }
-    }
-
-    #[cfg(feature = "postgres")]
-    pub(crate) async fn options(&self) -> Result<Options<DB>, String> {
-        self.login.options().await
     }
 
     pub(crate) fn is_forked(&self) -> bool {
@@ -219,25 +213,15 @@ where
             if let Some(idle) = self.idle_list.idle() {
                 return Ok(idle);
             }
-            let options = self.login.options().await.map_err(Failed::Before)?;
-            let error = match timeout(CONNECT_TIMEOUT, Self::connect(&options)).await {
-                Ok(Ok(connection)) if task::is_cancelled() => {
+            let why = match self.login.connect(|| self.idle_list.clear()).await {
+                Ok(connection) if task::is_cancelled() => {
                     self.idle_list.add(connection).give_back();
                     return Err(Failed::Before(task::CANCELLED.to_owned()));
                 }
-                Ok(Ok(connection)) => return Ok(self.idle_list.add(connection)),
-                Ok(Err(error)) => error,
-                Err(_) => {
-                    return Err(Failed::Before(format!(
-                        "the {} server does not answer a new connection within five seconds",
-                        DB::PRODUCT
-                    )));
-                }
+                Ok(connection) => return Ok(self.idle_list.add(connection)),
+                Err(NotConnected { why, is_from_server: true }) => why,
+                Err(NotConnected { why, .. }) => return Err(why),
             };
-            let why = Failed::of_connecting::<DB>(&error);
-            if error.as_database_error().is_none() {
-                return Err(why);
-            }
             match timeout_at(end, self.idle_list.next(is_urgent)).await {
                 Ok(Ok(connection)) if task::is_cancelled() => {
                     connection.give_back();
@@ -248,17 +232,6 @@ where
                 Ok(Err(NotOpen::None)) | Err(_) => return Err(why),
             }
         }
-    }
-
-    async fn connect(options: &Options<DB>) -> Result<DB::Connection, sqlx::Error> {
-        let mut connection = DB::Connection::connect_with(options).await?;
-        if let Some(greeting) = DB::GREETING
-            && let Err(error) = (&mut connection).execute(greeting).await
-            && !error.as_database_error().is_some_and(DB::is_greeted)
-        {
-            return Err(error);
-        }
-        Ok(connection)
     }
 }
 
@@ -301,13 +274,14 @@ mod tests {
 
     use super::*;
     use crate::store::support::sql::Settings;
+    use crate::store::support::sql::server::Options;
 
     fn logs<DB: Server>(options: Options<DB>) -> String
     where
         Options<DB>: fmt::Debug,
     {
-        let login = Login::<DB> { settings: Settings::Own(options), giver: None };
-        let options = format!("{:?}", login.without_giver());
+        let login = Login::<DB>::new(Settings::Own(options), None);
+        let options = format!("{:?}", login.hosts());
         options.split_once("log_settings").expect("the driver's options tell").1.to_owned()
     }
 

@@ -1,0 +1,156 @@
+//! Translates the TLS parameters of PostgreSQL and MySQL clients for sqlx.
+//!
+//! Invariant: no parameter lowers an explicit `sslmode`. Where clients disagree on a spelling, the strictest meaning applies.
+
+use crate::store::support::tls::{Tls, flag};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Mode {
+    Disable,
+    Allow,
+    Prefer,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+/// The TLS parameters of a URL. Paths stay percent-encoded.
+#[derive(Default)]
+pub(super) struct Parameters {
+    files: Tls,
+    mode: Option<Mode>,
+    /// A parameter such as `ssl=true`, which leaves the details to the others.
+    enabled_by: Option<String>,
+    /// The highest mode that a parameter requires, and its name.
+    minimum: Option<(Mode, String)>,
+    opts_out: bool,
+    /// sqlx's own names for the CA do not enable verification, and existing URLs depend on that.
+    ca_verifies: bool,
+    /// Without a key, `sslcert` is Prisma's name for the CA.
+    cert_may_be_ca: bool,
+}
+
+pub(super) struct Resolved {
+    /// `None` leaves it to the driver.
+    pub(super) mode: Option<Mode>,
+    pub(super) files: Tls,
+    pub(super) opts_out: bool,
+}
+
+impl Parameters {
+    /// Applies a parameter, given its normalized name and its decoded value in lower case. Returns `false` if it is not
+    /// a TLS setting.
+    pub(super) fn take(
+        &mut self,
+        (name, raw): (&str, &str),
+        plain: &str,
+        value: &str,
+    ) -> Result<bool, String> {
+        let is_on = || flag(name, value) != Ok(false);
+        match (plain, value) {
+            ("sslmode", _) => {
+                self.mode = Some(self.parse_mode(value).ok_or_else(|| {
+                    format!("`{name}=` takes `disable`, `prefer`, `require`, `verify-ca` or `verify-full`")
+                })?);
+            }
+            ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode(value) {
+                Some(mode) if mode >= Mode::Require => self.require(mode, name),
+                None if is_on() => self.enabled_by = Some(name.to_owned()),
+                _ => {}
+            },
+            ("channelbinding", "disable" | "prefer") => {}
+            ("sslaccept", "accept_invalid_certs")
+            | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.opts_out = true,
+            // sqlx has no channel binding, so the certificate has to authenticate the server.
+            ("channelbinding" | "sslaccept", _)
+            | ("sslrootcert" | "sslca", "system")
+            | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => self.verify(true, name),
+            (
+                "verifyservercertificate"
+                | "sslverify"
+                | "sslverifycert"
+                | "sslverifyidentity"
+                | "sslverifyservercert",
+                _,
+            ) => {
+                self.verify(is_on(), name);
+            }
+            ("trustservercertificate", _) => self.opts_out |= flag(name, value)?,
+            _ => return self.take_common(name, plain, raw),
+        }
+        Ok(true)
+    }
+
+    /// The spellings that all stores accept. As in sqlx, the last of a repeated parameter wins.
+    fn take_common(&mut self, name: &str, plain: &str, raw: &str) -> Result<bool, String> {
+        let mut one = Tls::default();
+        let is_taken = one.take(if plain == "serversslcert" { "ca" } else { name }, raw)?;
+        if let Some(verify) = one.verify {
+            self.verify(verify, name);
+        } else if one.ca.is_some() {
+            (self.files.ca, self.ca_verifies) = (one.ca, !matches!(plain, "sslrootcert" | "sslca"));
+        } else if one.cert.is_some() {
+            (self.files.cert, self.cert_may_be_ca) = (one.cert, name == "sslcert");
+        } else if one.key.is_some() {
+            self.files.key = one.key;
+        }
+        Ok(is_taken)
+    }
+
+    fn parse_mode(&mut self, value: &str) -> Option<Mode> {
+        Some(match &*value.replace(['-', '_', ' '], "") {
+            "disable" | "disabled" => Mode::Disable,
+            "allow" => Mode::Allow,
+            "prefer" | "preferred" => Mode::Prefer,
+            "require" | "required" => Mode::Require,
+            "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"# => {
+                self.opts_out = true;
+                Mode::Require
+            }
+            "verifyca" => Mode::VerifyCa,
+            "verifyfull" | "verifyidentity" => Mode::VerifyFull,
+            _ => return None,
+        })
+    }
+
+    fn verify(&mut self, verify: bool, name: &str) {
+        if verify {
+            self.require(Mode::VerifyFull, name);
+        } else {
+            self.opts_out = true;
+        }
+    }
+
+    fn require(&mut self, mode: Mode, name: &str) {
+        self.minimum = self.minimum.take().max(Some((mode, name.to_owned())));
+    }
+
+    /// `has_default_key` is whether the driver finds a private key in the environment.
+    pub(super) fn resolve(mut self, has_default_key: bool) -> Result<Resolved, String> {
+        if self.files.cert.is_some() && self.files.key.is_none() && !has_default_key {
+            if self.cert_may_be_ca && self.files.ca.is_none() {
+                (self.files.ca, self.ca_verifies) = (self.files.cert.take(), true);
+            } else {
+                self.files.key = self.files.cert.clone();
+            }
+        }
+        let is_disabled = self.mode == Some(Mode::Disable);
+        let implied = if self.opts_out { Mode::Require } else { Mode::VerifyFull };
+        if let Some(name) = self.enabled_by.take().filter(|_| self.mode < Some(Mode::Require)) {
+            self.require(implied, &name);
+        }
+        if self.ca_verifies && !is_disabled && self.mode < Some(Mode::VerifyCa) {
+            self.require(implied, "ca");
+        }
+        // `sslrootcert=system` overrides every mode, and existing URLs depend on that.
+        if let Some((_, name)) =
+            self.minimum.as_ref().filter(|(_, name)| is_disabled && name != "sslrootcert")
+        {
+            return Err(format!(
+                "`{name}=` requires TLS, but the URL's SSL mode disables it; remove the SSL mode"
+            ));
+        }
+        let mode = self.mode.max(self.minimum.map(|(mode, _)| mode));
+        Ok(Resolved { mode, files: self.files, opts_out: self.opts_out })
+    }
+}

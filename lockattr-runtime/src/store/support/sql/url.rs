@@ -1,0 +1,159 @@
+//! Rewrites other clients' URL parameters into those that sqlx reads.
+
+use super::tls::{self, Mode};
+use crate::store::support::url::{decoded, may_be_password, name_of, plain, split, tell_ignored};
+
+/// A driver and its parameters.
+pub(crate) struct Driver {
+    /// The names that it reads as they are written here. One that ends in `[` stands for all that begin so.
+    pub(crate) reads: &'static [&'static str],
+    /// Its name for each [`Mode`].
+    pub(crate) modes: [&'static str; 6],
+    /// The environment variable that it reads a private key's path from.
+    pub(crate) key_variable: Option<&'static str>,
+    pub(crate) others: &'static [Other],
+}
+
+/// Parameters that change what a connection promises, and that the driver does not read.
+pub(crate) struct Other {
+    /// Their plain names.
+    pub(crate) names: &'static [&'static str],
+    /// The values that promise nothing more.
+    pub(crate) harmless: &'static [&'static str],
+    /// The lowest mode that promises as much.
+    pub(crate) implied_by: Option<Mode>,
+    /// What to write instead, after "the URL's `name=` ".
+    pub(crate) advice: &'static str,
+}
+
+const KEY_STORES: Other = Other {
+    names: &["sslidentity", "sslpassword"],
+    harmless: &[],
+    implied_by: None,
+    advice: "is not supported; pass unencrypted PEM files as `cert=` and `key=`",
+};
+
+/// A URL with only the parameters that sqlx reads.
+pub(crate) struct Rewritten {
+    pub(crate) url: String,
+    pub(crate) has_ca: bool,
+    /// Whether it explicitly disables certificate verification.
+    pub(crate) opts_out: bool,
+}
+
+/// A parameter that protects the connection is applied or rejected. Other unknown ones are dropped with a warning.
+pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
+    let (place, rest) = split::at_query(url);
+    let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
+    let mut tls = tls::Parameters::default();
+    for (name, raw) in pairs(url) {
+        let (name, plain) = (name_of(name), plain(name));
+        let value = decoded(raw).unwrap_or_default().to_ascii_lowercase();
+        if tls.take((&name, raw), &plain, &value)? {
+            continue;
+        }
+        let mut others = driver.others.iter().chain([&KEY_STORES]);
+        if driver.reads.iter().any(|known| *known == name || known.ends_with('[') && name.starts_with(known))
+        {
+            read.push(format!("{name}={raw}"));
+        } else if let Some(other) = others.find(|other| other.names.contains(&&*plain)) {
+            if !other.harmless.contains(&&*value) {
+                unsupported.push((name, other));
+            }
+        } else if plain.contains("ssl") || plain.contains("tls") {
+            let name = if may_be_password(rest) { String::new() } else { format!(" `{name}=`") };
+            return Err(format!(
+                "unknown TLS parameter{name} in the URL; use `sslmode=`, `ca=`, `cert=` and `key=`"
+            ));
+        } else {
+            ignored.push(name);
+        }
+    }
+    let tls = tls.resolve(driver.key_variable.and_then(std::env::var_os).is_some())?;
+    for (name, other) in unsupported {
+        if other.implied_by.is_none() || tls.mode < other.implied_by {
+            return Err(format!("the URL's `{name}=` {}", other.advice));
+        }
+    }
+    tell_ignored(rest, ignored.iter().map(String::as_str));
+    let has_ca = tls.files.ca.is_some();
+    let mode = tls.mode.map(|mode| driver.modes[mode as usize].to_owned());
+    for (name, value) in
+        [("mode", mode), ("ca", tls.files.ca), ("cert", tls.files.cert), ("key", tls.files.key)]
+    {
+        read.extend(value.map(|value| format!("ssl-{name}={value}")));
+    }
+    Ok(Rewritten { url: format!("{place}?{}", read.join("&")), has_ca, opts_out: tls.opts_out })
+}
+
+/// The parameters of `url`, undecoded.
+pub(crate) fn pairs(url: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+    split::pairs(split::at_query(url).1.split('#').next().unwrap_or_default())
+}
+
+/// Splits `url` into the scheme with the login, the hosts, and the rest.
+pub(crate) fn around_hosts(url: &str) -> (&str, &str, &str) {
+    let Some(begin) = url.find("://").map(|at| at + 3) else { return ("", "", url) };
+    let end = url[begin..].find(['/', '?', '#']).map_or(url.len(), |at| begin + at);
+    let begin = url[begin..end].rfind('@').map_or(begin, |at| begin + at + 1);
+    (&url[..begin], &url[begin..end], &url[end..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DRIVER: Driver = Driver {
+        reads: &["host", "options["],
+        modes: ["off", "allow", "prefer", "on", "ca", "full"],
+        key_variable: None,
+        others: &[Other {
+            names: &["bind"],
+            harmless: &["no"],
+            implied_by: Some(Mode::VerifyFull),
+            advice: "is bad",
+        }],
+    };
+
+    #[test]
+    fn other_clients_parameters_are_translated() {
+        for (query, expected) in [
+            ("a=b&bind=no&useSSL=false&tls=preferred&channel_binding=prefer", ""),
+            ("h%6Fst=z&options%5Ba%5D=b&Host=c", "host=z&options[a]=b"),
+            ("bind=yes&sslMode=VERIFY_IDENTITY", "ssl-mode=full"),
+            ("ssl=true", "ssl-mode=full"),
+            ("tls=custom&sslmode=prefer", "ssl-mode=full"),
+            ("ssl=true&sslmode=require", "ssl-mode=on"),
+            ("ssl=require", "ssl-mode=on"),
+            (r#"ssl={"rejectUnauthorized":true}"#, "ssl-mode=full"),
+            ("ssl=%7B%22rejectUnauthorized%22:false%7D", "ssl-mode=on"),
+            ("useSSL=true&verifyServerCertificate=false", "ssl-mode=on"),
+            ("ssl=true&sslfactory=org.postgresql.ssl.NonValidatingFactory", "ssl-mode=on"),
+            ("sslmode=verify-full&insecure=true&tls=skip-verify", "ssl-mode=full"),
+            ("sslmode=no-verify&channel_binding=require", "ssl-mode=full"),
+            ("sslca=a", "ssl-ca=a"),
+            ("sslca=a&sslverify=true", "ssl-mode=full&ssl-ca=a"),
+            ("sslcert=a", "ssl-mode=full&ssl-ca=a"),
+            ("sslcert=a&sslkey=b", "ssl-cert=a&ssl-key=b"),
+            ("ca=A%20b&cert=c", "ssl-mode=full&ssl-ca=A%20b&ssl-cert=c&ssl-key=c"),
+        ] {
+            let url = rewrite(&DRIVER, &format!("x://y?{query}")).unwrap().url;
+            assert_eq!(url, format!("x://y?{expected}"), "{query}");
+        }
+    }
+
+    #[test]
+    fn a_rejection_names_the_parameter_and_hides_its_value() {
+        for (query, words) in [
+            ("sslmode=hunter2", "`sslmode=` takes"),
+            ("Bind=hunter2&sslmode=require", "`Bind=` is bad"),
+            ("useTLS=hunter2", "`useTLS=`"),
+            ("sslidentity=hunter2", "`sslidentity=`"),
+            ("ssl=true&sslmode=disable", "`ssl=` requires TLS"),
+            ("password=a&hunter2ssl=b", "unknown TLS parameter"),
+        ] {
+            let why = rewrite(&DRIVER, &format!("x://y?{query}")).err().unwrap();
+            assert!(why.contains(words) && !why.contains("hunter2"), "{query}: {why}");
+        }
+    }
+}

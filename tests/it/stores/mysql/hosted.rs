@@ -1,0 +1,50 @@
+//! What managed MySQL services do: backups, and proxies that lack the system tables.
+
+use lockattr::store::{Level, MySqlStore, Store};
+use sqlx::Executor as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::server::Server;
+use crate::servers::proxy;
+use crate::stores::common::{lease, use_all, why};
+
+#[tokio::test]
+async fn a_renewal_that_a_backup_blocks_names_the_remedy() {
+    let server = Server::start(&[]);
+    let (store, job) = (server.store().await, lease("job"));
+    assert_eq!(
+        store.location().unwrap(),
+        format!("mysql://{}/app (table lockattr_lock)", server.0.place.address())
+    );
+    store.acquire(&job).await.unwrap();
+    let mut dump = server.connection().await;
+    dump.execute("lock tables lockattr_lock read local").await.unwrap();
+    let error = store.renew(&job).await.unwrap_err();
+    assert!(why(&error).contains("--single-transaction"), "{error:?}");
+}
+
+#[tokio::test]
+async fn missing_system_tables_become_a_finding() {
+    const SCHEMA: &[u8] = b"information_schema.";
+    let server = Server::start(&[]);
+    server.store().await;
+    let renaming = proxy::start(server.0.place.address(), |client, server| async move {
+        let (mut client, mut server) = (client.into_split(), server.into_split());
+        tokio::spawn(async move { tokio::io::copy(&mut server.0, &mut client.1).await });
+        let mut bytes = Vec::with_capacity(1 << 16);
+        while client.0.read_buf(&mut bytes).await? > 0 {
+            for at in 0..bytes.len() {
+                if bytes[..at].ends_with(SCHEMA) {
+                    bytes[at] = b'x';
+                }
+            }
+            server.1.write_all(&bytes).await?;
+            bytes.clear();
+        }
+        std::io::Result::Ok(())
+    });
+    let store = MySqlStore::connect(&server.0.url_at(renaming.await.unwrap())).await.unwrap();
+    use_all(&store).await.unwrap();
+    let audit = store.audit().await.unwrap();
+    assert!(audit.level == Level::None && audit.findings[0].text.contains("information_schema"), "{audit:?}");
+}

@@ -1,0 +1,77 @@
+//! TLS settings from the URL, in other clients' spellings.
+
+use std::time::Duration;
+
+use lockattr::Locker;
+use lockattr::store::{MySqlStore, Store};
+
+use super::server::Server;
+use crate::servers::proxy::distant;
+use crate::stores::certificate::Authority;
+use crate::stores::common::{refusal, use_all};
+
+/// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
+async fn start(authority: &Authority) -> Server {
+    let identity = authority.issue(&["127.0.0.1"]);
+    let (ca, both) = (authority.ca.display(), identity.both.display());
+    let server =
+        Server::start(&[&format!("ssl-ca={ca}"), &format!("ssl-cert={both}"), &format!("ssl-key={both}")]);
+    server.store().await;
+    for (user, tls) in [("ann", "ssl"), ("bob", "x509")] {
+        server.tell(&format!("create user {user} identified by 'hunter2' require {tls}")).await;
+        server.tell(&format!("grant all on app.* to {user}")).await;
+    }
+    server
+}
+
+#[tokio::test]
+async fn certificates_are_verified_unless_the_url_opts_out() {
+    let authority = Authority::new();
+    let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
+    let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
+    let url = format!("jdbc:mysql://{}/app?user=ann&password=hunter2", server.0.place.address());
+    for (query, is_unverified) in [
+        (format!("tls=true&ssl-ca={ca}"), false),
+        ("tls=skip-verify".to_owned(), true),
+        ("useSSL=true&verifyServerCertificate=false".to_owned(), true),
+        (format!("sslaccept=strict&sslcert={ca}"), false),
+        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), false),
+        (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
+        (format!("sslca={ca}"), true),
+        ("ssl=true&insecure=true".to_owned(), true),
+    ] {
+        let store = MySqlStore::connect(&format!("{url}&{query}")).await.expect(&query);
+        use_all(&store).await.unwrap();
+        let findings = store.audit().await.unwrap().findings;
+        assert_eq!(findings.iter().any(|finding| finding.text.contains("TLS")), is_unverified, "{query}");
+    }
+    for (url, words) in [
+        (format!("{url}&sslaccept=strict"), "not trusted"),
+        (format!("{url}&ssl=true"), "not trusted"),
+        (format!("{url}&ca={ca}").replace("127.0.0.1", "localhost"), "hostname"),
+        (format!("{url}&ca={ca}.missing"), "PEM files"),
+        (format!("{url}&ca={ca}&cert={cert}"), "PEM files"),
+        (format!("{url}&ca={ca}&user=bob"), "`cert=`"),
+    ] {
+        let text = refusal(MySqlStore::connect(&url).await);
+        assert!(text.contains(words) && !text.contains("disable"), "{url}: {text}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow; ci/full.sh runs it"]
+async fn a_distant_sql_server_works() {
+    let authority = Authority::new();
+    let server = start(&authority).await;
+    let address = distant(server.0.place.address(), Duration::from_millis(400)).await.unwrap();
+    let url = format!("mysql://ann:hunter2@{address}/app?ca={}", authority.ca.display());
+    let locker = Locker::connect(&url).await.unwrap();
+    let hold = async |key: &'static str| {
+        let guard = locker.lock(key).expires(Duration::from_secs(10)).acquire().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(11)).await;
+        assert!(guard.is_held());
+        guard.release().await.unwrap();
+    };
+    // Concurrent requests need new connections.
+    tokio::join!(hold("a"), hold("b"), hold("c"));
+}

@@ -1,0 +1,86 @@
+//! TLS settings from the URL, in other clients' spellings.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::time::Duration;
+
+use lockattr::Locker;
+use lockattr::store::{PostgresStore, Store};
+
+use super::server::Server;
+use crate::servers::proxy::distant;
+use crate::stores::certificate::Authority;
+use crate::stores::common::{refusal, use_all};
+
+/// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
+async fn start(authority: &Authority) -> Server {
+    let identity = authority.issue(&["127.0.0.1"]);
+    let mut server = Server::start(&["fsync=off", &format!("ssl_ca_file={}", authority.ca.display())]);
+    server.store().await;
+    server
+        .tell("create user ann password 'hunter2'; create user bob; grant all on lockattr_lock to ann, bob")
+        .await;
+    server.tell("alter system set ssl = on").await;
+    let data = server.0.place.directory.join("data");
+    fs::write(data.join("pg_hba.conf"), "hostssl all ann all scram-sha-256\nhostssl all bob all cert\n")
+        .unwrap();
+    for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
+        fs::copy(&identity.both, &file).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        chown(&file, Some(data.metadata().unwrap().uid()), None).unwrap();
+    }
+    server.0.kill().unwrap();
+    server.0.start_again().unwrap();
+    server
+}
+
+#[tokio::test]
+async fn certificates_are_verified_unless_the_url_opts_out() {
+    let authority = Authority::new();
+    let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
+    let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
+    let url = format!("jdbc:postgresql://{}/postgres?user=ann&password=hunter2", server.0.place.address());
+    for (query, is_unverified) in [
+        (format!("sslmode=require&channel_binding=require&sslrootcert={ca}"), false),
+        ("sslmode=no-verify".to_owned(), true),
+        (format!("sslaccept=strict&sslcert={ca}"), false),
+        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), false),
+        (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
+        (format!("sslca={ca}"), true),
+        ("ssl=true&insecure=true".to_owned(), true),
+    ] {
+        let store = PostgresStore::connect(&format!("{url}&{query}")).await.expect(&query);
+        use_all(&store).await.unwrap();
+        let findings = store.audit().await.unwrap().findings;
+        assert_eq!(findings.iter().any(|finding| finding.text.contains("TLS")), is_unverified, "{query}");
+    }
+    for (url, words) in [
+        (format!("{url}&sslmode=require&channel_binding=require"), "not trusted"),
+        (format!("{url}&ssl=true"), "not trusted"),
+        (format!("{url}&ca={ca}").replace("127.0.0.1", "localhost"), "hostname"),
+        (format!("{url}&ca={ca}.missing"), "PEM files"),
+        (format!("{url}&ca={ca}&cert={cert}"), "PEM files"),
+        (format!("{url}&ca={ca}&user=bob"), "`cert=`"),
+    ] {
+        let text = refusal(PostgresStore::connect(&url).await);
+        assert!(text.contains(words) && !text.contains("disable"), "{url}: {text}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow; ci/full.sh runs it"]
+async fn a_distant_sql_server_works() {
+    let authority = Authority::new();
+    let server = start(&authority).await;
+    let address = distant(server.0.place.address(), Duration::from_millis(400)).await.unwrap();
+    let url = format!("postgresql://ann:hunter2@{address}/postgres?ca={}", authority.ca.display());
+    let locker = Locker::connect(&url).await.unwrap();
+    let hold = async |key: &'static str| {
+        let guard = locker.lock(key).expires(Duration::from_secs(10)).acquire().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(11)).await;
+        assert!(guard.is_held());
+        guard.release().await.unwrap();
+    };
+    // Concurrent requests need new connections.
+    tokio::join!(hold("a"), hold("b"), hold("c"));
+}
