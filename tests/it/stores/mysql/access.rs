@@ -103,7 +103,7 @@ async fn a_table_of_another_shape_is_left_alone() {
     server.tell("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
     for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
         let text = refusal(&url).await;
-        assert!(text.contains("not one of this store") && text.contains("lockattr_table"), "{text}");
+        assert!(text.contains("not a lockattr table") && text.contains("lockattr_table"), "{text}");
     }
     assert_eq!(server.tell("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
     server.tell("create database Locks").await;
@@ -263,7 +263,7 @@ async fn semi_synchronous_replication_that_the_server_has_given_up_is_found() {
     // No replica confirms, so the server stops to wait for one.
     let server = Server::start(&[&["log-bin", "sync-binlog=1"], settings].concat());
     let audit = server.store().await.audit().await.unwrap();
-    assert!(audit.level == Level::None && audit.findings[0].text.contains("given it up"), "{audit:?}");
+    assert!(audit.level == Level::None && audit.findings[0].text.contains("fallen back"), "{audit:?}");
 }
 
 #[cfg(feature = "mysql-tls")]

@@ -107,7 +107,7 @@ async fn a_table_of_another_shape_is_left_alone() {
     server.tell("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
     for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
         let text = refusal(&url).await;
-        assert!(text.contains("not one of this store") && text.contains("lockattr_table"), "{text}");
+        assert!(text.contains("not a lockattr table") && text.contains("lockattr_table"), "{text}");
     }
     assert_eq!(server.tell("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
     server.tell("create schema \"Locks\"").await;

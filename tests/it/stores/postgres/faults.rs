@@ -116,7 +116,7 @@ async fn a_primary_that_takes_no_writes_is_not_taken_for_a_standby() {
             Ok(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     };
-    assert!(why(&error).contains("takes no writes now") && !why(&error).contains("standby"), "{error:?}");
+    assert!(why(&error).contains("primary is read-only") && !why(&error).contains("standby"), "{error:?}");
 }
 
 #[tokio::test]

@@ -46,30 +46,30 @@ impl<'a> Server<'a> {
         find(
             !is("innodb_flush_log_at_trx_commit", "1"),
             Level::None,
-            "`innodb_flush_log_at_trx_commit` is not 1: a crash undoes the last grants; set it to 1",
+            "`innodb_flush_log_at_trx_commit` is not 1, so a crash can lose locks; set it to 1",
         );
         find(
             may_log && !is("sync_binlog", "1"),
             Level::None,
-            "`log_bin` is not off, and `sync_binlog` is not 1: a crash of the machine undoes the last grants; set it to 1",
+            "`sync_binlog` is not 1, so a machine crash can lose locks; set it to 1",
         );
         find(
             self.replicas.is_some_and(|count| count > 0) && !is_semi_synchronous,
             Level::None,
-            "there are replicas, or a backup or change capture that reads the binary log, and replication is not \
-             semi-synchronous: a fail-over may lose the last grants",
+            "asynchronous replicas or other clients read the binary log, so a failover can lose locks; \
+             enable semi-synchronous replication",
         );
         find(
             is_semi_synchronous && !is_on("Rpl_semi_sync_master_status", "Rpl_semi_sync_source_status"),
             Level::None,
-            "semi-synchronous replication is set, and the server has given it up because no replica confirmed in time: a \
-             fail-over may lose the last grants; bring the replicas back",
+            "semi-synchronous replication has fallen back to asynchronous, so a failover can lose locks; \
+             restore the replicas",
         );
         // The documented minimum permissions do not include `PROCESS`, so this leaves the level as it is.
         find(
             self.replicas.is_none() && may_log && !is_semi_synchronous,
             Level::P2,
-            "not checked whether there are asynchronous replicas, with which a failover may lose the last grants; run the \
+            "cannot check for asynchronous replicas, with which a failover may lose the last grants; run the \
              audit as a user with the `PROCESS` privilege",
         );
         let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);

@@ -11,8 +11,8 @@ use crate::error::StoreError;
 use crate::store::support::sql::{Failed, Server, Table};
 
 /// The message about a server that takes no writes.
-pub(super) const READ_ONLY: &str = "the MySQL server is read-only, as replicas are, and servers whose disk is nearly full; \
-                                    give the address of the primary";
+pub(super) const READ_ONLY: &str =
+    "the MySQL server is read-only; connect to the primary, or check whether its disk is nearly full";
 
 const DEADLOCK: u16 = 1213;
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
@@ -164,8 +164,8 @@ pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
     match error.as_database_error().map(number) {
         Some(NO_TABLE | NO_DATABASE) => None,
         Some(SNAPSHOT) => Some(StoreError::refused(
-            "the transaction's snapshot is older than the last renewal of the lock; use `read committed`, or \
-             pin in its first statement, and try again",
+            "the transaction's snapshot predates the lock's last renewal; retry with `read committed`, or \
+             pin in the first statement",
         )),
         _ => Some(of_request(Failed::Said(error), table)),
     }
@@ -175,21 +175,20 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
     let name = table.plain();
     match number {
         NO_TABLE => format!(
-            "there is no table `{name}` in the MySQL database: `MySqlStore::migrate`, or `lockattr_migrate=true` in the \
-             URL, {}",
+            "the MySQL table `{name}` does not exist; create it with `MySqlStore::migrate` or \
+             `lockattr_migrate=true` in the URL{}",
             table.shown(queries::ddl)
         ),
         number if lacks_right(number) => format!(
-            "the MySQL user does not have all the rights it needs: {message}; run `grant select, insert, update, \
-             delete on {name}` for it"
+            "the MySQL user lacks permissions: {message}; run `grant select, insert, update, delete on \
+             {name}` for it"
         ),
-        NO_DATABASE => "the URL of the MySQL server names no database".to_owned(),
+        NO_DATABASE => "the MySQL URL names no database; add one after the host".to_owned(),
         number if is_read_only(number) => READ_ONLY.to_owned(),
         number if is_of_shape(number) => format!(
-            "the table `{name}` is not one of this store (error {number}); give the store a table of its own with \
-             `lockattr_table`"
+            "`{name}` is not a lockattr table (error {number}); choose another name with `lockattr_table`"
         ),
-        DEADLOCK => "the MySQL server undid the request, because it conflicted with another transaction".to_owned(),
+        DEADLOCK => "MySQL rolled back the request after a conflict".to_owned(),
         LOCK_WAIT_TIMEOUT | LOCKED => {
             "another session has locked the row or the table; run `mysqldump` with `--single-transaction`, commit promptly \
              after `pin`, and check that semi-synchronous replicas are up"
@@ -198,18 +197,18 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
         1021 | 1114 => "the MySQL server's disk or table is full".to_owned(),
         1053 | 1077 | 1927 | 4031 => "the MySQL server ended the connection".to_owned(),
         1064 => {
-            "the MySQL server does not understand the statement; is it MySQL 5.7 or MariaDB 10.3 or later?"
+            "the server cannot parse the statement; use at least MySQL 5.7 or MariaDB 10.3"
                 .to_owned()
         }
-        _ => format!("the MySQL server says error {number}"),
+        _ => format!("MySQL error {number}"),
     }
 }
 
 fn of_connecting(error: &sqlx::Error) -> Option<String> {
     let with_tls = if cfg!(feature = "mysql-tls") {
-        "write `ssl-mode=required` in the URL"
+        "set `ssl-mode=required` in the URL"
     } else {
-        "add the Cargo feature `mysql-tls` of lockattr"
+        "enable lockattr's Cargo feature `mysql-tls`"
     };
     if let Some(said) = error.as_database_error() {
         return Some(match number(said) {
@@ -218,23 +217,21 @@ fn of_connecting(error: &sqlx::Error) -> Option<String> {
                  {with_tls}, and pass any client certificate as `cert=` and `key=`"
             ),
             1049 => "the MySQL server has no database of that name".to_owned(),
-            1040 => "the MySQL server has no connection left (`max_connections`)".to_owned(),
-            1203 | 1226 => {
-                "the MySQL server has no connection left for this user (`max_user_connections`)".to_owned()
-            }
-            3159 => format!("the MySQL server takes only connections with TLS: {with_tls}"),
-            1129 | 1130 => "the MySQL server takes no connection from this host".to_owned(),
-            number => format!("the MySQL server says error {number}"),
+            1040 => "the MySQL server has reached `max_connections`".to_owned(),
+            1203 | 1226 => "the MySQL user has reached `max_user_connections`".to_owned(),
+            3159 => format!("the MySQL server requires TLS; {with_tls}"),
+            1129 | 1130 => "the MySQL server rejects connections from this host".to_owned(),
+            number => format!("MySQL error {number}"),
         });
     }
     Some(match error {
         sqlx::Error::Protocol(why) if why.contains("authentication") => {
-            "the server checks this user by a method that the driver does not have; give the locks a user with \
-             `mysql_native_password` or `caching_sha2_password`"
+            "unsupported authentication method; use an account with `mysql_native_password` or \
+             `caching_sha2_password`"
                 .to_owned()
         }
         sqlx::Error::Configuration(error) if error.to_string().starts_with("RSA") => {
-            format!("the server checks the user's password by `caching_sha2_password`, which needs TLS: {with_tls}")
+            format!("`caching_sha2_password` requires TLS; {with_tls}")
         }
         _ => return None,
     })

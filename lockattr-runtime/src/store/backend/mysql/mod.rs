@@ -28,7 +28,7 @@ use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistSta
 use crate::store::rules::ops::{Force, Reopen};
 use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
 
-/// Keeps leases in a table of a MySQL or MariaDB database, for all processes that reach the same primary.
+/// A store that keeps locks in a MySQL or MariaDB table.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
@@ -41,9 +41,8 @@ use crate::store::support::sql::{Failed, Pool, Row, Table, Urgency};
 /// # }
 /// ```
 ///
-/// If the application has a pool of sqlx or `SeaORM`, use [`MySqlStore::from_pool(&pool)`](Self::from_pool).
-/// Clones share their connections. The [guide] says what the server must be, which rights the user needs, and what was
-/// tested.
+/// To reuse the settings of an sqlx or `SeaORM` pool, call [`from_pool`](Self::from_pool). Clones share their
+/// connections. See the [guide] for server requirements and permissions.
 ///
 /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/mysql/index.html
 #[derive(Clone, Debug)]
@@ -56,26 +55,24 @@ struct Shared {
 }
 
 impl MySqlStore {
-    /// Connects to the server that `url` names, and checks it and its table, with the default [`MySqlOptions`].
+    /// Connects with the default [`MySqlOptions`], and checks the server and the lock table.
     ///
-    /// The form is `mysql://user:password@host:3306/database` or `mariadb://…`, and for a socket on this machine
-    /// `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock`. After the `?`, `lockattr_migrate=true` is
-    /// [`MySqlOptions::migrate`], `lockattr_table=name` is [`MySqlOptions::table`], and `ssl-mode=` is MySQL's own.
-    /// TLS needs the Cargo feature `mysql-tls`. So do users whose password is checked by `caching_sha2_password`, the
-    /// default of MySQL 8.
+    /// The URL is `mysql://user:password@host:3306/database`, or
+    /// `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock` for a Unix socket. The parameters
+    /// `lockattr_migrate` and `lockattr_table` set the corresponding options. TLS requires the `mysql-tls` feature,
+    /// and so does `caching_sha2_password`, the default authentication since MySQL 8.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if the server cannot be reached or used:
-    /// nothing listens, the password is wrong, a right is missing, the database does not exist, the server is a
-    /// read-only replica, or the table is missing or has another shape or engine. Neither error shows a password.
+    /// [`LockError::Setup`] if the URL is invalid. [`LockError::Store`] if the server is unreachable, rejects the
+    /// login or is a replica, or if the table is missing, inaccessible or incompatible. Errors never contain the
+    /// password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         MySqlOptions::new().connect(url).await
     }
 
-    /// Opens a store with the connection settings of the application's pool, and the default [`MySqlOptions`]. It
-    /// sends nothing yet, so a problem with the server or the table shows with the first request. A wrong engine of
-    /// the table does not show there; [`check`](Self::check) finds it.
+    /// Creates a store with a pool's connection settings and the default [`MySqlOptions`]. It connects lazily, so
+    /// problems surface on the first request. Call [`check`](Self::check) to verify the table's engine.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -94,12 +91,12 @@ impl MySqlStore {
         MySqlOptions::new().from_pool(pool)
     }
 
-    /// Creates the table if there is none. An existing table stays as it is.
+    /// Creates the lock table if it does not exist.
     ///
     /// # Errors
     ///
-    /// [`LockError::Store`] if the server cannot be reached, the user may not create tables, or a table of that name
-    /// has another shape or engine.
+    /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
+    /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
         let made = async {
             self.create().await?;
@@ -108,17 +105,17 @@ impl MySqlStore {
         made.await.map_err(|source| not_connected(self.0.table.plain(), source))
     }
 
-    /// Checks that the server takes writes, and that the table exists and is one of this store.
+    /// Checks that the server accepts writes and has a compatible lock table.
     ///
     /// # Errors
     ///
-    /// [`LockError::Store`] if the server cannot be reached or is read-only, or if the table is missing or has
-    /// another shape or engine.
+    /// [`LockError::Store`] if the server is unreachable or read-only, or if the table is missing or has the wrong
+    /// columns or engine.
     pub async fn check(&self) -> Result<(), LockError> {
         self.examine().await.map_err(|source| not_connected(self.0.table.plain(), source))
     }
 
-    /// The statement that creates the table, for a migration of your own.
+    /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
         queries::ddl(&self.0.table)
@@ -144,9 +141,7 @@ impl MySqlStore {
         let row = rows.first().ok_or_else(unexpected)?;
         let product: &str = row.try_get("product").map_err(unreadable)?;
         if product.contains("TiDB") {
-            return Err(StoreError::refused(
-                "the server is TiDB, which speaks MySQL's protocol, but lacks what the locks need; use another store",
-            ).not_retryable());
+            return Err(StoreError::refused("TiDB is not supported; use another store").not_retryable());
         }
         let is_read_only: &str = row.try_get("is_read_only").map_err(unreadable)?;
         if !matches!(is_read_only, "0" | "OFF") {
@@ -157,10 +152,10 @@ impl MySqlStore {
         match engine {
             Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
             engine => Err(StoreError::refused(format!(
-                "the table `{}` has the engine {}, which may lose grants; \
-                 `alter table {} engine = InnoDB` gives it one that keeps them",
+                "`{}` is not an InnoDB table ({}) and may lose locks; run `alter table {} engine = \
+                 InnoDB`",
                 self.0.table.plain(),
-                engine.unwrap_or("of a view"),
+                engine.unwrap_or("a view"),
                 self.0.table.quoted(),
             ))
             .not_retryable()),
@@ -173,12 +168,12 @@ fn not_connected(place: &str, source: StoreError) -> LockError {
 }
 
 fn unexpected() -> StoreError {
-    StoreError::unknown("the MySQL server's answer does not fit the statement")
+    StoreError::unknown("unexpected response from the MySQL server")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn unreadable(error: sqlx::Error) -> StoreError {
-    StoreError::unknown(format!("the MySQL server's answer cannot be read: {error}"))
+    StoreError::unknown(format!("cannot decode the MySQL server's response: {error}"))
 }
 
 /// The number in the last row, which says what the earlier statements of the message have done.

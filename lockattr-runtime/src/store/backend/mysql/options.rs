@@ -14,7 +14,7 @@ use crate::store::support::sql::{Login, Pool, Settings, Table, Target, Urgency, 
 
 const QUOTE: char = '`';
 
-/// How a [`MySqlStore`] is opened.
+/// Options for opening a [`MySqlStore`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -43,34 +43,34 @@ impl Default for MySqlOptions {
 }
 
 impl MySqlOptions {
-    /// The defaults: the table is `lockattr_lock` and must exist.
+    /// Returns the default options, which use an existing table named `lockattr_lock`.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The name of the table, `lockattr_lock` by default. It may begin with a database and a dot; otherwise the
-    /// table is in the connection's database.
+    /// Sets the table name, `lockattr_lock` by default. Without a `database.` prefix, the table is in the
+    /// connection's database.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] unless both names consist of letters, digits and underscores, at most 63, and begin
-    /// with no digit.
+    /// [`LockError::Setup`] unless each part has 1 to 63 ASCII letters, digits or underscores, and does not start
+    /// with a digit.
     pub fn table(mut self, name: &str) -> Result<Self, LockError> {
         self.table = Table::new(name, QUOTE).map_err(|reason| LockError::Setup { reason })?;
         Ok(self)
     }
 
-    /// Creates the table when [`connect`](Self::connect) finds none; the user needs the right to create tables. Off
-    /// by default: see [`MySqlStore::migrate`].
+    /// Makes [`connect`](Self::connect) create the table if it is missing, which requires the `create` privilege. Off
+    /// by default. See also [`MySqlStore::migrate`].
     pub fn migrate(mut self, migrate: bool) -> Self {
         self.migrate = migrate;
         self
     }
 
-    /// Asks `give` for user and password at each new connection, for a password that changes or a token that expires.
+    /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
-    /// The store makes new connections while the program runs. `give` runs on the store's background thread and must not
-    /// block it; it has five seconds. If it fails, its error is part of the lock's error.
+    /// `give` runs on the store's background thread and must not block. It times out after five seconds. If it fails,
+    /// the lock's error includes its message.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -95,13 +95,13 @@ impl MySqlOptions {
         self
     }
 
-    /// The statement that creates the table, for a migration of your own.
+    /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
         queries::ddl(&self.table)
     }
 
-    /// Opens the store on the server of `options`. It sends nothing yet, so problems show with the first request.
+    /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
     #[must_use]
     pub fn open(self, options: MySqlConnectOptions) -> MySqlStore {
         self.open_with(Settings::Own(options))
@@ -112,26 +112,23 @@ impl MySqlOptions {
         MySqlStore(Arc::new(Shared { connections: Arc::new(Pool::new(login)), table: self.table }))
     }
 
-    /// Opens the store with the connection settings of the application's pool. It sends nothing yet.
+    /// Creates a store with a pool's connection settings. It connects lazily.
     ///
-    /// The store makes up to four connections of its own. Those of the pool belong to the application's runtime,
-    /// may be in a transaction, and may all be in use by the bodies that hold the locks. New connections follow the
-    /// pool's settings, also after [`set_connect_options`](sqlx::Pool::set_connect_options).
+    /// The store opens up to four connections of its own, so that an exhausted pool or a blocked runtime cannot delay
+    /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
     ///
-    /// The store keeps a handle of the pool. So end the pool with [`close`](sqlx::Pool::close): to drop your own handles
-    /// is not enough.
+    /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
+    /// instead.
     #[must_use]
     pub fn from_pool(self, pool: &MySqlPool) -> MySqlStore {
         self.open_with(Settings::Pool(pool.clone()))
     }
 
-    /// Connects to the server that `url` names, and checks the server and the table. [`MySqlStore::connect`] has
-    /// the form of the URL.
+    /// Connects to `url`, and checks the server and the lock table.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if the server or the table cannot be reached
-    /// or used. The error says why, and never shows a password.
+    /// See [`MySqlStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.migrate;

@@ -20,19 +20,19 @@ const DRIVER: Driver = Driver {
             names: &["sslcapath", "sslcrl", "sslcrlpath", "sslcipher", "tlsciphersuites"],
             harmless: &[],
             implied_by: None,
-            advice: "is not supported; `ssl-ca=` names a file with the certificates to trust",
+            advice: "is not supported; remove it, and pass any private CA as `ssl-ca=`",
         },
         Other {
             names: &["tlsversion", "enabledtlsprotocols"],
             harmless: &["tlsv1.2", "tlsv1.2,tlsv1.3"],
             implied_by: None,
-            advice: "is not supported with this value; leave it out for TLS 1.2 or 1.3 as the server prefers",
+            advice: "is not supported with this value; remove it to negotiate TLS 1.2 or 1.3",
         },
         Other {
             names: &["user", "username", "password", "pass"],
             harmless: &[],
             implied_by: None,
-            advice: "stands before the host, as in `mysql://user:password@host/database`",
+            advice: "is not supported; use `mysql://user:password@host/database`",
         },
     ],
 };

@@ -25,26 +25,25 @@ pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
             findings.push(Finding::new(Level::None, text));
         }
     };
-    find(is("fsync", "off")?, "`fsync` is off: a crash of the machine may undo grants; switch it on");
+    find(is("fsync", "off")?, "`fsync` is off, so a machine crash can lose locks; turn it on");
     find(
         is("synchronous_commit", "off")?,
-        "`synchronous_commit` is off: a crash of the server undoes the last grants; switch it on for this user \
-         or database",
+        "`synchronous_commit` is off, so a crash can lose locks; turn it on for this role or database",
     );
     find(
         is("synchronous_commit", "local")? && !is("standbys", "")?,
-        "`synchronous_commit` is `local`: the server does not wait for its replicas, and a fail-over may lose the last \
-         grants; set it to `on` for this user or database",
+        "`synchronous_commit` is `local`, so a failover can lose locks; set it to `on` for this role or \
+         database",
     );
     find(
         is("persistence", "u")?,
-        "the table is unlogged: a crash of the server empties it; `alter table … set logged`",
+        "the table is unlogged, so a crash empties it; run `alter table … set logged`",
     );
     let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(unreadable)?;
     find(
         replicas > Some(0) && is("standbys", "")?,
-        "there are replicas, or a backup that looks like one, and `synchronous_standby_names` is empty: a fail-over may lose \
-         the last grants",
+        "the server streams to asynchronous replicas or backups, so a failover can lose locks; set \
+         `synchronous_standby_names`",
     );
     let level = if findings.is_empty() { Level::P2 } else { Level::None };
     if replicas.is_none() && is("standbys", "")? {

@@ -6,10 +6,10 @@
 use crate::error::StoreError;
 
 pub(super) fn unexpected() -> StoreError {
-    StoreError::unknown("the PostgreSQL server's answer does not fit the statement")
+    StoreError::unknown("unexpected response from the PostgreSQL server")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn unreadable(error: sqlx::Error) -> StoreError {
-    StoreError::unknown(format!("the PostgreSQL server's answer cannot be read: {error}"))
+    StoreError::unknown(format!("cannot decode the PostgreSQL server's response: {error}"))
 }

@@ -40,8 +40,7 @@ pub(super) fn is_read_only(failed: &Failed) -> bool {
 /// The error of a user whose transactions are read-only on a server that takes writes.
 pub(super) fn of_read_only_user() -> StoreError {
     StoreError::refused(
-        "the transactions of this PostgreSQL user are read-only (`default_transaction_read_only`), and locks are written; \
-         `alter role` changes that",
+        "the PostgreSQL role is read-only; turn off its `default_transaction_read_only` with `alter role`",
     )
     .lasting()
 }
@@ -49,8 +48,8 @@ pub(super) fn of_read_only_user() -> StoreError {
 /// The error of a server that takes writes at other times.
 pub(super) fn of_read_only_primary() -> StoreError {
     StoreError::refused(
-        "the PostgreSQL server is the primary, and takes no writes now (`default_transaction_read_only`), as where its disk \
-         is nearly full",
+        "the PostgreSQL primary is read-only (`default_transaction_read_only`); check whether its disk is \
+         nearly full",
     )
 }
 
@@ -134,7 +133,7 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
     };
     let code = said.code().unwrap_or_default();
     if is_fatal(&code) {
-        return StoreError::unknown(format!("the PostgreSQL server says: {}", said.message()));
+        return StoreError::unknown(format!("PostgreSQL error: {}", said.message()));
     }
     let error = StoreError::refused(explained(&code, said.message(), table));
     if is_lasting(&code) { error.lasting() } else { error }
@@ -169,8 +168,8 @@ pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
     Some(StoreError::refused(match code.as_deref() {
         Some(NO_TABLE | NO_SCHEMA) => return None,
         Some(SNAPSHOT) => {
-            "the transaction's snapshot is older than the last renewal of the lock; use `read committed`, or \
-             pin in its first statement, and try again"
+            "the transaction's snapshot predates the lock's last renewal; retry with `read committed`, or \
+             pin in the first statement"
         }
         Some(ABORTED) => "an earlier statement of the transaction has failed; roll it back",
         Some(READ_ONLY) => "the transaction is read-only, or its server is",
@@ -182,64 +181,61 @@ pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
     let name = table.plain();
     match code {
         NO_TABLE | NO_SCHEMA => format!(
-            "there is no table `{name}` in the PostgreSQL database: `PostgresStore::migrate`, or \
-             `lockattr_migrate=true` in the URL, {}",
+            "the PostgreSQL table `{name}` does not exist; create it with `PostgresStore::migrate` or \
+             `lockattr_migrate=true` in the URL{}",
             table.shown(queries::ddl)
         ),
         NO_RIGHT => format!(
-            "the PostgreSQL user does not have all the rights it needs: {message}; run `grant select, insert, \
-             update, delete on {name}` for it, and `grant usage on schema` for the table's schema"
+            "the PostgreSQL user lacks permissions: {message}; run `grant select, insert, update, delete \
+             on {name}` for it, and `grant usage on schema` for the table's schema"
         ),
-        READ_ONLY => "the PostgreSQL server is a read-only standby, or its user's transactions are read-only; give the \
-                      address of the primary"
+        READ_ONLY => "the PostgreSQL server is a standby, or the role is read-only; connect to the primary"
             .to_owned(),
         _ if is_of_shape(code) => format!(
-            "the table `{name}` is not one of this store ({message}); give the store a table of its own with \
-             `lockattr_table`"
+            "`{name}` is not a lockattr table ({message}); choose another name with `lockattr_table`"
         ),
-        "40001" | "40P01" => "the PostgreSQL server undid the request, because it conflicted with another \
-         transaction".to_owned(),
-        LOCKED => "another transaction has locked the record or the table; `pin` late in a transaction, and commit at once. \
-                   Or an earlier request has not ended, as while a replica that has to confirm it is away"
+        "40001" | "40P01" => "PostgreSQL rolled back the request after a conflict".to_owned(),
+        LOCKED => "another transaction has locked the row or the table; commit promptly after `pin`, and check that \
+         synchronous standbys are up"
             .to_owned(),
-        "22P05" | "22021" => "the database's encoding lacks a character of the key or of the holder's name; use a \
-                              database in UTF8"
+        "22P05" | "22021" => "the database's encoding cannot represent the key or the holder's name; use a UTF8 database"
             .to_owned(),
         _ if TOOK_TOO_LONG.contains(&code) => {
-            "the PostgreSQL server ended the transaction, which took longer than `transaction_timeout` allows".to_owned()
+            "the transaction exceeded PostgreSQL's `transaction_timeout`".to_owned()
         }
         "53100" => "the PostgreSQL server's disk is full".to_owned(),
-        _ => format!("the PostgreSQL server says: {message} ({code})"),
+        _ => format!("PostgreSQL error: {message} ({code})"),
     }
 }
 
 fn of_connecting(error: &sqlx::Error) -> Option<String> {
     if let Some(said) = error.as_database_error() {
         return Some(match said.code().as_deref() {
-            Some("28P01") => "the PostgreSQL server does not accept the user name and password".to_owned(),
+            Some("28P01") => "the PostgreSQL server rejected the username or password".to_owned(),
             Some("28000") if said.message().contains("certificate") => {
                 "the PostgreSQL server requires a client certificate for this role; add `cert=` and `key=` to the URL".to_owned()
             }
             Some("28000") => {
                 let remedy = if cfg!(feature = "postgres-tls") {
-                    "write `sslmode=require` in the URL"
+                    "set `sslmode=require` in the URL"
                 } else {
-                    "add the Cargo feature `postgres-tls` of lockattr"
+                    "enable lockattr's Cargo feature `postgres-tls`"
                 };
                 format!(
-                    "the PostgreSQL server does not accept this user, or not from here, or only with TLS; for TLS, {remedy}"
+                    "the PostgreSQL server rejected the role; check that it exists and that `pg_hba.conf` \
+                     allows it; if the server requires TLS, {remedy}"
                 )
             }
             Some("3D000") => "the PostgreSQL server has no database of that name".to_owned(),
-            Some("53300") => "the PostgreSQL server has no connection left (`max_connections`)".to_owned(),
+            Some("53300") => "the PostgreSQL server has reached `max_connections`".to_owned(),
             Some("57P03") => "the PostgreSQL server is still starting, or shutting down".to_owned(),
-            _ => format!("the PostgreSQL server says: {}", said.message()),
+            _ => format!("PostgreSQL error: {}", said.message()),
         });
     }
     Some(match error {
         sqlx::Error::Protocol(why) if why.contains("authentication") => {
-            "the server checks this user by a method that the driver does not have, such as GSSAPI; give the locks a user \
-             with a password, by `scram-sha-256` in the server's `pg_hba.conf`"
+            "unsupported authentication method, such as GSSAPI; use a role with `scram-sha-256` in \
+             `pg_hba.conf`"
                 .to_owned()
         }
         _ => return None,

@@ -37,8 +37,7 @@ const OLDEST: i64 = 110_000;
 const OTHERS: [(&str, &str); 3] =
     [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
 
-/// Keeps leases in a table of a PostgreSQL database, version 11 or later, for all processes that reach the same
-/// primary.
+/// A store that keeps locks in a table on PostgreSQL 11 or later.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
@@ -51,9 +50,8 @@ const OTHERS: [(&str, &str); 3] =
 /// # }
 /// ```
 ///
-/// If the application has a pool of sqlx or `SeaORM`, use [`PostgresStore::from_pool(&pool)`](Self::from_pool).
-/// Clones share their connections. The [guide] says what the server must be, which rights the user needs, and what was
-/// tested.
+/// To reuse the settings of an sqlx or `SeaORM` pool, call [`from_pool`](Self::from_pool). Clones share their
+/// connections. See the [guide] for server requirements and permissions.
 ///
 /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/postgres/index.html
 #[derive(Clone, Debug)]
@@ -70,25 +68,24 @@ struct Shared {
 }
 
 impl PostgresStore {
-    /// Connects to the server that `url` names, and checks it and its table, with the default [`PostgresOptions`].
+    /// Connects with the default [`PostgresOptions`], and checks the server and the lock table.
     ///
-    /// The form is `postgres://user:password@host:5432/database` or `postgresql://…`, and for a socket on this
-    /// machine `postgres:///database?host=/run/postgresql&user=name`. Parts that are missing come from the
-    /// environment variables of PostgreSQL's own programs. After the `?`, `lockattr_migrate=true` is
-    /// [`PostgresOptions::migrate`], `lockattr_notify=true` is [`PostgresOptions::notify`], `lockattr_table=name` is
-    /// [`PostgresOptions::table`], and `sslmode=` is PostgreSQL's own. TLS needs the Cargo feature `postgres-tls`.
+    /// The URL is `postgres://user:password@host:5432/database`, or
+    /// `postgres:///database?host=/run/postgresql&user=name` for a Unix socket. Separate several hosts with commas.
+    /// Missing parts come from libpq's environment variables. The parameters `lockattr_migrate`, `lockattr_notify`
+    /// and `lockattr_table` set the corresponding options. TLS requires the `postgres-tls` feature.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if the server cannot be reached or used:
-    /// nothing listens, the password is wrong, a right is missing, the database does not exist, the server is a
-    /// standby, or the table is missing or has another shape. Neither error shows a password.
+    /// [`LockError::Setup`] if the URL is invalid. [`LockError::Store`] if the server is unreachable, rejects the
+    /// login or is a replica, or if the table is missing, inaccessible or incompatible. Errors never contain the
+    /// password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         PostgresOptions::new().connect(url).await
     }
 
-    /// Opens a store with the connection settings of the application's pool, and the default [`PostgresOptions`]. It
-    /// sends nothing yet, so a problem with the server or the table shows with the first request.
+    /// Creates a store with a pool's connection settings and the default [`PostgresOptions`]. It connects lazily, so
+    /// problems surface on the first request.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -105,12 +102,12 @@ impl PostgresStore {
         PostgresOptions::new().from_pool(pool)
     }
 
-    /// Creates the table if there is none. An existing table stays as it is.
+    /// Creates the lock table if it does not exist.
     ///
     /// # Errors
     ///
-    /// [`LockError::Store`] if the server cannot be reached, the user may not create tables, or a table of that name
-    /// has another shape.
+    /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
+    /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
         let made = async {
             self.create().await?;
@@ -120,7 +117,7 @@ impl PostgresStore {
             .map_err(|source| LockError::of_store(self.0.table.plain(), Step::Connect, "postgres", source))
     }
 
-    /// The statement that creates the table, for a migration of your own.
+    /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
         queries::ddl(&self.0.table)
@@ -180,21 +177,25 @@ impl PostgresStore {
         let row = self.diagnose(queries::PRODUCT.to_owned()).await?;
         let product: &str = row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(unreadable)?;
         if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
-            return Err(StoreError::refused(format!(
-                "the server is {name}, which speaks PostgreSQL's protocol, but lacks what the locks need; use another store"
-            )).not_retryable());
+            return Err(
+                StoreError::refused(format!("{name} is not supported; use another store")).not_retryable()
+            );
         }
         let Some(row) = self.diagnose(queries::SERVER.to_owned()).await? else { return Ok(()) };
         if row.try_get("is_standby").map_err(unreadable)? {
             return Err(StoreError::refused(
-                "the PostgreSQL server is a read-only standby; give the address of the primary",
+                "the PostgreSQL server is a read-only standby; connect to the primary, or list all hosts \
+                 in the URL",
             ));
         }
         if row.try_get::<i64, _>("version").map_err(unreadable)? < OLDEST {
-            return Err(StoreError::refused("the PostgreSQL server is older than version 11").not_retryable());
+            return Err(StoreError::refused(
+                "the PostgreSQL server is too old; upgrade to version 11 or later",
+            )
+            .not_retryable());
         }
         if row.try_get("is_read_only").map_err(unreadable)? {
-            warn!("the PostgreSQL user's transactions are read-only: locks can be listed, and not acquired");
+            warn!("the PostgreSQL role is read-only, so locks can be listed but not acquired");
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::store::support::sql::{
 
 const QUOTE: char = '"';
 
-/// How a [`PostgresStore`] is opened.
+/// Options for opening a [`PostgresStore`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -49,49 +49,47 @@ impl Default for PostgresOptions {
 }
 
 impl PostgresOptions {
-    /// The defaults: the table is `lockattr_lock` and must exist.
+    /// Returns the default options, which use an existing table named `lockattr_lock`.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The name of the table, `lockattr_lock` by default. It may begin with a schema and a dot; otherwise the
-    /// connection's `search_path` decides.
+    /// Sets the table name, `lockattr_lock` by default. Without a `schema.` prefix, the connection's `search_path`
+    /// applies.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] unless both names consist of letters, digits and underscores, at most 63, and begin with
-    /// no digit.
+    /// [`LockError::Setup`] unless each part has 1 to 63 ASCII letters, digits or underscores, and does not start
+    /// with a digit.
     pub fn table(mut self, name: &str) -> Result<Self, LockError> {
         self.table = Table::new(name, QUOTE).map_err(|reason| LockError::Setup { reason })?;
         Ok(self)
     }
 
-    /// Creates the table when [`connect`](Self::connect) finds none; the user needs the right to create tables. Off
-    /// by default: see [`PostgresStore::migrate`].
+    /// Makes [`connect`](Self::connect) create the table if it is missing, which requires the `create` privilege. Off
+    /// by default. See also [`PostgresStore::migrate`].
     pub fn migrate(mut self, migrate: bool) -> Self {
         self.migrate = migrate;
         self
     }
 
-    /// Notifies waiters in other processes as soon as a lock is free, by `NOTIFY` and `LISTEN`. Off by default.
-    /// Waiters poll at least once a second in any case, so a lost notification only delays them.
+    /// Wakes waiters in other processes with `LISTEN` and `NOTIFY` when a lock is released. Off by default. Waiters
+    /// still poll at least once a second, so a lost notification only delays them.
     ///
-    /// Switch it on in all processes that share the table: the process that releases a lock notifies, and a process
-    /// with waiters listens, on one more connection. That connection must lead to the server itself. Behind a proxy
-    /// such as `PgBouncer` nobody can listen, and waiters only poll.
+    /// Enable it in all processes that share the table. A process with waiters listens on one extra connection, which
+    /// must be direct: behind a pooler such as `PgBouncer`, waiters only poll.
     ///
-    /// **What it costs**: `PostgreSQL` commits transactions that notify one at a time, in all databases of the
-    /// server. A release therefore waits while another one reaches the disk, and so do the application's own
-    /// notifications. Any user of the database can listen to the keys.
+    /// PostgreSQL serializes the commits of all notifying transactions on a server, including your application's,
+    /// which limits throughput. Any user of the database can listen for the keys.
     pub fn notify(mut self, notify: bool) -> Self {
         self.notify = notify;
         self
     }
 
-    /// Asks `give` for user and password at each new connection, for a password that changes or a token that expires.
+    /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
-    /// The store makes new connections while the program runs. `give` runs on the store's background thread and must not
-    /// block it; it has five seconds. If it fails, its error is part of the lock's error.
+    /// `give` runs on the store's background thread and must not block. It times out after five seconds. If it fails,
+    /// the lock's error includes its message.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -116,13 +114,13 @@ impl PostgresOptions {
         self
     }
 
-    /// The statement that creates the table, for a migration of your own.
+    /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
         queries::ddl(&self.table)
     }
 
-    /// Opens the store on the server of `options`. It sends nothing yet, so problems show with the first request.
+    /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
     #[must_use]
     pub fn open(self, options: PgConnectOptions) -> PostgresStore {
         self.open_with(Settings::Own(options))
@@ -138,26 +136,23 @@ impl PostgresOptions {
         }))
     }
 
-    /// Opens the store with the connection settings of the application's pool. It sends nothing yet.
+    /// Creates a store with a pool's connection settings. It connects lazily.
     ///
-    /// The store makes up to four connections of its own. Those of the pool belong to the application's runtime, may
-    /// be in a transaction, and may all be in use by the bodies that hold the locks. New connections follow the pool's
-    /// settings, also after [`set_connect_options`](sqlx::Pool::set_connect_options).
+    /// The store opens up to four connections of its own, so that an exhausted pool or a blocked runtime cannot delay
+    /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
     ///
-    /// The store keeps a handle of the pool. So end the pool with [`close`](sqlx::Pool::close): to drop your own handles
-    /// is not enough.
+    /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
+    /// instead.
     #[must_use]
     pub fn from_pool(self, pool: &PgPool) -> PostgresStore {
         self.open_with(Settings::Pool(pool.clone()))
     }
 
-    /// Connects to the server that `url` names, and checks the server and the table. [`PostgresStore::connect`] has
-    /// the form of the URL.
+    /// Connects to `url`, and checks the server and the lock table.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if the server or the table cannot be reached or
-    /// used. The error says why, and never shows a password.
+    /// See [`PostgresStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.migrate;
@@ -218,10 +213,11 @@ impl PostgresStore {
         }
         let name = table.plain();
         Err(StoreError::refused(format!(
-            "the schema that the URL names after its `?` was ignored so far, and the locks are in the schema `{used}`: to \
-             go on with them, leave it out or write `lockattr_table={used}.{name}`; `lockattr_table=` with the other \
-             schema is right once no older process runs"
-        )).not_retryable())
+            "the URL's schema parameter is not supported, and the lock table resolves to schema `{used}`; \
+             add `lockattr_table={used}.{name}` to use it, or stop all processes and name the other \
+             schema in `lockattr_table=`"
+        ))
+        .not_retryable())
     }
 
     pub(super) async fn create(&self) -> Result<(), StoreError> {

@@ -27,7 +27,7 @@ const DRIVER: Driver = Driver {
             names: &["sslcrl", "sslcrldir", "requirepeer"],
             harmless: &[],
             implied_by: None,
-            advice: "is not supported, and the store does not connect without what it promises; leave it out",
+            advice: "is not supported; remove it if you can do without this check",
         },
         Other {
             names: &[
@@ -36,21 +36,26 @@ const DRIVER: Driver = Driver {
             ],
             harmless: &["tlsv1", "tlsv1.1", "tlsv1.2", "postgres", "0", "1"],
             implied_by: None,
-            advice: "is not supported with this value; leave it out for TLS 1.2 or 1.3 as the server prefers",
+            advice: "is not supported with this value; remove it to negotiate TLS 1.2 or 1.3",
         },
         Other {
             names: &["sslcertmode", "gssencmode"],
             harmless: &["allow", "disable", "prefer"],
             implied_by: None,
-            advice: "is not supported with this value; `sslmode=` protects the connection",
+            advice: "is not supported with this value; use `sslmode=verify-full`",
         },
         Other {
             names: &["targetsessionattrs"],
             harmless: &["any", "read-write", "primary"],
             implied_by: None,
-            advice: "asks for a server that takes no writes, and locks need the primary",
+            advice: "selects a standby, but locks need the primary; use `read-write`",
         },
-        Other { names: &["username"], harmless: &[], implied_by: None, advice: "is written `user=`" },
+        Other {
+            names: &["username"],
+            harmless: &[],
+            implied_by: None,
+            advice: "is not supported; use `user=`",
+        },
     ],
 };
 

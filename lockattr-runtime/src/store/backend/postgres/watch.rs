@@ -28,7 +28,7 @@ pub(super) async fn listen(connections: Arc<Pool<Postgres>>, table: Table, hints
     };
     let address = Postgres::address(&options);
     StoreError::refused(match receive(options, &table, &hints).await {
-        Ok(()) => "the listening connection broke".to_owned(),
+        Ok(()) => "the `LISTEN` connection was lost".to_owned(),
         Err(error) => Postgres::explain_connect(&error, &address).0,
     })
 }
@@ -49,7 +49,7 @@ async fn receive(options: PgConnectOptions, table: &Table, hints: &Broadcast) ->
         let row = timeout(ANSWER, listener.fetch_one(sqlx::raw_sql(text))).await.map_err(|_| silent())??;
         if !row.try_get::<bool, _>("is_own")? {
             return Err(Error::Io(std::io::Error::other(
-                "a proxy shares its connections between clients, and nobody can listen there",
+                "`LISTEN` does not work through a connection pooler",
             )));
         }
         let channel: String = row.try_get("channel")?;

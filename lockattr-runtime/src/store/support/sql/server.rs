@@ -132,12 +132,12 @@ impl Failed {
         Err(match self {
             Self::Said(sqlx::Error::Database(said)) => return Ok(said),
             Self::Said(sqlx::Error::Io(_)) => {
-                StoreError::unknown(format!("the connection to {server} broke before its answer came"))
+                StoreError::unknown(format!("the connection to {server} broke before it responded"))
             }
-            Self::Said(_) => StoreError::unknown(format!("{server}'s answer cannot be read")),
+            Self::Said(_) => StoreError::unknown(format!("cannot decode {server}'s response")),
             Self::Before(why) => StoreError::refused(why),
             Self::Misconfigured(why) => StoreError::refused(why).not_retryable(),
-            Self::Silent => StoreError::unknown(format!("{server} did not answer within ten seconds")),
+            Self::Silent => StoreError::unknown(format!("{server} did not respond within ten seconds")),
         })
     }
 }

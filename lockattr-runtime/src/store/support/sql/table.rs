@@ -23,8 +23,8 @@ impl Table {
         let parts: Vec<_> = name.split('.').collect();
         if parts.len() > 2 || !parts.iter().all(|part| is_name(part)) {
             return Err(format!(
-                "a table's name has at most {LONGEST} letters, digits and underscores, and does not begin with \
-                 a digit; the name of its schema and a dot may come before it, as in `locks.{DEFAULT}`"
+                "invalid table name; use at most {LONGEST} letters, digits and underscores, not starting \
+                 with a digit, and optionally a schema, as in `locks.{DEFAULT}`"
             ));
         }
         let quoted: Vec<_> = parts.iter().map(|part| format!("{quote}{part}{quote}")).collect();
@@ -47,9 +47,9 @@ impl Table {
     /// The end of an error about a missing table: the statement that creates it, but not in each call's error again.
     pub(crate) fn shown(&self, ddl: impl FnOnce(&Self) -> String) -> String {
         if self.is_shown.swap(true, Ordering::Relaxed) {
-            "makes it".to_owned()
+            String::new()
         } else {
-            format!("makes it, or this does:\n{}", ddl(self))
+            format!(", or run:\n{}", ddl(self))
         }
     }
 
@@ -58,7 +58,7 @@ impl Table {
         let name = &self.plain;
         let rights = "select, insert, update, delete";
         format!(
-            "have an administrator run `grant {rights} on {name}` for this user, after this:\n{}",
+            "have an administrator run `grant {rights} on {name}` for this user, after creating the table:\n{}",
             ddl(self)
         )
     }

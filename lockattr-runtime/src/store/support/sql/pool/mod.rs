@@ -241,9 +241,7 @@ async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, Failed> {
         Ok(Ok(permit)) => Ok(permit),
         Ok(Err(_)) => Err(Failed::Before("the store is closed".to_owned())),
         Err(_) => Err(Failed::Before(
-            "earlier requests of this process still wait for the database: something blocks it, or it gets too many \
-             requests"
-                .to_owned(),
+            "timed out waiting for a connection; the database is blocked or overloaded".to_owned(),
         )),
     }
 }
