@@ -82,6 +82,12 @@ impl<C> IdleList<C> {
         given.await.map_err(|_| NotOpen::Closed)
     }
 
+    /// The number of connections, idle or in use.
+    pub(super) fn open(&self) -> usize {
+        let state = self.state();
+        state.idle.len() + state.in_use
+    }
+
     /// Closes the idle connections.
     pub(crate) fn clear(&self) {
         let idle = std::mem::take(&mut self.state().idle);

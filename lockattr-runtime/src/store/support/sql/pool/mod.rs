@@ -6,6 +6,7 @@
 //! Invariant: a request that was sent ends even if its caller has gone, and no request waits for ever. One that takes too long
 //! loses its connection.
 
+mod grow;
 pub(crate) mod idle;
 
 use std::fmt;
@@ -35,6 +36,8 @@ const MOST: usize = 4;
 /// Acquisitions and other requests that can wait use at most this many, and so do releases: thousands of locks may be given
 /// back at once. A renewal waits behind a few of them at most.
 const SHARED: usize = MOST - 1;
+/// After this long, a request that is connecting also accepts a connection that another request frees.
+const SLOW_CONNECT: Duration = Duration::from_millis(250);
 /// A connection that gives no answer for this long may have lost its server. Then the idle ones have lost it too.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Longer than the core's own five seconds, so the core has gone on by then.
@@ -47,6 +50,8 @@ pub(crate) struct Pool<DB: Server> {
     shared: Semaphore,
     ending: Semaphore,
     silent: Semaphore,
+    /// Limits the handshakes that outlive their request.
+    handshakes: Arc<Semaphore>,
     pub(crate) groups: Lines,
     pub(crate) batcher: Batcher,
     acquiring: Acquisitions,
@@ -69,6 +74,7 @@ where
             shared: Semaphore::new(SHARED),
             ending: Semaphore::new(SHARED),
             silent: Semaphore::new(MOST),
+            handshakes: Arc::new(Semaphore::new(SHARED)),
             groups: Lines::default(),
             batcher: Batcher::new(MOST, acquiring.clone()),
             acquiring,
@@ -124,7 +130,7 @@ where
     }
 
     async fn answer(
-        &self,
+        self: &Arc<Self>,
         urgency: Urgency,
         text: impl FnOnce() -> Option<String>,
     ) -> Result<Vec<DB::Row>, Failed> {
@@ -137,13 +143,13 @@ where
             Urgency::InLine | Urgency::Acquire(_) => Some(permit(&self.shared).await?),
         };
         let permits = (permit(&self.all).await?, in_line);
-        let is_sent = AtomicBool::new(false);
-        let mut request = pin!(self.request(urgency, text, &is_sent));
+        let was_sent_promptly = AtomicBool::new(false);
+        let mut request = pin!(self.request(urgency, text, &was_sent_promptly));
         if let Ok(answer) = timeout(SILENCE, &mut request).await {
             return answer;
         }
-        // A request that still waits for a new connection says nothing about those that are open.
-        if is_sent.load(Ordering::Relaxed) {
+        // A request that had to wait for its connection says nothing about those that are open.
+        if was_sent_promptly.load(Ordering::Relaxed) {
             self.idle_list.clear();
         }
         // From here on this request does not hold up others, unless many connections have stopped answering.
@@ -158,14 +164,15 @@ where
     }
 
     async fn request(
-        &self,
+        self: &Arc<Self>,
         urgency: Urgency,
         text: impl FnOnce() -> Option<String>,
-        is_sent: &AtomicBool,
+        was_sent_promptly: &AtomicBool,
     ) -> Result<Vec<DB::Row>, Failed> {
         let is_urgent = matches!(urgency, Urgency::First | Urgency::Release(_));
+        let started = Instant::now();
         let mut connection = self.connection(is_urgent).await?;
-        is_sent.store(true, Ordering::Relaxed);
+        was_sent_promptly.store(started.elapsed() < SLOW_CONNECT, Ordering::Relaxed);
         let mut opens_transaction = false;
         let rows = async {
             // Operators can still inspect locks while commits are stuck.
@@ -207,18 +214,18 @@ where
 
     /// An idle connection or a new one. If the server refuses a new one, the first that another request of this store
     /// gives back: a server that has no connection left must not keep a lock from being renewed or given back.
-    async fn connection(&self, is_urgent: bool) -> Result<InUse<DB::Connection>, Failed> {
+    async fn connection(self: &Arc<Self>, is_urgent: bool) -> Result<InUse<DB::Connection>, Failed> {
         let end = Instant::now() + ANSWER_TIMEOUT;
         loop {
             if let Some(idle) = self.idle_list.idle() {
                 return Ok(idle);
             }
-            let why = match self.login.connect(|| self.idle_list.clear()).await {
+            let why = match self.grow(is_urgent).await {
                 Ok(connection) if task::is_cancelled() => {
-                    self.idle_list.add(connection).give_back();
+                    connection.give_back();
                     return Err(Failed::Before(task::CANCELLED.to_owned()));
                 }
-                Ok(connection) => return Ok(self.idle_list.add(connection)),
+                Ok(connection) => return Ok(connection),
                 Err(NotConnected { why, is_from_server: true }) => why,
                 Err(NotConnected { why, .. }) => return Err(why),
             };

@@ -1,0 +1,54 @@
+//! Adds a connection without making a request wait for a slow handshake.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use sqlx::Executor;
+
+use super::idle::InUse;
+use super::{MOST, Pool, SLOW_CONNECT};
+use crate::store::support::sql::login::NotConnected;
+use crate::store::support::sql::server::Server;
+
+impl<DB: Server> Pool<DB>
+where
+    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
+{
+    /// Returns a new connection, or one that another request frees first. The handshake then finishes in the background.
+    pub(super) async fn grow(
+        self: &Arc<Self>,
+        is_urgent: bool,
+    ) -> Result<InUse<DB::Connection>, NotConnected> {
+        let this = Arc::clone(self);
+        let mut connect = Box::pin(async move { this.login.connect(|| this.idle_list.clear()).await });
+        let mut reuse = pin!(async {
+            tokio::time::sleep(SLOW_CONNECT).await;
+            if let Ok(permit) = Arc::clone(&self.handshakes).acquire_owned().await
+                && let Ok(connection) = self.idle_list.next(is_urgent).await
+            {
+                return (connection, permit);
+            }
+            pending().await
+        });
+        let first = poll_fn(|cx| match reuse.as_mut().poll(cx) {
+            Poll::Ready(reused) => Poll::Ready(Ok(reused)),
+            Poll::Pending => connect.as_mut().poll(cx).map(Err),
+        });
+        let (connection, permit) = match first.await {
+            Ok(reused) => reused,
+            Err(connected) => return connected.map(|connection| self.idle_list.add(connection)),
+        };
+        let idle_list = self.idle_list.clone();
+        tokio::spawn(async move {
+            if let Ok(connection) = connect.await
+                && idle_list.open() < MOST
+            {
+                idle_list.add(connection).give_back();
+            }
+            drop(permit);
+        });
+        Ok(connection)
+    }
+}
