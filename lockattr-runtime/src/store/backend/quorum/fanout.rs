@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use super::round::{Late, Node, Request, Round};
+use super::round::{Late, Limit, Node, Request, Round};
 use super::votes::{Answers, majority};
 use super::{Quorum, options};
 use crate::error::StoreError;
@@ -11,7 +11,7 @@ use crate::lease::{Lease, Released, Renewed};
 use crate::store::support::task::{Inherited, check_fork};
 
 /// How long a node may take to answer a request that concerns no lease.
-const LOOK: Duration = Duration::from_secs(1);
+const LOOK: Limit = Limit { majority: Duration::from_millis(4_500), stragglers: Duration::from_secs(1) };
 
 impl Quorum {
     pub(super) fn majority(&self) -> usize {
@@ -19,28 +19,37 @@ impl Quorum {
     }
 
     /// How long a node may take to answer about a lease of `ttl`.
-    pub(super) fn limit(&self, ttl: Duration) -> Duration {
+    pub(super) fn limit(&self, ttl: Duration) -> Limit {
         options::limit(self.node_timeout, ttl)
     }
 
     /// How long a node may take to answer a request that concerns no lease.
-    pub(super) fn look(&self) -> Duration {
-        self.node_timeout.unwrap_or(LOOK)
+    pub(super) fn look(&self) -> Limit {
+        self.node_timeout.map_or(LOOK, Limit::fixed)
     }
 
-    /// Asks all nodes, and waits at most `limit` for each.
+    /// Asks all nodes, and waits for any response from a majority.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
-        limit: Duration,
+        limit: Limit,
         late: Late<T>,
         request: impl Fn(Node) -> Request<T>,
     ) -> Result<Vec<Result<T, StoreError>>, StoreError> {
+        Ok(self.round(late, request)?.answers(limit, self.majority(), |_| true).await)
+    }
+
+    /// A round with a request to each node.
+    pub(super) fn round<T: Send + 'static>(
+        &self,
+        late: Late<T>,
+        request: impl Fn(Node) -> Request<T>,
+    ) -> Result<Round<T>, StoreError> {
         check_fork(self.env.is_forked(), Inherited::Quorum).map_err(StoreError::refused)?;
         let mut round = Round::new(&self.env, late);
         for node in self.nodes.iter() {
             round.add(node, &request);
         }
-        Ok(round.answers(limit).await)
+        Ok(round)
     }
 
     /// The failure of a request if too few nodes have answered, or too few as needed.

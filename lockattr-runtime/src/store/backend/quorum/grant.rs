@@ -8,7 +8,7 @@ use super::fanout::{release, renew, why};
 use super::round::{Late, Round};
 use super::votes::{self, Answers, Verdict};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Mode, Remarks};
+use crate::lease::{Acquired, FencingToken, Lease, Mode, Remarks, Renewed};
 
 impl Quorum {
     pub(super) async fn grant(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -70,7 +70,7 @@ impl Quorum {
                 round.add(node, |node| renew(node, raised.clone()));
             }
         }
-        let raised = round.answers(self.limit(lease.ttl)).await;
+        let raised = round.answers(self.limit(lease.ttl), self.majority(), |one| *one != Renewed::Lost).await;
         let lasts = votes::confirmed(&raised, self.majority());
         let left = lasts.map(|lasts| lasts.saturating_sub(self.env.now().since(sent)));
         left.filter(|left| !left.is_zero()).ok_or_else(|| {
@@ -90,9 +90,9 @@ impl Quorum {
                 round.add(node, |node| release(node, lease.clone(), None));
             }
         }
-        for failure in
-            round.answers(self.limit(lease.ttl)).await.iter().filter_map(|answer| answer.as_ref().err())
-        {
+        let granted = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Granted { .. }))).count();
+        let released = round.answers(self.limit(lease.ttl), granted, |_| true).await;
+        for failure in released.iter().filter_map(|answer| answer.as_ref().err()) {
             tracing::debug!(
                 error = why(failure),
                 "a store of the quorum may keep a lease that nobody holds until it expires"

@@ -28,7 +28,7 @@ use std::time::Duration;
 use self::fanout::{release, renew, why};
 pub use self::options::QuorumOptions;
 use self::records::Agreed;
-use self::round::{Late, Node, Round};
+use self::round::{Late, Limit, Node, Round};
 use self::votes::Answers;
 use crate::error::{LockError, StoreError};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
@@ -157,7 +157,9 @@ impl Store for Quorum {
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let sent = self.env.now();
         let request = |node| renew(node, lease.clone());
-        let answers = self.ask(self.limit(lease.ttl), Late::Forget, request).await?;
+        let round = self.round(Late::Forget, request)?;
+        let answers =
+            round.answers(self.limit(lease.ttl), self.majority(), |one| *one != Renewed::Lost).await;
         match votes::renewed(&answers) {
             Some(Renewed::Renewed { remaining }) => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
@@ -187,7 +189,7 @@ impl Store for Quorum {
         let mut records = Vec::new();
         while records.len() < limit {
             let answers = self
-                .ask(SWEEP, Late::Forget, |node| {
+                .ask(Limit::fixed(SWEEP), Late::Forget, |node| {
                     let (prefix, after) = (Arc::clone(&prefix), after.clone());
                     Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
                 })
@@ -232,7 +234,7 @@ impl Store for Quorum {
                 round.add(node, |node| Box::pin(async move { node.force_release(&key, record.token).await }));
             }
         }
-        let answers = round.answers(self.look()).await;
+        let answers = round.answers(self.look(), self.majority(), |_| true).await;
         let forced = answers.iter().filter(|answer| matches!(answer, Ok(Forced::Released))).count();
         if forced >= self.majority() {
             return Ok(Forced::Released);
@@ -249,7 +251,9 @@ impl Store for Quorum {
     /// Returns how many records the busiest node removed. Other nodes may have removed others, so there may be more.
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let answers = self
-            .ask(SWEEP, Late::Forget, |node| Box::pin(async move { node.collect(retention, limit).await }))
+            .ask(Limit::fixed(SWEEP), Late::Forget, |node| {
+                Box::pin(async move { node.collect(retention, limit).await })
+            })
             .await?;
         Ok(self.enough(answers)?.into_iter().max().unwrap_or_default())
     }

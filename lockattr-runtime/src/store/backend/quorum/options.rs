@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Quorum;
-use super::round::Node;
+use super::round::{Limit, Node};
 use crate::error::LockError;
 use crate::rt::env::Machine;
 use crate::store::contract::erased::erase;
@@ -49,13 +49,13 @@ impl QuorumOptions {
         self
     }
 
-    /// How long one store may take to answer one request before it counts as down.
+    /// Sets a fixed timeout for each request to each store. A grant that arrives later is released.
     ///
-    /// The default is a twentieth of the lease's ttl, and at most 50 milliseconds; a store that hangs delays a
-    /// grant by that much. Set more if the stores are far away: the quorum does not wait for later answers, and
-    /// gives back what they granted. A grant takes two rounds. So the time-out is cut to a quarter of the ttl, and
-    /// to a third of the time that the locker gives one attempt (a second, and up to five for leases from 30
-    /// seconds).
+    /// The timeout is capped at a quarter of `expires`, and at a third of the locker's attempt timeout, which is a sixth
+    /// of `expires` and between one and five seconds.
+    ///
+    /// By default, the quorum waits for a majority for up to 45% of the attempt timeout. The other stores get 1.5 times as
+    /// long as the majority took, but at least 50 ms (less if `expires` is under a second).
     pub fn node_timeout(mut self, limit: Duration) -> Self {
         self.node_timeout = Some(limit);
         self
@@ -128,11 +128,14 @@ pub(super) fn ttl_range(nodes: &[Node]) -> TtlRange {
 }
 
 /// How long a node may take to answer about a lease of `ttl`.
-pub(super) fn limit(wanted: Option<Duration>, ttl: Duration) -> Duration {
+pub(super) fn limit(wanted: Option<Duration>, ttl: Duration) -> Limit {
     let usual = (ttl / 20).min(Duration::from_millis(50));
-    // One attempt of the core has to fit two rounds, and a third that gives back.
     let attempt = (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
-    wanted.unwrap_or(usual).min(attempt / 3).min(ttl / 4)
+    // One attempt of the core must fit two rounds, and preferably a third that undoes them.
+    match wanted {
+        Some(wanted) => Limit::fixed(wanted.min(attempt / 3).min(ttl / 4)),
+        None => Limit { majority: (attempt * 9 / 20).min(ttl / 4), stragglers: usual },
+    }
 }
 
 #[cfg(test)]
@@ -142,6 +145,7 @@ mod tests {
     #[test]
     fn a_node_gets_a_part_of_the_ttl() {
         let millis = Duration::from_millis;
+        let limit = |wanted, ttl| limit(wanted, ttl).stragglers;
         assert_eq!(limit(None, millis(100)), millis(5));
         assert_eq!(limit(None, millis(60_000)), millis(50));
         assert_eq!(limit(Some(millis(200)), millis(60_000)), millis(200));

@@ -20,6 +20,21 @@ use crate::time::Moment;
 pub(super) type Node = Arc<dyn ErasedStore>;
 pub(super) type Request<T> = Boxed<'static, Result<T, StoreError>>;
 
+/// The timeouts of a round, from its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Limit {
+    /// While the outcome is open.
+    pub(super) majority: Duration,
+    /// For nodes that the outcome no longer depends on.
+    pub(super) stragglers: Duration,
+}
+
+impl Limit {
+    pub(super) const fn fixed(timeout: Duration) -> Self {
+        Self { majority: timeout, stragglers: timeout }
+    }
+}
+
 /// What happens to a request when its caller has stopped waiting.
 pub(super) enum Late<T> {
     /// It is dropped, because it only reads, or because nothing depends on it.
@@ -56,13 +71,22 @@ impl<T: Send + 'static> Round<T> {
         self.flights.push(Flight { place, node: Arc::clone(node), request });
     }
 
-    /// The answers in the order of the requests. If one does not come within `limit`, its outcome is unknown.
-    pub(super) async fn answers(mut self, limit: Duration) -> Vec<Result<T, StoreError>> {
+    /// The responses in request order. The outcome of a request that times out is unknown.
+    ///
+    /// Slow nodes are cut off once `needed` responses satisfy `counts`, or once that has become impossible.
+    pub(super) async fn answers(
+        mut self,
+        limit: Limit,
+        needed: usize,
+        counts: fn(&T) -> bool,
+    ) -> Vec<Result<T, StoreError>> {
         let mut answers: Vec<_> = self.flights.iter().map(|_| None).collect();
         let (mut over, started) = (None, self.env.now());
+        let (mut counted, mut is_decided, mut timeout) = (0, false, limit.majority);
         poll_fn(|cx| {
             self.flights.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
                 Poll::Ready(answer) => {
+                    counted += usize::from(answer.as_ref().is_ok_and(counts));
                     answers[flight.place] = Some(answer);
                     false
                 }
@@ -71,10 +95,15 @@ impl<T: Send + 'static> Round<T> {
             if self.flights.is_empty() {
                 return Poll::Ready(());
             }
-            over.get_or_insert_with(|| self.env.sleep_until(started + limit)).as_mut().poll(cx)
+            if !is_decided && (counted >= needed || counted + self.flights.len() < needed) {
+                // Nodes that are about as far away as the majority still take part.
+                timeout = timeout.min(limit.stragglers.max(self.env.now().since(started) * 3 / 2));
+                (is_decided, over) = (true, None);
+            }
+            over.get_or_insert_with(|| self.env.sleep_until(started + timeout)).as_mut().poll(cx)
         })
         .await;
-        let missing = || Err(StoreError::unknown(format!("no answer within {limit:?}")));
+        let missing = || Err(StoreError::unknown(format!("no response within {timeout:?}")));
         answers.into_iter().map(|answer| answer.unwrap_or_else(missing)).collect()
     }
 }

@@ -61,7 +61,7 @@ async fn a_failure_says_which_nodes_failed_and_why() {
     for part in [
         "3 of the 5 stores must grant it",
         "number 2 (memory): injected fault: the request was rejected",
-        "number 3 (memory): no answer within 50ms",
+        "number 3 (memory): no response within 2.25s",
         "number 4",
     ] {
         assert!(text.contains(part), "{text}");
@@ -167,5 +167,25 @@ async fn a_renewal_that_too_few_answered_is_no_loss() {
     five.nodes[1].inner().forget_all();
     five.nodes[2].faults().once(Verb::Renew, Fault::LoseRequest);
     assert!(quorum.renew(&lease).await.expect_err("two renewed it, two lost it").is_unknown());
+    assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_nodes_all_take_part() {
+    let five = Five::with_clocks([2, 4, 1, 0, 3]);
+    five.all_go(&[0, 1, 2], Fault::LateAnswer(Duration::from_millis(400)));
+    five.all_go(&[3, 4], Fault::LateAnswer(Duration::from_millis(500)));
+    take(&five.quorum(), &lease("k")).await;
+    tokio::time::sleep(LATE).await;
+    assert_eq!(five.holding("k").await, [0, 1, 2, 3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_waits_for_the_deciding_vote() {
+    let five = Five::new();
+    let (quorum, lease) = (five.quorum(), lease("k"));
+    take(&quorum, &lease).await;
+    five.nodes[0].inner().forget_all();
+    five.all_go(&[3, 4], Fault::LateAnswer(Duration::from_millis(400)));
     assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })));
 }

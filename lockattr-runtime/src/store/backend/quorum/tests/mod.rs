@@ -14,10 +14,10 @@ mod lockers;
 
 const NODES: usize = 5;
 const LONG: Duration = Duration::from_secs(60);
-/// How long a node may take to answer.
+/// How long the quorum waits for a minority.
 const LIMIT: Duration = Duration::from_millis(50);
 /// An answer after this time is too late.
-const LATE: Duration = Duration::from_millis(400);
+const LATE: Duration = Duration::from_secs(3);
 
 type Stand = FaultStore<MemoryStore>;
 
