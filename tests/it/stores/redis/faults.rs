@@ -296,3 +296,25 @@ async fn with_full_memory_nothing_new_is_taken_and_the_rest_goes_on() {
     take(&store, &lease("new")).await;
     take(&store, &lease("released")).await;
 }
+
+#[tokio::test]
+async fn a_holder_survives_a_connection_that_goes_silent() {
+    let server = Server::start_with_port(&[]);
+    let silence = Arc::new(tokio::sync::Notify::new());
+    let silenced = Arc::clone(&silence);
+    let forward = |mut client, mut server| async move {
+        tokio::select! {
+            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
+            () = silenced.notified() => std::future::pending().await,
+        }
+    };
+    let proxy = crate::servers::proxy::start(([127, 0, 0, 1], server.port()).into(), forward).await.unwrap();
+    let store = RedisStore::connect(&format!("redis://{proxy}")).await.unwrap();
+    let mut job = lease("job");
+    // Shorter than the time after which any silent connection is closed.
+    job.ttl = Duration::from_secs(9);
+    take(&store, &job).await;
+    silence.notify_waiters();
+    let renewed = eventually(async || store.renew(&job).await).await;
+    assert!(matches!(renewed, Renewed::Renewed { .. }));
+}

@@ -46,6 +46,8 @@ pub(crate) struct Link {
     unanswered: AtomicUsize,
     /// A caller stopped waiting before its answer came.
     pub(super) abandoned: AtomicBool,
+    /// A response has arrived since the watchdog cleared this.
+    pub(super) has_responded: AtomicBool,
     /// Perhaps another server is the primary now.
     pub(super) doubted: AtomicBool,
 }
@@ -95,6 +97,8 @@ impl Drop for Waiting<'_> {
         self.link.unanswered.fetch_sub(1, Ordering::Relaxed);
         if !self.answered {
             self.link.abandoned.store(true, Ordering::Relaxed);
+        } else if !self.link.has_responded.load(Ordering::Relaxed) {
+            self.link.has_responded.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -116,6 +120,7 @@ impl Link {
             ended: Notify::new(),
             unanswered: AtomicUsize::new(0),
             abandoned: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
             doubted: AtomicBool::new(false),
         }
     }

@@ -13,6 +13,7 @@ use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use redis::{Cmd, PushInfo, PushKind, RedisError, Value};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -43,7 +44,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_secs(60);
 
 pub(crate) struct Node {
-    pub(crate) dialer: Dialer,
+    pub(crate) dialer: Arc<Dialer>,
     retention: Duration,
     replicas: u32,
     channel: String,
@@ -76,7 +77,7 @@ impl Node {
         let turns = format!("{DEFAULT_PREFIX}turn:{}", Uuid::new_v4().simple());
         Arc::new(Self {
             cluster: AtomicBool::new(dialer.discovery.is_seed()),
-            dialer,
+            dialer: Arc::new(dialer),
             retention: config.retention,
             replicas: config.replicas,
             channel,
@@ -201,8 +202,8 @@ impl Node {
         self.cluster.store(server.is_cluster(), Ordering::Relaxed);
         let link = Arc::new(link);
         let weak = Arc::downgrade(self);
-        let discovery = Arc::downgrade(&self.dialer.discovery);
-        tokio::spawn(watch_over(Arc::downgrade(&link), discovery, move |link| {
+        let dialer = Arc::downgrade(&self.dialer);
+        tokio::spawn(watch_over(Arc::downgrade(&link), dialer, Handle::current(), move |link| {
             if let Some(node) = weak.upgrade() {
                 node.lose_and_listen_again(link.number);
             }

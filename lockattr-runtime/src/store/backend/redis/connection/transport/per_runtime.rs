@@ -149,8 +149,8 @@ async fn approach(node: Arc<Node>, seat: Seat, number: u64) {
             }
             let link = Arc::new(link);
             place.link = Some(Arc::clone(&link));
-            let discovery = Arc::downgrade(&node.dialer.discovery);
-            keeper.spawn(watch_over(Arc::downgrade(&link), discovery, move |_| seat.leave()));
+            let dialer = Arc::downgrade(&node.dialer);
+            keeper.spawn(watch_over(Arc::downgrade(&link), dialer, Handle::current(), move |_| seat.leave()));
         }
         _ => place.from = Moment::now() + PAUSE,
     }

@@ -1,35 +1,47 @@
 //! Ends a link whose server has stopped responding or was replaced in a failover.
 
-use std::pin::pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
-use super::discovery::Discovery;
+use super::dial::Dialer;
 use super::link::Link;
+use crate::time::Moment;
 
 /// How often the store checks that requests are answered.
 const LOOK: Duration = Duration::from_secs(1);
-/// A server that needs more of these looks than this for an answer has lost the connection. It is longer than every
-/// time-out of the core.
+/// Every so many checks, a healthy server is checked for a failover.
 const LOOKS: usize = 10;
+/// How long a link may be silent while new connections fail too. It exceeds every timeout of the core.
+const SILENCE: Duration = Duration::from_secs(10);
+/// A gap between checks that means the process was frozen. The network may have dropped its connections meanwhile.
+const FROZEN: Duration = Duration::from_secs(5);
+/// A server that resumes after a stall may respond to a new connection slightly before an old one.
+const GRACE: Duration = Duration::from_millis(100);
 
 /// Ends the connection when it no longer answers or another server has its place, and then calls `lost`. Runs on the keeper.
 ///
-/// A request cannot do this itself, because its caller may have stopped waiting long before.
-pub(super) async fn watch_over(link: Weak<Link>, of: Weak<dyn Discovery>, lost: impl Fn(&Link)) {
+/// A request cannot do this itself, because its caller may have stopped waiting long before. `runtime` drives the link.
+pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, runtime: Handle, lost: impl Fn(&Link)) {
     for look in 1_usize.. {
-        tokio::time::sleep(LOOK).await;
+        let before = Moment::now();
+        sleep(LOOK).await;
+        let was_frozen = Moment::now().since(before) > FROZEN;
         let Some(link) = link.upgrade() else { return };
         // A primary that was cut off from the others may go on answering.
         let has_moved = link.doubted.swap(false, Ordering::Relaxed) && has_moved(&link, &of).await
             || look.is_multiple_of(LOOKS) && is_replaced(&link, &of).await;
-        if !has_moved && link.is_idle() {
+        if !has_moved && !was_frozen && link.is_idle() {
             continue;
         }
-        if has_moved || !answers(&link, &of).await {
+        if has_moved || !answers(&link, &of, &runtime, if was_frozen { GRACE } else { LOOK }).await {
             lost(&link);
             link.end();
             return;
@@ -38,28 +50,52 @@ pub(super) async fn watch_over(link: Weak<Link>, of: Weak<dyn Discovery>, lost: 
     }
 }
 
-/// Whether the server answers before it has taken too long, or another one has its place.
-async fn answers(link: &Link, of: &Weak<dyn Discovery>) -> bool {
-    let mut answer = pin!(link.ping());
-    for _ in 0..LOOKS {
-        match timeout(LOOK, &mut answer).await {
-            Ok(Ok(_)) => return true,
-            Ok(Err(error)) => return !error.is_io_error(),
-            Err(_) => {}
+/// Whether the link responds in time, before a failover, and before a new connection that is opened after `delay`.
+async fn answers(link: &Link, of: &Weak<Dialer>, runtime: &Handle, mut delay: Duration) -> bool {
+    let ping = pin!(async { !link.ping().await.is_err_and(|error| error.is_io_error()) });
+    let failover = pin!(async {
+        loop {
+            sleep(LOOK).await;
+            if has_moved(link, of).await {
+                return false;
+            }
         }
-        if has_moved(link, of).await {
-            return false;
+    });
+    let overtaken = pin!(async {
+        // Under load, the `PING` may merely be at the end of a long queue.
+        let is_silent = || !link.has_responded.load(Ordering::Relaxed);
+        loop {
+            link.has_responded.store(false, Ordering::Relaxed);
+            sleep(std::mem::replace(&mut delay, LOOK)).await;
+            if is_silent() && can_connect(of, runtime).await {
+                sleep(GRACE).await;
+                if is_silent() {
+                    return false;
+                }
+            }
         }
-    }
-    false
+    });
+    let mut checks: [Pin<&mut (dyn Future<Output = bool> + Send)>; 3] = [ping, failover, overtaken];
+    let first = poll_fn(|cx| {
+        checks.iter_mut().map(|check| check.as_mut().poll(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+    });
+    timeout(SILENCE, first).await.unwrap_or(false)
 }
 
-async fn has_moved(link: &Link, of: &Weak<dyn Discovery>) -> bool {
-    let Some(discovery) = of.upgrade() else { return true };
-    discovery.has_moved(&link.address).await
+/// Connects on the link's own runtime, so that a blocked runtime is not mistaken for a dead connection.
+async fn can_connect(of: &Weak<Dialer>, runtime: &Handle) -> bool {
+    let Some(dialer) = of.upgrade() else { return false };
+    let mut probe = JoinSet::new();
+    probe.spawn_on(async move { dialer.open(0, |_| Ok(())).await.is_ok() }, runtime);
+    matches!(probe.join_next().await, Some(Ok(true)))
 }
 
-async fn is_replaced(link: &Link, of: &Weak<dyn Discovery>) -> bool {
-    let Some(discovery) = of.upgrade() else { return true };
-    discovery.is_replaced(&link.address).await
+async fn has_moved(link: &Link, of: &Weak<Dialer>) -> bool {
+    let Some(dialer) = of.upgrade() else { return true };
+    dialer.discovery.has_moved(&link.address).await
+}
+
+async fn is_replaced(link: &Link, of: &Weak<Dialer>) -> bool {
+    let Some(dialer) = of.upgrade() else { return true };
+    dialer.discovery.is_replaced(&link.address).await
 }
