@@ -24,9 +24,11 @@ use crate::rt::future::Boxed;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::connection::transport::config::Config;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
+use crate::store::backend::redis::connection::transport::dial::CONNECT;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request::{self, Answer};
+use crate::store::backend::redis::connection::transport::staggered::Staggered;
 use crate::store::backend::redis::queries::Script;
 
 /// How many nodes a script may be sent to. Usually the second has the key.
@@ -203,8 +205,12 @@ impl Cluster {
         let others = self.addresses().into_iter().filter(|address| !has_failed(address));
         let others = others.map(|address| self.node(address));
         let (mut first, mut failure) = (None, None);
+        let mut attempts = Staggered::new(PATIENCE);
         for node in [Arc::clone(&self.seed)].into_iter().chain(others) {
-            match timeout(PATIENCE, self.slots(&node)).await {
+            attempts.push(async move { timeout(CONNECT + PATIENCE, self.slots(&node)).await });
+        }
+        while let Some(response) = attempts.next(first.is_none()).await {
+            match response {
                 Ok(Ok(Some(slots))) if is_news(&slots) => {
                     if first.is_some()
                         && let Ok(Some(link)) = self.seed.found()

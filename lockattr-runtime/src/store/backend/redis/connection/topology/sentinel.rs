@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError, Value};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::address::{listed, moved};
 use crate::rt::future::Boxed;
@@ -20,7 +20,7 @@ use crate::store::backend::redis::connection::transport::dial;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
 use crate::store::backend::redis::error;
 
-/// How long a Sentinel may take to connect and answer.
+/// Once a Sentinel has responded, the others get twice as long as it took, but at least this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The Sentinels that watch a primary.
@@ -73,7 +73,7 @@ impl Sentinels {
         for client in &self.clients {
             let (client, name) = (client.clone(), self.name.clone());
             asked.spawn(async move {
-                let answer = timeout(PATIENCE, ask(&client, question, &name)).await;
+                let answer = timeout(dial::CONNECT, ask(&client, question, &name)).await;
                 let why = match answer {
                     Ok(Ok(answer)) => match read(answer) {
                         Some(answer) => return Ok(answer),
@@ -84,15 +84,18 @@ impl Sentinels {
                     Ok(Err(error)) => {
                         ConnectError { why: why(&error), is_permanent: error::is_permanent(&error) }
                     }
-                    Err(_) => ConnectError::transient(format!("it does not answer within {PATIENCE:?}")),
+                    Err(_) => ConnectError::timeout(dial::CONNECT, client.get_connection_info().addr()),
                 };
                 Err(why.context(&format!("the Sentinel at {}", client.get_connection_info().addr())))
             });
         }
         let (mut answers, mut failure) = (Vec::<(T, usize)>::new(), None);
-        while let Some(answer) = asked.join_next().await {
+        let started = Instant::now();
+        let mut deadline = started + dial::CONNECT * 2;
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.join_next()).await {
             match answer.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string()))) {
                 Ok(answer) => {
+                    deadline = deadline.min(started + PATIENCE.max(started.elapsed() * 2));
                     let known = answers.iter().position(|(known, _)| *known == answer);
                     let at = known.unwrap_or(answers.len());
                     if known.is_none() {
@@ -107,7 +110,12 @@ impl Sentinels {
             }
         }
         let most = answers.into_iter().max_by_key(|(_, count)| *count);
-        most.ok_or_else(|| failure.unwrap_or_else(|| ConnectError::permanent("no Sentinel is named")))
+        most.ok_or_else(|| {
+            failure.unwrap_or_else(|| ConnectError {
+                why: "no Sentinel responded".to_owned(),
+                is_permanent: self.clients.is_empty(),
+            })
+        })
     }
 }
 

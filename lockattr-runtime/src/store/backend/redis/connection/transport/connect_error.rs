@@ -1,6 +1,8 @@
 //! The failure of a connection attempt, which every request that waited for it receives.
 
-use redis::RedisError;
+use std::time::Duration;
+
+use redis::{ConnectionAddr, RedisError};
 
 use crate::error::StoreError;
 use crate::store::backend::redis::error;
@@ -18,6 +20,16 @@ impl ConnectError {
 
     pub(crate) fn permanent(why: impl Into<String>) -> Self {
         Self { why: why.into(), is_permanent: true }
+    }
+
+    pub(crate) fn timeout(limit: Duration, address: &ConnectionAddr) -> Self {
+        // A plaintext port waits silently for the rest of what it takes for a command.
+        let tls = if matches!(address, ConnectionAddr::TcpTls { .. }) {
+            "; check that this is the TLS port"
+        } else {
+            ""
+        };
+        Self::transient(format!("no response within {limit:?}{tls}"))
     }
 
     pub(crate) fn context(self, context: &str) -> Self {

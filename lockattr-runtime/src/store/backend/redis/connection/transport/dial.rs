@@ -11,14 +11,15 @@ use super::connect_error::ConnectError;
 use super::discovery::{Discovery, Opened};
 use super::info::ServerInfo;
 use super::link::Link;
+use super::staggered::Staggered;
 use crate::store::support::credentials::{Credentials, Giver};
 
 /// How many requests fit into the queue of a connection. Further senders wait.
 const QUEUE: usize = 1024;
-/// How long connecting may take, including the handshake.
-const CONNECT: Duration = Duration::from_secs(4);
-/// How long one node of a cluster may take for that.
-const ONE_OF_MANY: Duration = Duration::from_secs(1);
+/// How long connecting to one server may take, including the handshake.
+pub(crate) const CONNECT: Duration = Duration::from_secs(4);
+/// How long one node of a cluster is tried before the next one is tried too.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Opens the links of one node.
 pub(crate) struct Dialer {
@@ -46,39 +47,21 @@ impl Dialer {
             Some(giver) => Some(giver.ask().await.map_err(ConnectError::transient)?),
             None => None,
         };
-        let reached = async {
-            let mut failure = None;
-            let mut clients = self.clients(login).await?;
-            // Each attempt has time for a few silent nodes, so the next one begins behind the first of them.
-            let first = usize::try_from(number).unwrap_or_default() % clients.len().max(1);
-            clients.rotate_left(first);
-            for client in &clients {
-                let one = self.reach(client, &config, number);
-                // Another node may answer sooner.
-                let one = if clients.len() == 1 { one.await } else { self.in_time(ONE_OF_MANY, one).await };
-                match one {
-                    Ok(found) => return Ok(found),
-                    Err(why) => failure = Some(why.after(failure)),
-                }
+        let mut clients = self.clients(login).await?;
+        // The previous link may have led to a node that is cut off from its cluster.
+        let first = usize::try_from(number).unwrap_or_default() % clients.len().max(1);
+        clients.rotate_left(first);
+        let (mut attempts, mut failure) = (Staggered::new(HEAD_START), None);
+        for client in &clients {
+            attempts.push(async { timeout(CONNECT, self.reach(client, &config, number)).await });
+        }
+        while let Some(opened) = attempts.next(true).await {
+            match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT, self.settings.addr()))) {
+                Ok(found) => return Ok(found),
+                Err(why) => failure = Some(why.after(failure)),
             }
-            Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is named")))
-        };
-        self.in_time(CONNECT, reached).await
-    }
-
-    async fn in_time<T>(
-        &self,
-        limit: Duration,
-        opening: impl Future<Output = Result<T, ConnectError>>,
-    ) -> Result<T, ConnectError> {
-        let tls = match self.settings.addr() {
-            ConnectionAddr::TcpTls { .. } => "; if it does not speak TLS, use `redis:`",
-            _ => "",
-        };
-        let opened = timeout(limit, opening).await;
-        opened.unwrap_or_else(|_| {
-            Err(ConnectError::transient(format!("it does not answer within {limit:?}{tls}")))
-        })
+        }
+        Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is configured")))
     }
 
     async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, number: u64) -> Opened {

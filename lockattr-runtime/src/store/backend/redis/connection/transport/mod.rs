@@ -16,6 +16,7 @@ pub(crate) mod node;
 pub(crate) mod per_runtime;
 mod replicas;
 pub(crate) mod request;
+pub(super) mod staggered;
 pub(crate) mod waiters;
 mod watchdog;
 mod worker;

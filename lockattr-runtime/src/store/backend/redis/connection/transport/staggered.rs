@@ -1,0 +1,49 @@
+//! Tries several servers with staggered starts, so that a silent one costs little and a distant one is not cut off.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::rt::future::Boxed;
+
+pub(crate) struct Staggered<'a, T> {
+    attempts: Vec<Boxed<'a, T>>,
+    started: usize,
+    delay: Duration,
+}
+
+impl<'a, T> Staggered<'a, T> {
+    pub(crate) fn new(delay: Duration) -> Self {
+        Self { attempts: Vec::new(), started: 0, delay }
+    }
+
+    /// Adds an attempt, which must have its own timeout.
+    pub(crate) fn push(&mut self, attempt: impl Future<Output = T> + Send + 'a) {
+        self.attempts.push(Box::pin(attempt));
+    }
+
+    /// Starts an attempt now and after each delay, until one finishes. Unless `waits_for_all`, gives up one delay after
+    /// starting the last.
+    pub(crate) async fn next(&mut self, waits_for_all: bool) -> Option<T> {
+        while !self.attempts.is_empty() {
+            self.started = self.attempts.len().min(self.started + 1);
+            let finished = poll_fn(|cx| {
+                let running = self.attempts[..self.started].iter_mut().enumerate();
+                let mut polls =
+                    running.map(|(at, attempt)| attempt.as_mut().poll(cx).map(|output| (at, output)));
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
+            if let Ok((at, output)) = timeout(self.delay, finished).await {
+                drop(self.attempts.remove(at));
+                self.started -= 1;
+                return Some(output);
+            }
+            if !waits_for_all && self.started == self.attempts.len() {
+                break;
+            }
+        }
+        None
+    }
+}
