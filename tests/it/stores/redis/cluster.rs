@@ -10,7 +10,7 @@ use crate::servers::free_port;
 use crate::stores::common::{TTL, lease, told};
 
 /// A node that has all slots.
-async fn node() -> (Server, RedisStore) {
+pub(super) async fn node() -> (Server, RedisStore) {
     let port = free_port().unwrap().to_string();
     let server = Server::start_with_port(&["--cluster-enabled", "yes", "--cluster-port", &port]);
     server.tell(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);

@@ -5,6 +5,7 @@ mod batches;
 mod cluster;
 mod data;
 mod faults;
+mod hosted;
 mod logins;
 mod nodes;
 mod policies;

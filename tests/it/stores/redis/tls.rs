@@ -52,7 +52,7 @@ async fn tls_works_and_its_absence_is_reported() {
     let text = refusal(&format!("rediss://localhost:{port}")).await;
     assert!(text.contains("certificate is not trusted"), "{text}");
     let text = outage(&format!("redis://:hunter2@localhost:{port}")).await;
-    assert!(text.contains("begins with `rediss`"), "{text}");
+    assert!(text.contains("use `rediss:`"), "{text}");
 }
 
 #[tokio::test]

@@ -27,6 +27,14 @@ pub(super) fn is_no_script(error: &RedisError) -> bool {
     error.kind() == redis::ErrorKind::Server(ServerErrorKind::NoScript)
 }
 
+/// Whether the server lacks a command, or does not allow it in scripts.
+pub(super) fn is_unsupported(error: &RedisError) -> bool {
+    let detail = detail(error).to_ascii_lowercase();
+    ["unknown command", "unsupported command", "command called from", "not allowed from script"]
+        .iter()
+        .any(|words| detail.contains(words))
+}
+
 /// Whether the user has no right to one of the keys.
 pub(super) fn is_no_key_of_ours(error: &RedisError) -> bool {
     code(error).as_deref() == Some("NOPERM") && error.detail().is_some_and(|text| text.contains("key"))
@@ -96,7 +104,7 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
     };
     let is_permanent =
         matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
-            || detail.starts_with("unknown command");
+            || is_unsupported(error);
     if !NOTHING_DONE.contains(&code.as_str()) {
         return StoreError::unknown(text).not_retryable_if(is_permanent);
     }
@@ -133,7 +141,8 @@ pub(super) fn of_connecting(error: &RedisError) -> String {
             ErrorKind::NotFound => "there is no such socket".to_owned(),
             ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
             ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-                "it closed the connection at once; if it speaks TLS, the URL begins with `rediss`".to_owned()
+                "the server closed the connection during the handshake; use `rediss:` if it requires TLS, and bypass any \
+                 proxy that lacks RESP3 (`HELLO 3`), such as twemproxy".to_owned()
             }
             ErrorKind::InvalidData => format!(
                 "it does not speak TLS, or its certificate is not trusted ({error}); without TLS the URL begins with `redis`"
@@ -308,7 +317,7 @@ mod tests {
         let said = |kind: ErrorKind| of_connecting(&RedisError::from(std::io::Error::from(kind)));
         assert!(said(ErrorKind::ConnectionRefused).contains("nothing listens"));
         assert!(said(ErrorKind::NotFound).contains("no such socket"));
-        assert!(said(ErrorKind::UnexpectedEof).contains("`rediss`"));
+        assert!(said(ErrorKind::UnexpectedEof).contains("`rediss:`"));
         assert!(said(ErrorKind::InvalidData).contains("not trusted"));
     }
 

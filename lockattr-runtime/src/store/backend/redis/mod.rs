@@ -143,7 +143,7 @@ impl Store for RedisStore {
 
     fn supports(&self, feature: Feature) -> bool {
         match feature {
-            Feature::AtomicMany => !self.0.node.is_cluster(),
+            Feature::AtomicMany => !self.0.is_sharded(),
             Feature::Queue => locks::has_queue(&self.0),
             Feature::Watch => !self.0.node.is_deaf(),
             _ => feature.is_of_records(),
@@ -182,7 +182,7 @@ impl Store for RedisStore {
         &self,
         leases: &[Lease],
     ) -> impl Future<Output = Result<AcquiredMany, StoreError>> + Send {
-        locks::acquire_many(self, &self.0, leases)
+        self.0.multi_key(move || locks::acquire_many(self, &self.0, leases))
     }
 
     fn release_many(
@@ -190,7 +190,7 @@ impl Store for RedisStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Vec<Released>, StoreError>> + Send {
-        locks::release_many(self, &self.0, leases, keep)
+        self.0.multi_key(move || locks::release_many(self, &self.0, leases, keep))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -198,7 +198,7 @@ impl Store for RedisStore {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        scan::list(&self.0, prefix, after, limit).await
+        self.0.multi_key(move || scan::list(&self.0, prefix, after, limit)).await
     }
 
     fn force_release(
@@ -214,7 +214,7 @@ impl Store for RedisStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        scan::remove_old(&self.0, retention, limit).await
+        self.0.multi_key(move || scan::remove_old(&self.0, retention, limit)).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -167,12 +167,8 @@ impl RedisOptions {
     /// The error says why, and never shows a password.
     pub async fn connect(self, url: &str) -> Result<RedisStore, LockError> {
         let store = self.open_named(url)?;
-        let opened = async {
-            store.0.node.link().await?;
-            store.0.primaries().await
-        };
-        match opened.await {
-            Ok(_) => Ok(store),
+        match store.0.check().await {
+            Ok(()) => Ok(store),
             Err(source) => {
                 Err(LockError::of_store(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
             }

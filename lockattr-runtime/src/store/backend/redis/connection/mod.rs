@@ -5,6 +5,7 @@ pub(super) mod transport;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use redis::{Cmd, RedisError};
 
@@ -85,7 +86,49 @@ impl Connection {
         if self.cluster.is_none() {
             self.node.link().await?;
         }
-        Ok(self.node.is_cluster())
+        Ok(self.is_sharded())
+    }
+
+    /// Whether keys are known to lie on several shards.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.node.is_cluster() || self.node.dialer.is_sharded.load(Ordering::Relaxed)
+    }
+
+    /// Runs a multi-key operation, and repeats it key by key if its rejection revealed that the server is sharded.
+    pub(super) async fn multi_key<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        operation: impl Fn() -> F,
+    ) -> Result<T, StoreError> {
+        loop {
+            let was_sharded = self.is_sharded();
+            match operation().await {
+                Err(error) if !error.is_unknown() && !was_sharded && self.is_sharded() => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Connects, and rejects a server that lacks a command which every lock needs.
+    pub(super) async fn check(&self) -> Result<(), StoreError> {
+        let link = self.node.link().await?;
+        self.primaries().await?;
+        // Proxies need a key to route a script. Errors about that key are ignored.
+        let mut probes = vec![(
+            redis::cmd("EVAL").arg("return redis.call('TIME')").arg(1).arg("lockattr:").clone(),
+            "the server does not support Lua scripts that call `TIME`, which lock expiry requires; use another server",
+        )];
+        if self.node.replicas() > 0 {
+            probes.push((
+                redis::cmd("WAIT").arg(0).arg(1).clone(),
+                "the server does not support `WAIT`, which `replicas` requires; remove the option or use another server",
+            ));
+        }
+        for (probe, why) in probes {
+            if link.ask(&probe).await.is_err_and(|error| error::is_unsupported(&error)) {
+                return Err(StoreError::refused(why).lasting());
+            }
+        }
+        Ok(())
     }
 }
 

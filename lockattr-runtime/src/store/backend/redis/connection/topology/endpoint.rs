@@ -69,7 +69,10 @@ impl Endpoint {
     /// A node with these settings, whose server `discovery` finds. It does not connect yet.
     pub(crate) fn node(&self, discovery: Arc<dyn Discovery>, config: &Config) -> Arc<Node> {
         let (name, settings) = (self.to_string(), self.settings().clone());
-        Node::new(Dialer { name, settings, discovery, giver: config.giver.clone() }, config)
+        Node::new(
+            Dialer { name, settings, discovery, giver: config.giver.clone(), is_sharded: Arc::default() },
+            config,
+        )
     }
 
     pub(crate) fn settings(&self) -> &ConnectionInfo {

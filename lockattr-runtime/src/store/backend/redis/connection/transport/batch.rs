@@ -6,6 +6,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use redis::{Arg, Cmd, RedisError, Value};
 use tokio::sync::oneshot;
@@ -27,7 +28,8 @@ const MAX_MESSAGES: usize = 256;
 /// Whether so many requests are unanswered that the next one is to be sent together with others. While some wait it does not
 /// overtake them, since it may be the release for one of them.
 pub(super) fn is_due(link: &Link) -> bool {
-    link.unanswered() >= FEW || !link.batches.queue().waiting.is_empty()
+    link.unanswered() >= FEW && !link.is_sharded.load(Ordering::Relaxed)
+        || !link.batches.queue().waiting.is_empty()
 }
 
 /// Sends `command`, which runs the script of the name `part`, together with others. `None` if it has to be sent alone: it is

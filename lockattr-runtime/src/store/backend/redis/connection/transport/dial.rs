@@ -1,6 +1,7 @@
 //! Opens connections, and asks the server what it is.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
@@ -29,6 +30,8 @@ pub(crate) struct Dialer {
     pub(crate) settings: ConnectionInfo,
     pub(crate) discovery: Arc<dyn Discovery>,
     pub(crate) giver: Option<Giver>,
+    /// The server has responded with `CROSSSLOT`. Redis Enterprise does so without reporting a cluster.
+    pub(crate) is_sharded: Arc<AtomicBool>,
 }
 
 impl Dialer {
@@ -68,7 +71,7 @@ impl Dialer {
         let address = client.get_connection_info().addr();
         let opened = async {
             let connection = connect(client, config).await?;
-            let mut link = Link::new(connection, number);
+            let mut link = Link::new(connection, number, Arc::clone(&self.is_sharded));
             let server = ServerInfo::of(&link).await?;
             server.run().clone_into(&mut link.run);
             link.address = address.to_string();

@@ -14,14 +14,18 @@ const FROM_HELLO: &str = ":hello";
 pub(crate) struct ServerInfo(HashMap<String, String>);
 
 fn is_forbidden(error: &RedisError) -> bool {
-    error.code() == Some("NOPERM") || error.detail().is_some_and(|text| text.starts_with("unknown command"))
+    // Hosted services word a disabled command in many ways.
+    matches!(error.code(), Some("NOPERM" | "ERR"))
 }
 
 impl ServerInfo {
     /// Asks the server. If `INFO` is forbidden or disabled, `HELLO` tells less.
     pub(crate) async fn of(link: &Link) -> Result<Self, RedisError> {
         match link.ask(&redis::cmd("INFO")).await {
-            Err(error) if is_forbidden(&error) => Ok(Self::greeted(link.ask(&redis::cmd("HELLO")).await?)),
+            Err(error) if is_forbidden(&error) => match link.ask(&redis::cmd("HELLO")).await {
+                Err(error) if is_forbidden(&error) => Ok(Self::greeted(Value::Map(Vec::new()))),
+                hello => hello.map(Self::greeted),
+            },
             info => Ok(Self::read(&redis::from_redis_value::<String>(info?)?)),
         }
     }

@@ -41,6 +41,8 @@ pub(crate) struct Link {
     pub(super) subscribed: AtomicBool,
     /// The server has confirmed the subscription.
     pub(super) listening: AtomicBool,
+    /// Shared with the dialer.
+    pub(super) is_sharded: Arc<AtomicBool>,
     over: AtomicBool,
     ended: Notify,
     unanswered: AtomicUsize,
@@ -104,10 +106,11 @@ impl Drop for Waiting<'_> {
 }
 
 impl Link {
-    pub(super) fn new(connection: MultiplexedConnection, number: u64) -> Self {
+    pub(super) fn new(connection: MultiplexedConnection, number: u64, is_sharded: Arc<AtomicBool>) -> Self {
         Self {
             connection,
             number,
+            is_sharded,
             address: String::new(),
             run: String::new(),
             per_runtime: PerRuntime::default(),
@@ -153,9 +156,12 @@ impl Link {
         is_asking: bool,
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
-        let answer = self.ask_about(&command("EVALSHA", &script.hash), is_asking).await;
+        let mut answer = self.ask_about(&command("EVALSHA", &script.hash), is_asking).await;
         if answer.as_ref().is_err_and(error::is_no_script) {
-            return self.ask_about(&command("EVAL", &script.text), is_asking).await;
+            answer = self.ask_about(&command("EVAL", &script.text), is_asking).await;
+        }
+        if answer.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
+            self.is_sharded.store(true, Ordering::Relaxed);
         }
         answer
     }
