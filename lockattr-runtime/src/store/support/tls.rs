@@ -110,6 +110,10 @@ pub(crate) fn unverified(level: Level) -> Finding {
     Finding::new(level, UNVERIFIED)
 }
 
+pub(crate) fn is_name_mismatch(error: &str) -> bool {
+    error.contains("NotValidForName") || error.contains("not valid for name")
+}
+
 /// Returns the cause and remedy if `error` describes a certificate error. Drivers only expose rustls's errors as text.
 pub(crate) fn explain(error: &str) -> Option<&'static str> {
     let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
@@ -124,7 +128,7 @@ pub(crate) fn explain(error: &str) -> Option<&'static str> {
     Some(if has(&["CaUsedAsEndEntity"]) {
         "the server's certificate is a CA certificate, which cannot identify a server; reissue it with \
          `basicConstraints=CA:FALSE` and a `subjectAltName`, and pass it as `ca=` in the URL"
-    } else if has(&["NotValidForName", "not valid for name"]) {
+    } else if is_name_mismatch(error) {
         "the server's certificate does not match the hostname; connect to a name in its `subjectAltName`"
     } else if has(&["Expired", "expired", "NotValidYet", "not valid yet"]) {
         "the server's certificate has expired or is not valid yet; renew it, or correct this machine's clock"

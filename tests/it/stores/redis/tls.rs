@@ -1,15 +1,17 @@
 //! Redis over TLS: one server, the primary that Sentinels name, and the nodes of a cluster.
 
 use std::path::Path;
+use std::time::Duration;
 
-use lockattr::store::{RedisOptions, RedisStore};
+use lockattr::Locker;
+use lockattr::store::{RedisOptions, RedisStore, Store};
 use redis::{Client, TlsCertificates};
 
 use super::server::Server;
-use crate::servers::cluster::{join, node};
+use crate::servers::cluster::{ask, join, node};
 use crate::servers::free_port;
 use crate::servers::sentinel::Sentinel;
-use crate::stores::certificate::certificate;
+use crate::stores::certificate::{Authority, Identity, certificate};
 use crate::stores::common::{self, use_all};
 
 /// The options of a server that uses TLS on `port`.
@@ -86,4 +88,120 @@ async fn tls_to_a_server_without_it_is_reported() {
     let server = Server::start_with_port(&[]);
     let text = outage(&format!("rediss://:hunter2@127.0.0.1:{}", server.port())).await;
     assert!(text.contains("TLS"), "{text}");
+}
+
+/// The options of a server with a certificate from `authority`, which uses TLS between servers too.
+fn signed(authority: &Authority, identity: &Identity, port: u16) -> Vec<String> {
+    let more = [
+        "--tls-ca-cert-file",
+        authority.ca.to_str().unwrap(),
+        "--tls-cluster",
+        "yes",
+        "--tls-replication",
+        "yes",
+    ];
+    [options(&identity.both, port), more.map(str::to_owned).into()].concat()
+}
+
+#[tokio::test]
+async fn the_url_takes_a_ca_and_a_client_certificate() {
+    let (authority, port) = (Authority::new(), free_port().unwrap());
+    let (identity, client) = (authority.issue(&["localhost"]), authority.issue(&["client"]));
+    let server = Server::start(&texts(&signed(&authority, &identity, port)));
+    server.tell(&["CONFIG", "SET", "tls-auth-clients", "yes"]);
+    let [ca, cert, key, both] =
+        [&authority.ca, &client.cert, &client.key, &client.both].map(|path| path.display());
+    for url in [
+        format!("rediss://localhost:{port}?ca={ca}&cert={both}"),
+        format!("redis://localhost:{port}?ssl=true&ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}"),
+    ] {
+        use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
+    }
+    let error = RedisStore::connect(&format!("rediss://localhost:{port}?ca={ca}")).await.unwrap_err();
+    assert!(error.to_string().contains("`cert=` and `key=`"), "{error}");
+}
+
+#[tokio::test]
+async fn a_bad_certificate_is_explained_and_requires_an_opt_out() {
+    let (authority, name) = (Authority::new(), &["localhost"]);
+    let is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    for (identity, cause, opt_out) in [
+        (Authority::new().issue(name), "not trusted", "?insecure=true"),
+        (authority.issue(&["other.invalid"]), "does not match", "?ssl_cert_reqs=CERT_NONE"),
+        (authority.issue_with(name, |it| it.is_ca = is_ca), "CA:FALSE", "#insecure"),
+        (
+            authority.issue_with(name, |it| it.not_after = rcgen::date_time_ymd(2001, 1, 1)),
+            "renew it",
+            "?skip_verify=true",
+        ),
+    ] {
+        let port = free_port().unwrap();
+        let _server = Server::start(&texts(&signed(&authority, &identity, port)));
+        let text = refusal(&format!("rediss://localhost:{port}?ca={}", authority.ca.display())).await;
+        assert!(text.contains(cause) && !text.contains("`redis"), "{text}");
+        let store = RedisStore::connect(&format!("rediss://localhost:{port}/0{opt_out}")).await.unwrap();
+        let audit = store.audit().await.unwrap();
+        assert!(audit.findings.iter().any(|one| one.text.contains("verification is disabled")), "{audit:?}");
+    }
+}
+
+#[tokio::test]
+async fn nodes_that_announce_an_ip_address_are_verified_by_name() {
+    let authority = Authority::new();
+    let identities =
+        ["localhost", "second.invalid"].map(|name| (authority.issue(&[name]), free_port().unwrap()));
+    let nodes = identities.each_ref().map(|(identity, port)| {
+        crate::servers::Server::start(node().unwrap().and(&texts(&signed(&authority, identity, *port))))
+            .unwrap()
+    });
+    let addresses = nodes.each_ref().map(|node| node.place.address());
+    join(&addresses, 2).unwrap();
+    let url = format!("rediss+cluster://localhost:{}?ca={}", identities[0].1, authority.ca.display());
+    let store = RedisStore::connect(&url).await.unwrap();
+    let text = common::why(&store.audit().await.unwrap_err());
+    assert!(text.contains("does not match"), "{text}");
+
+    ask(addresses[1], "CONFIG SET cluster-announce-hostname second.invalid").unwrap();
+    common::eventually(async || store.audit().await).await;
+    use_all(&store).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "takes most of a minute"]
+async fn every_topology_works_at_a_round_trip_of_400_ms() {
+    let authority = Authority::new();
+    let identity = authority.issue(&["localhost"]);
+    let distant = async || {
+        let port = free_port().unwrap();
+        let proxy = crate::servers::proxy::distant(([127, 0, 0, 1], port).into(), Duration::from_millis(400));
+        (signed(&authority, &identity, port), proxy.await.unwrap().port())
+    };
+    let servers = [distant().await, distant().await, distant().await]
+        .map(|(options, port)| (Server::start(&texts(&options)), port));
+    let (options, sentinel) = distant().await;
+    let _sentinel =
+        crate::servers::Server::start(Sentinel { primary: servers[0].1, quorum: 2, options }).unwrap();
+    let (options, seed) = distant().await;
+    let node = node().unwrap().and(&texts(&options)).and(&[
+        "--cluster-announce-ip",
+        "127.0.0.1",
+        "--cluster-announce-tls-port",
+        &seed.to_string(),
+    ]);
+    let node = crate::servers::Server::start(node).unwrap();
+    join(&[node.place.address()], 1).unwrap();
+
+    let ca = authority.ca.display();
+    let singles = servers.each_ref().map(|(_, port)| format!("rediss://localhost:{port}?ca={ca}"));
+    for url in [
+        format!("quorum:{}", singles.join(" ")),
+        singles[0].clone(),
+        format!("rediss+sentinel://localhost:{sentinel}/locks?ca={ca}"),
+        format!("rediss+cluster://localhost:{seed},localhost:{seed}?ca={ca}"),
+    ] {
+        let locker = Locker::connect(&url).await.expect(&url);
+        let guard = locker.lock("job").try_acquire().await.expect(&url).unwrap();
+        assert_eq!(locker.inspect("job").await.expect(&url).unwrap().token, guard.token());
+        guard.release().await.expect(&url);
+    }
 }

@@ -10,6 +10,7 @@ use super::connection::transport::node::Node;
 use super::connection::transport::request;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
+use crate::store::support::tls;
 
 /// What an audit has to know besides.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +52,9 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
                 all.findings.push(finding);
             }
         }
+    }
+    if connection.endpoint.is_unverified() {
+        all.findings.push(tls::unverified(Level::P2));
     }
     Ok(all)
 }

@@ -11,6 +11,7 @@ use redis::{RedisError, ServerErrorKind};
 
 use super::queries::Script;
 use crate::error::{Duty, StoreError};
+use crate::store::support::tls;
 
 /// The least rights that the store's user needs, as `ACL SETUSER` takes them.
 pub(super) const RIGHTS: &str = "~lockattr:* resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time \
@@ -133,24 +134,37 @@ pub(super) fn is_permanent(error: &RedisError) -> bool {
         || !of_request(error, None).is_retryable()
 }
 
+pub(super) fn is_closed(error: &RedisError) -> bool {
+    matches!(
+        io_kind(error),
+        Some(ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
+    )
+}
+
 /// Why connecting failed.
 pub(super) fn of_connecting(error: &RedisError) -> String {
+    let text = error.to_string();
+    if let Some(why) = tls::explain(&text) {
+        let opt_out = if text.contains("invalid peer certificate") {
+            ". As a last resort, `insecure=true` skips verification"
+        } else {
+            ""
+        };
+        return format!("{why} ({text}){opt_out}");
+    }
     if let Some(kind) = io_kind(error) {
         return match kind {
             ErrorKind::ConnectionRefused => "nothing listens there: the connection was refused".to_owned(),
             ErrorKind::NotFound => "there is no such socket".to_owned(),
             ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
-            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
+            _ if is_closed(error) => {
                 "the server closed the connection during the handshake; use `rediss:` if it requires TLS, and bypass any \
                  proxy that lacks RESP3 (`HELLO 3`), such as twemproxy".to_owned()
             }
-            ErrorKind::InvalidData => format!(
-                "it does not speak TLS, or its certificate is not trusted ({error}); without TLS the URL begins with `redis`"
-            ),
-            _ => error.to_string(),
+ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check that this is the TLS port"),
+            _ => text,
         };
     }
-    let text = error.to_string();
     if text.contains("refused to switch database") {
         return "it does not have the database with that number".to_owned();
     }
@@ -318,7 +332,7 @@ mod tests {
         assert!(said(ErrorKind::ConnectionRefused).contains("nothing listens"));
         assert!(said(ErrorKind::NotFound).contains("no such socket"));
         assert!(said(ErrorKind::UnexpectedEof).contains("`rediss:`"));
-        assert!(said(ErrorKind::InvalidData).contains("not trusted"));
+        assert!(said(ErrorKind::InvalidData).contains("TLS port"));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
 use crate::store::adapter::cas::Lines;
+use crate::store::support::tls;
 
 /// What the clones of a store share.
 pub(crate) struct Connection {
@@ -30,6 +31,9 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(super) fn new(endpoint: Endpoint, config: Config) -> Arc<Self> {
+        if endpoint.is_unverified() {
+            tls::warn_unverified();
+        }
         let (node, cluster) = match &endpoint.topology {
             Topology::Single => (endpoint.node(Arc::new(Fixed), &config), None),
             Topology::Sentinel(sentinels) => (endpoint.node(sentinels.clone(), &config), None),

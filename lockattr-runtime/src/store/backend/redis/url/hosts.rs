@@ -1,8 +1,7 @@
 //! URLs with several hosts: Sentinels, or nodes of a cluster.
 
-use redis::Client;
-
-use super::{CLUSTER, Others, SENTINEL, open};
+use super::parameters::Parameters;
+use super::{CLUSTER, SENTINEL, open};
 use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
 use crate::store::support::url::split;
@@ -12,52 +11,37 @@ pub(super) fn watched(
     server: &str,
     place: &str,
     fragment: &str,
-    query: &str,
-    others: &Others<'_>,
+    others: &Parameters,
 ) -> Result<Endpoint, String> {
-    let form = || format!("a URL with Sentinels is written as in {SENTINEL}");
-    let place = place.strip_prefix("//").filter(|_| !others.has_user).ok_or_else(form)?;
-    let (login, mut hosts, path) = split::hosts(place);
-    let given = others.primary.or(Some(fragment).filter(|name| !name.is_empty()));
+    let form = || format!("invalid Sentinel URL; use {SENTINEL}");
+    let (login, mut hosts, path) = split::hosts(place.strip_prefix("//").ok_or_else(form)?);
+    let given = others.primary.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
     let (name, database) = match parts[..] {
-        [name] => (name, others.database.unwrap_or("0")),
-        [name, database] if others.database.is_none_or(|other| other == database) => (name, database),
+        [name] => (name, others.database.as_deref().unwrap_or("0")),
+        [name, database] if others.database.as_ref().is_none_or(|other| other == database) => {
+            (name, database)
+        }
         _ => return Err(form()),
     };
+    let database: i64 = if database.is_empty() { 0 } else { database.parse().map_err(|_| form())? };
     // Sentinel allows no other characters.
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
         return Err(form());
     }
-    let of = |login: &str, host: &str, database| {
+    let of = |login: &str, host: &str, database, from_query| {
         // Of an address in brackets only what follows them is a port.
         let has_port =
             host.rsplit_once(':').is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
         let port = if has_port { "" } else { ":26379" };
-        open(&format!("{server}://{login}{host}{port}/{database}"), SENTINEL)
+        open(&format!("{server}://{login}{host}{port}/{database}"), SENTINEL, from_query, &others.tls)
     };
-    // The driver decodes these two as it does for a socket.
-    let query = redis::parse_redis_url(&format!("redis://host?{query}")).ok_or_else(form)?;
-    let own = |name| {
-        // An empty one comes from a variable that is not set.
-        let mut given = query.query_pairs().filter(|(_, value)| !value.is_empty());
-        given.find(|(known, _)| known == name).map(|(_, value)| value)
-    };
-    let (user, password) = (own("sentinel_username"), own("sentinel_password"));
-    let mut clients = Vec::new();
-    for host in hosts.clone() {
-        let info = of("", host, "0")?.get_connection_info().clone();
-        let mut settings = info.redis_settings().clone().set_skip_set_lib_name();
-        if let Some(user) = &user {
-            settings = settings.set_username(user);
-        }
-        if let Some(password) = &password {
-            settings = settings.set_password(password);
-        }
-        clients.push(Client::open(info.set_redis_settings(settings)).map_err(|_| form())?);
-    }
-    let client = of(login, hosts.next().unwrap_or_default(), database)?;
-    Ok(Endpoint::watched(&client, Sentinels::new(name.to_owned(), clients)))
+    // In a go-redis URL, the credentials before the host are the Sentinels'.
+    let (login, sentinel_login) = if others.has_master_name { ("", login) } else { (login, "") };
+    let sentinels = hosts.clone().chain(others.hosts.iter().map(String::as_str));
+    let sentinels = sentinels.map(|host| of(sentinel_login, host, 0, &others.sentinel_login));
+    let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?);
+    Ok(Endpoint::watched(&of(login, hosts.next().unwrap_or_default(), database, &others.login)?, sentinels))
 }
 
 /// Reads the URL of a cluster: some of its nodes, from which the store learns of the others.
@@ -65,17 +49,19 @@ pub(super) fn cluster(
     server: &str,
     place: &str,
     fragment: &str,
-    others: &Others<'_>,
+    others: &Parameters,
 ) -> Result<Endpoint, String> {
-    let form = || format!("a URL of a Redis Cluster is written as in {CLUSTER}; it has one database, 0");
-    let place = place.strip_prefix("//").filter(|_| !others.has_user).ok_or_else(form)?;
-    let (login, hosts, path) = split::hosts(place);
+    let form = || format!("invalid Redis Cluster URL; use {CLUSTER}, without a database number");
+    let (login, hosts, path) = split::hosts(place.strip_prefix("//").ok_or_else(form)?);
     if !matches!(path, "" | "0") {
         return Err(form());
     }
     // The driver refuses an empty one.
     let fragment = if fragment.is_empty() { String::new() } else { format!("#{fragment}") };
-    let nodes = hosts.map(|host| open(&format!("{server}://{login}{host}/{fragment}"), CLUSTER));
+    let hosts = hosts.chain(others.hosts.iter().map(String::as_str));
+    let nodes = hosts.map(|host| {
+        open(&format!("{server}://{login}{host}/{fragment}"), CLUSTER, &others.login, &others.tls)
+    });
     let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
     let (node, others) = nodes.split_first().ok_or_else(form)?;
     Ok(Endpoint::cluster(node, others))

@@ -1,18 +1,19 @@
 //! Reads the URLs of Redis servers and Sentinels.
 //!
-//! Invariant: errors repeat no part of a URL. The password may be anywhere in it.
+//! Invariant: errors repeat no value from a URL. The password may be anywhere in it.
 
 mod hosts;
+mod parameters;
 
 use redis::Client;
 
+use self::parameters::{Login, Parameters};
 use super::connection::topology::endpoint::Endpoint;
-use super::connection::transport::config::{Config, HOUR};
-use crate::store::support::url::{check_user, leave_out, split, unknown};
+use super::connection::transport::config::Config;
+use super::connection::transport::tls;
+use crate::store::support::tls::Tls;
+use crate::store::support::url::{check_user, leave_out, split};
 
-/// The parameters that a URL may have after its `?`. The driver reads the last three, and only for a socket.
-const PARAMETERS: &str = "`allow_eviction=true` or `=false`, `retention=` in hours, `replicas=` and their number, and for a \
-     socket `db=`, `user=` and `pass=`";
 const ONE: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
 const SENTINEL: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
@@ -23,28 +24,6 @@ const OF_CLIENTS: [&str; 10] = [
     "timeout", "pool", "conn", "retry", "retries", "keepalive", "healthcheck", "encoding", "decoderesponses",
     "clientname",
 ];
-
-/// What other clients call their settings of TLS, and the values that ask for what `rediss:` does.
-const OF_TLS: [(&str, &[&str]); 9] = [
-    ("ssl", &["true"]),
-    ("tls", &["true"]),
-    ("ssl_cert_reqs", &["required", "cert_required"]),
-    ("ssl_check_hostname", &["true"]),
-    ("ssl_ca_certs", &[]),
-    ("ssl_certfile", &[]),
-    ("ssl_keyfile", &[]),
-    ("skip_verify", &["false"]),
-    ("verifyPeer", &["true", "full"]),
-];
-
-/// The parameters that are not options of the store.
-#[derive(Default)]
-struct Others<'a> {
-    database: Option<&'a str>,
-    /// `user=` or `pass=`.
-    has_user: bool,
-    primary: Option<&'a str>,
-}
 
 /// Whether URLs with this scheme, in lower case, belong to this store.
 pub(crate) fn is_ours(scheme: &str) -> bool {
@@ -58,86 +37,68 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
-    if matches!(server, "rediss" | "valkeys") && !cfg!(feature = "redis-tls-no-provider") {
+    let (place, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+    let (place, query) = split::at_query(place);
+    let others = Parameters::read(query, options)?;
+    let is_socket = server == "unix" || kind == "unix";
+    let has_tls = matches!(server, "rediss" | "valkeys") || others.wants_tls == Some(true) && !is_socket;
+    if others.wants_tls.is_some_and(|wanted| wanted != has_tls) {
+        return Err(format!("`ssl=` or `tls=` contradicts the scheme `{scheme}:`; remove the parameter"));
+    }
+    if !has_tls && !others.tls.is_empty() {
+        return Err("the URL has TLS parameters but does not enable TLS; use `rediss:`".to_owned());
+    }
+    if has_tls && !cfg!(feature = "redis-tls-no-provider") {
+        let what = if others.wants_tls.is_some() { "TLS".to_owned() } else { format!("`{scheme}:`") };
         return Err(format!(
-            "`{scheme}:` needs the Cargo feature `redis-tls` of lockattr, which this build does not have; add it to \
+            "{what} needs the Cargo feature `redis-tls` of lockattr, which this build does not have; add it to \
              the dependency's `features`"
         ));
     }
-    let (place, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (place, query) = split::at_query(place);
-    let others = take(options, query, matches!(server, "rediss" | "valkeys"))?;
-    match kind {
-        "sentinel" => return hosts::watched(server, place, fragment, query, &others),
-        "cluster" => return hosts::cluster(server, place, fragment, &others),
-        _ => {}
-    }
-    let client = open(url, ONE)?;
-    let settings = client.get_connection_info();
-    if !matches!(settings.addr(), redis::ConnectionAddr::Unix(_)) {
-        if others.has_user {
-            // The driver ignores them, and would log in as somebody else.
-            return Err("`user=` and `pass=` are for a socket; before a host they are written as in \
-                        `redis://user:password@host:6379`"
-                .to_owned());
+    let server = if has_tls { "rediss" } else { server };
+    let url = match kind {
+        "sentinel" => return hosts::watched(server, place, fragment, &others),
+        "" if others.has_master_name => return hosts::watched(server, place, fragment, &others),
+        _ if others.has_master_name => {
+            return Err(format!("`master_name=` contradicts the scheme `{scheme}:`"));
         }
-        check_database(others.database, settings.redis_settings().db())?;
+        "cluster" => return hosts::cluster(server, place, fragment, &others),
+        _ if !others.hosts.is_empty() => return hosts::cluster(server, place, fragment, &others),
+        "" => &format!("{server}:{rest}"),
+        _ => url,
+    };
+    let client = open(url, ONE, &others.login, &others.tls)?;
+    if !is_socket {
+        check_database(others.database.as_deref(), client.get_connection_info().redis_settings().db())?;
     }
     Ok(Endpoint::new(&client))
 }
 
-fn open(url: &str, form: &str) -> Result<Client, String> {
-    Client::open(url).map_err(|error| {
+fn open(url: &str, form: &str, login: &Login, tls: &Tls) -> Result<Client, String> {
+    let invalid = |error: redis::RedisError| {
         let why = error.to_string();
         let why = why.split(" - ").next().unwrap_or_default();
         format!(
-            "the URL of the Redis server cannot be used ({why}); it is written as in {form}, with `%` before the \
-             hexadecimal code of each special character in a name or password. With several hosts it is {SENTINEL} or \
-             {CLUSTER}"
+            "invalid Redis URL ({why}); use {form}, and percent-encode special characters in the username and \
+             password. For several hosts, use {SENTINEL} or {CLUSTER}"
         )
-    })
-}
-
-fn take<'a>(options: &mut Config, query: &'a str, is_secure: bool) -> Result<Others<'a>, String> {
-    let mut others = Others::default();
-    for (name, value) in split::parameters(query) {
-        match (name, value.unwrap_or_default()) {
-            ("allow_eviction", "true") => options.allow_eviction = true,
-            ("allow_eviction", "false") => options.allow_eviction = false,
-            ("retention", hours) => {
-                let hours = hours.parse::<u32>().ok().filter(|hours| (1..=7 * 24).contains(hours));
-                let hours = hours.ok_or("`retention=` takes a number of hours, from 1 to 168")?;
-                options.retention = HOUR * hours;
-            }
-            ("replicas", number) => {
-                options.replicas =
-                    number.parse().map_err(|_| "`replicas=` takes a number, as in `replicas=1`")?;
-            }
-            ("db", number) => others.database = Some(number),
-            ("user" | "pass", _) => others.has_user = true,
-            ("sentinelMasterId", name) => others.primary = Some(name),
-            ("sentinel_username" | "sentinel_password" | "protocol", _) => {}
-            ("master_name", _) => {
-                return Err(format!("a URL with Sentinels is written as in {SENTINEL}"));
-            }
-            ("addr" | "node", _) => {
-                return Err(format!(
-                    "all hosts stand in front, as in {CLUSTER}, or with Sentinels {SENTINEL}"
-                ));
-            }
-            (name, value) => match OF_TLS.iter().find(|(known, _)| *known == name) {
-                Some((_, same)) if is_secure && same.contains(&&*value.to_ascii_lowercase()) => {}
-                Some((name, _)) => {
-                    return Err(format!(
-                        "the URL's `{name}=` is not how a connection is protected here: `rediss:` encrypts it and \
-                         checks the server's certificate, and `RedisStore::new` takes a client with other settings"
-                    ));
-                }
-                None => return Err(unknown(PARAMETERS)),
-            },
-        }
+    };
+    let info = Client::open(url).map_err(invalid)?.get_connection_info().clone();
+    let mut settings = info.redis_settings().clone().set_skip_set_lib_name();
+    let pairs =
+        [settings.username().zip(login.user.as_deref()), settings.password().zip(login.password.as_deref())];
+    if pairs.iter().flatten().any(|(one, other)| one != other) {
+        return Err(format!(
+            "the URL has conflicting credentials before the host and in its query; use {form}"
+        ));
     }
-    Ok(others)
+    if let Some(user) = &login.user {
+        settings = settings.set_username(user);
+    }
+    if let Some(password) = &login.password {
+        settings = settings.set_password(password);
+    }
+    tls::client(info.set_redis_settings(settings), tls)
 }
 
 /// Refuses a `db=` that names another database than the one that is `used`. For a host the driver ignores it, and a
@@ -161,6 +122,7 @@ fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::backend::redis::connection::transport::config::HOUR;
 
     fn named(url: &str) -> Result<Endpoint, String> {
         read(url, &mut Config::default())
@@ -206,6 +168,8 @@ mod tests {
             ("valkey+sentinel://ann:p%40ss@a,[::1]:7000/mymaster?db=3", 3),
             ("redis-sentinel://ann:p%40ss@a,[::1]:7000/3#mymaster", 3),
             ("redis-sentinel://ann:p%40ss@a,[::1]:7000?sentinelMasterId=mymaster", 0),
+            ("redis-sentinel://ann:p%40ss@a/3?sentinelServiceName=mymaster&node=[::1]:7000", 3),
+            ("redis://:other@a/3?master_name=mymaster&addr=[::1]:7000&username=ann&password=p%40ss", 3),
         ] {
             let place = named(url).unwrap();
             let settings = place.settings().redis_settings();
@@ -218,9 +182,12 @@ mod tests {
 
     #[test]
     fn the_nodes_of_a_cluster_are_read() {
-        for url in
-            ["redis+cluster://ann:p%40ss@a:7000,b", "valkey-cluster://ann:p%40ss@a:7000,b/0?replicas=1"]
-        {
+        for url in [
+            "redis+cluster://ann:p%40ss@a:7000,b",
+            "valkey-cluster://ann:p%40ss@a:7000,b/0?replicas=1",
+            "redis-cluster://ann:p%40ss@a:7000?node=b",
+            "redis://a:7000?addr=b&user=ann&pass=p%40ss",
+        ] {
             let place = named(url).unwrap();
             let settings = place.settings().redis_settings();
             assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")), "{url}");
@@ -236,6 +203,25 @@ mod tests {
         }
     }
 
+    #[cfg(feature = "redis-tls-no-provider")]
+    #[test]
+    fn tls_parameters_are_never_dropped() {
+        for (url, reason) in [
+            ("redis://a?ca=x", "use `rediss:`"),
+            ("rediss://a?ssl=false", "contradicts"),
+            ("unix:///a?tls=true", "contradicts"),
+            ("rediss://a?insecure=true&ssl_cert_reqs=required", "contradicts"),
+            ("rediss://a?ssl_cert_reqs=required#insecure", "contradicts"),
+            ("rediss://a?insecure=", "`true` or `false`"),
+            ("rediss://a?ssl_ciphers=x", "`ssl_ciphers=`"),
+            ("rediss://a?ca=missing.pem", "cannot read"),
+            ("rediss://a?ca=Cargo.toml", "no PEM certificate"),
+            ("rediss://a?key=x", "`cert=`"),
+        ] {
+            assert!(named(url).is_err_and(|why| why.contains(reason)), "{url}");
+        }
+    }
+
     #[test]
     fn wrong_urls_are_explained_and_not_shown() {
         for url in [
@@ -248,19 +234,16 @@ mod tests {
             "redis://:hunter2@host:6379/0?replicas=all",
             "redis+unix:hunter2",
             "redis://hunter2@0.0.0.0",
-            "redis://host:6379?user=ann&pass=hunter2",
+            "redis://:other@host:6379?user=ann&pass=hunter2",
             "redis://:hunter2@a:6379,b:6379",
-            "redis://:hunter2@a:26379?master_name=mymaster",
             "redis+sentinel://:hunter2@a:26379,b:26379",
             "redis+sentinel://:hunter2@a:26379/mymaster/zero",
             "redis+sentinel://:hunter2@a:26379/mymaster/0?db=1",
             "redis+sentinel://:hunter2@a:26379,/mymaster",
             "redis+sentinel://a:26379/:hunter2@mymaster",
             "redis+cluster://:hunter2@a:6379/1",
-            "redis+cluster://:hunter2@a:6379?addr=b:6379",
             "redis+cluster:",
-            "redis+cluster://a:6379?user=ann&pass=hunter2",
-            "redis+sentinel://a/mymaster?user=ann&pass=hunter2",
+            "redis://a?pass=x&hunter2=y",
         ] {
             let Err(why) = named(url) else { panic!("{url} is accepted") };
             assert!(!why.contains("hunter2") && !why.contains("host:p"), "{why}");

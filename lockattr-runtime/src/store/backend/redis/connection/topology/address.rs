@@ -16,3 +16,14 @@ pub(super) fn moved(address: &ConnectionAddr, host: String, port: u16) -> Connec
 pub(super) fn listed<T: ToString>(addresses: impl IntoIterator<Item = T>) -> String {
     addresses.into_iter().map(|address| address.to_string()).collect::<Vec<_>>().join(" and ")
 }
+
+/// The hostnames among these addresses, if they use TLS.
+pub(super) fn tls_names<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> Vec<String> {
+    let name = |address: &ConnectionAddr| match address {
+        ConnectionAddr::TcpTls { host, .. } if host.parse::<std::net::IpAddr>().is_err() => {
+            Some(host.clone())
+        }
+        _ => None,
+    };
+    addresses.into_iter().filter_map(name).collect()
+}

@@ -16,7 +16,7 @@ use redis::{Cmd, ConnectionAddr, ErrorKind, RedisError, ServerErrorKind};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::address::moved;
+use super::address::{moved, tls_names};
 use super::endpoint::Endpoint;
 use super::slots::{self, Address, Primary, Slots, slot};
 use crate::error::StoreError;
@@ -43,6 +43,7 @@ pub(crate) struct Cluster {
     /// The connection to any node, which only reads the slot map and receives notifications.
     pub(crate) seed: Arc<Node>,
     endpoint: Endpoint,
+    seed_names: Vec<String>,
     config: Config,
     known: Mutex<Known>,
     /// For whoever reads the slots. The others wait for what it finds.
@@ -63,6 +64,7 @@ impl Cluster {
             seed: endpoint
                 .node(Arc::new(Seeds { addresses: seeds.to_vec(), cluster: cluster.clone() }), &config),
             endpoint: endpoint.clone(),
+            seed_names: tls_names(seeds),
             config,
             known: Mutex::default(),
             reading: tokio::sync::Mutex::default(),
@@ -72,6 +74,13 @@ impl Cluster {
     /// The addresses of all primaries, for a new connection to any of them.
     fn addresses(&self) -> Vec<Address> {
         self.known.lock().slots.primaries.iter().map(|primary| primary.address.clone()).collect()
+    }
+
+    /// The hostname that a node announces, and those in the URL.
+    fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
+        let (known, address) = (self.known.lock(), address.to_string());
+        let node = known.slots.primaries.iter().find(|primary| text(&primary.address) == address);
+        node.and_then(|node| node.hostname.as_ref()).into_iter().chain(&self.seed_names).cloned().collect()
     }
 
     fn learned(&self, slots: Slots) {
@@ -123,7 +132,7 @@ impl Cluster {
     pub(crate) async fn primaries(self: &Arc<Self>) -> Result<Vec<(Arc<Node>, u32)>, StoreError> {
         self.learn(None).await?;
         let primaries = self.known.lock().slots.primaries.clone();
-        let open = |Primary { address, replicas }| (self.node(address), replicas);
+        let open = |Primary { address, replicas, .. }| (self.node(address), replicas);
         Ok(primaries.into_iter().map(open).collect())
     }
 
@@ -253,6 +262,10 @@ impl Discovery for Seeds {
         Box::pin(ready(Ok(addresses)))
     }
 
+    fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
+        self.cluster.upgrade().map(|cluster| cluster.tls_names(address)).unwrap_or_default()
+    }
+
     fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
         Box::pin(async move {
             let (link, server) = opened?;
@@ -273,6 +286,10 @@ impl Discovery for Seeds {
 struct Member(Weak<Cluster>);
 
 impl Discovery for Member {
+    fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
+        self.0.upgrade().map(|cluster| cluster.tls_names(address)).unwrap_or_default()
+    }
+
     fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
         Box::pin(async move {
             let Some(cluster) = self.0.upgrade() else { return false };

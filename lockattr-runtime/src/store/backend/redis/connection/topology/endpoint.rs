@@ -86,6 +86,10 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn is_unverified(&self) -> bool {
+        matches!(self.settings.addr(), ConnectionAddr::TcpTls { insecure: true, .. })
+    }
+
     /// Whether the server is one of Amazon `MemoryDB`, whose log no field of `INFO` shows.
     pub(crate) fn is_memorydb(&self) -> bool {
         match self.settings.addr() {

@@ -13,11 +13,11 @@ use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::address::{listed, moved};
+use super::address::{listed, moved, tls_names};
 use crate::rt::future::Boxed;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
-use crate::store::backend::redis::connection::transport::dial;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
+use crate::store::backend::redis::connection::transport::{dial, tls};
 use crate::store::backend::redis::error;
 
 /// Once a Sentinel has responded, the others get twice as long as it took, but at least this long.
@@ -81,6 +81,9 @@ impl Sentinels {
                             ConnectError::permanent(format!("it watches no primary that is named `{name}`"))
                         }
                     },
+                    Ok(Err(error)) if error.is_io_error() => {
+                        ConnectError::at(client.get_connection_info().addr(), error)
+                    }
                     Ok(Err(error)) => {
                         ConnectError { why: why(&error), is_permanent: error::is_permanent(&error) }
                     }
@@ -130,6 +133,10 @@ impl Discovery for Sentinels {
         })
     }
 
+    fn tls_names(&self, _: &ConnectionAddr) -> Vec<String> {
+        tls_names(self.clients.iter().map(|client| client.get_connection_info().addr()))
+    }
+
     fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
         // During a fail-over the Sentinels may still name the former primary.
         let opened = opened.and_then(|(link, server)| {
@@ -155,7 +162,7 @@ impl Discovery for Sentinels {
 
 async fn ask(client: &Client, question: &str, name: &str) -> Result<Value, RedisError> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-    let mut connection = dial::connect(client, &config).await?;
+    let mut connection = tls::connect(client, &config, &[]).await?;
     connection.send_packed_command(redis::cmd("SENTINEL").arg(question).arg(name)).await?.extract_error()
 }
 

@@ -46,6 +46,14 @@ pub(super) fn address(text: &str, asked: &str) -> Option<Address> {
 pub(super) struct Primary {
     pub(super) address: Address,
     pub(super) replicas: u32,
+    pub(super) hostname: Option<String>,
+}
+
+/// Reads `cluster-announce-hostname` from the metadata of a node.
+fn hostname(metadata: &Value) -> Option<String> {
+    let is_hostname = |key: &Value| matches!(key, Value::BulkString(key) if key == b"hostname");
+    let (_, name) = metadata.as_map_iter()?.find(|(key, _)| is_hostname(key))?;
+    redis::from_redis_value_ref(name).ok().filter(|name: &String| !name.is_empty())
 }
 
 /// What a node knows of its cluster.
@@ -78,6 +86,7 @@ impl Slots {
             let address = (Arc::from(host), u16::try_from(*port).ok()?);
             let at = slots.place(address);
             slots.primaries[at].replicas = u32::try_from(replicas.len()).ok()?;
+            slots.primaries[at].hostname = primary.get(3).and_then(hostname);
             for slot in u16::try_from(*first).ok()?..=u16::try_from(*last).ok()? {
                 *slots.owner_mut(slot)? = Some(at);
             }
@@ -88,7 +97,7 @@ impl Slots {
     fn place(&mut self, address: Address) -> usize {
         let known = self.primaries.iter().position(|primary| primary.address == address);
         known.unwrap_or_else(|| {
-            self.primaries.push(Primary { address, replicas: 0 });
+            self.primaries.push(Primary { address, replicas: 0, hostname: None });
             self.primaries.len() - 1
         })
     }

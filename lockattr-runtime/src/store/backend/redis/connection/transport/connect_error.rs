@@ -32,6 +32,17 @@ impl ConnectError {
         Self::transient(format!("no response within {limit:?}{tls}"))
     }
 
+    pub(crate) fn at(address: &ConnectionAddr, error: RedisError) -> Self {
+        // In TLS 1.3 a server rejects a client certificate after the handshake, and its alert may be lost.
+        if matches!(address, ConnectionAddr::TcpTls { .. }) && error::is_closed(&error) {
+            return Self::transient(
+                "the server closed the connection during the handshake; if it requires a client certificate, pass one \
+                 that it trusts with `cert=` and `key=`. Also check that the port supports TLS and RESP3",
+            );
+        }
+        error.into()
+    }
+
     pub(crate) fn context(self, context: &str) -> Self {
         Self { why: format!("{context}: {}", self.why), ..self }
     }

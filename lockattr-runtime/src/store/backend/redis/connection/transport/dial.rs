@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, PushInfo, RedisError};
+use redis::{AsyncConnectionConfig, Client, ConnectionInfo, PushInfo, RedisError};
 use tokio::time::timeout;
 
 use super::connect_error::ConnectError;
@@ -13,6 +12,7 @@ use super::discovery::{Discovery, Opened};
 use super::info::ServerInfo;
 use super::link::Link;
 use super::staggered::Staggered;
+use super::tls;
 use crate::store::support::credentials::{Credentials, Giver};
 
 /// How many requests fit into the queue of a connection. Further senders wait.
@@ -70,14 +70,14 @@ impl Dialer {
     async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, number: u64) -> Opened {
         let address = client.get_connection_info().addr();
         let opened = async {
-            let connection = connect(client, config).await?;
+            let connection = tls::connect(client, config, &self.discovery.tls_names(address)).await?;
             let mut link = Link::new(connection, number, Arc::clone(&self.is_sharded));
             let server = ServerInfo::of(&link).await?;
             server.run().clone_into(&mut link.run);
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))
         };
-        let opened = opened.await.map_err(ConnectError::from);
+        let opened = opened.await.map_err(|error| ConnectError::at(address, error));
         self.discovery.verify(address, opened).await
     }
 
@@ -95,22 +95,4 @@ impl Dialer {
         let clients = addresses.into_iter().map(|address| Client::open(info.clone().set_addr(address)));
         clients.collect::<Result<_, _>>().map_err(ConnectError::from)
     }
-}
-
-/// Connects to a server or a Sentinel.
-pub(crate) async fn connect(
-    client: &Client,
-    config: &AsyncConnectionConfig,
-) -> Result<MultiplexedConnection, RedisError> {
-    // The driver uses rustls's default provider, and panics if two are compiled in and neither is installed.
-    #[cfg(feature = "redis-tls")]
-    if matches!(client.get_connection_info().addr(), ConnectionAddr::TcpTls { .. }) {
-        // Has no effect if a provider is already installed.
-        #[allow(
-            deprecated,
-            reason = "newer versions of rustls prefer a provider that needs more tools to build"
-        )]
-        rustls::crypto::ring::default_provider().install_default().ok();
-    }
-    client.get_multiplexed_async_connection_with_config(config).await
 }

@@ -22,6 +22,11 @@ pub(crate) trait Discovery: Send + Sync {
         Box::pin(ready(Ok(vec![configured.clone()])))
     }
 
+    /// Other names that the certificate of the server at an announced IP address may have.
+    fn tls_names(&self, _address: &ConnectionAddr) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Checks the outcome of connecting to one of these addresses. After an error, the next one is tried.
     fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
         Box::pin(ready(opened))

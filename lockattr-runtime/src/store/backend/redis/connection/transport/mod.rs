@@ -17,6 +17,7 @@ pub(crate) mod per_runtime;
 mod replicas;
 pub(crate) mod request;
 pub(super) mod staggered;
+pub(crate) mod tls;
 pub(crate) mod waiters;
 mod watchdog;
 mod worker;

@@ -1,0 +1,80 @@
+//! Applies a URL's TLS settings, and connects to servers that are announced by IP address.
+
+use std::future::ready;
+use std::net::{IpAddr, SocketAddr};
+
+use redis::aio::MultiplexedConnection;
+use redis::io::AsyncDNSResolver;
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisError, RedisFuture};
+
+use crate::store::support::tls::{Tls, is_name_mismatch};
+
+pub(crate) fn client(info: ConnectionInfo, tls: &Tls) -> Result<Client, String> {
+    let mut address = info.addr().clone();
+    if let ConnectionAddr::TcpTls { insecure, .. } = &mut address {
+        if *insecure && tls.verify == Some(true) {
+            return Err("`#insecure` contradicts a URL parameter; remove one of them".to_owned());
+        }
+        *insecure |= tls.is_insecure();
+    }
+    let info = info.set_addr(address);
+    #[cfg(feature = "redis-tls-no-provider")]
+    if !tls.is_empty() {
+        let pem = tls.read()?;
+        let client_tls =
+            pem.identity.map(|(client_cert, client_key)| redis::ClientTlsConfig { client_cert, client_key });
+        return Client::build_with_tls(info, redis::TlsCertificates { client_tls, root_cert: pem.ca })
+            .map_err(|_| "cannot parse a file in `ca=`, `cert=` or `key=`; use unencrypted PEM".to_owned());
+    }
+    Client::open(info).map_err(|error| error.to_string())
+}
+
+/// Connects to a server or a Sentinel. If its certificate does not cover its IP address, it must cover one of `names`.
+pub(crate) async fn connect(
+    client: &Client,
+    config: &AsyncConnectionConfig,
+    names: &[String],
+) -> Result<MultiplexedConnection, RedisError> {
+    let info = client.get_connection_info();
+    let ConnectionAddr::TcpTls { host, port, insecure, tls_params } = info.addr().clone() else {
+        return client.get_multiplexed_async_connection_with_config(config).await;
+    };
+    // The driver uses rustls's default provider, and panics if two are compiled in and neither is installed. This has no
+    // effect if one is installed.
+    #[cfg(feature = "redis-tls")]
+    #[allow(
+        deprecated,
+        reason = "newer versions of rustls prefer a provider that needs more tools to build"
+    )]
+    rustls::crypto::ring::default_provider().install_default().ok();
+
+    let mut result = client.get_multiplexed_async_connection_with_config(config).await;
+    let Ok(ip) = host.parse() else { return result };
+    for name in names {
+        if !result.as_ref().is_err_and(|error| is_name_mismatch(&error.to_string())) {
+            break;
+        }
+        let address =
+            ConnectionAddr::TcpTls { host: name.clone(), port, insecure, tls_params: tls_params.clone() };
+        let config = config.clone().set_dns_resolver(ResolveTo(ip));
+        result = Client::open(info.clone().set_addr(address))?
+            .get_multiplexed_async_connection_with_config(&config)
+            .await;
+    }
+    result
+}
+
+/// The driver has no other way to separate the TLS server name from the address.
+struct ResolveTo(IpAddr);
+
+impl AsyncDNSResolver for ResolveTo {
+    fn resolve<'a, 'b: 'a>(
+        &'a self,
+        _: &'b str,
+        port: u16,
+    ) -> RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>> {
+        let addresses: Box<dyn Iterator<Item = _> + Send> =
+            Box::new(std::iter::once(SocketAddr::new(self.0, port)));
+        Box::pin(ready(Ok(addresses)))
+    }
+}

@@ -1,0 +1,84 @@
+//! The query of a Redis URL, including the spellings of redis-py, go-redis, Lettuce and fred.
+
+use crate::store::backend::redis::connection::transport::config::{Config, HOUR};
+use crate::store::support::tls::{Tls, flag};
+
+#[derive(Default)]
+pub(super) struct Login {
+    pub(super) user: Option<String>,
+    pub(super) password: Option<String>,
+}
+
+/// The parameters that are not options of the store.
+#[derive(Default)]
+pub(super) struct Parameters {
+    pub(super) database: Option<String>,
+    pub(super) login: Login,
+    pub(super) sentinel_login: Login,
+    /// The name that Sentinels know the primary by.
+    pub(super) primary: Option<String>,
+    /// The URL has go-redis's `master_name=`, which implies Sentinel.
+    pub(super) has_master_name: bool,
+    /// Additional Sentinels or seed nodes.
+    pub(super) hosts: Vec<String>,
+    pub(super) wants_tls: Option<bool>,
+    pub(super) tls: Tls,
+}
+
+impl Parameters {
+    pub(super) fn read(query: &str, options: &mut Config) -> Result<Self, String> {
+        let mut all = Self::default();
+        // Decoded the way the driver decodes the query of a socket URL.
+        let url =
+            redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
+        let mut may_be_secret = query.contains('@');
+        for (name, value) in url.query_pairs() {
+            if !all.take(&name, &value, options)? {
+                // An unencoded `?` or `&` makes the rest of a password look like a parameter.
+                let name =
+                    if may_be_secret || value.is_empty() { String::new() } else { format!(" `{name}=`") };
+                return Err(format!(
+                    "unknown URL parameter{name}; Redis accepts `allow_eviction=`, `retention=`, `replicas=`, `ca=`, \
+                     `cert=`, `key=`, `insecure=`, `sentinel_username=` and `sentinel_password=`"
+                ));
+            }
+            may_be_secret |= name.to_ascii_lowercase().contains("pass");
+        }
+        Ok(all)
+    }
+
+    fn take(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
+        // An empty credential comes from an unset environment variable.
+        let credential = || (!value.is_empty()).then(|| value.to_owned());
+        match name {
+            "allow_eviction" => options.allow_eviction = flag(name, value)?,
+            "retention" => {
+                let hours = value.parse::<u32>().ok().filter(|hours| (1..=7 * 24).contains(hours));
+                options.retention =
+                    HOUR * hours.ok_or("`retention=` must be a number of hours from 1 to 168")?;
+            }
+            "replicas" => {
+                options.replicas =
+                    value.parse().map_err(|_| "`replicas=` must be a number, as in `replicas=1`")?
+            }
+            "db" => self.database = Some(value.to_owned()),
+            "user" | "username" => self.login.user = credential(),
+            "pass" | "password" => self.login.password = credential(),
+            "sentinel_username" | "sentinelUsername" => self.sentinel_login.user = credential(),
+            "sentinel_password" | "sentinelPassword" => self.sentinel_login.password = credential(),
+            "sentinelMasterId" | "sentinelServiceName" | "master_name" => {
+                self.primary = Some(value.to_owned());
+                self.has_master_name = name == "master_name";
+            }
+            "addr" | "node" if value.contains(['/', '?', '#', '@']) => {
+                return Err(format!("`{name}=` must be `host:port`"));
+            }
+            "addr" | "node" => self.hosts.push(value.to_owned()),
+            "ssl" | "tls" => self.wants_tls = self.wants_tls.max(Some(flag(name, value)?)),
+            // The store always uses RESP3, and verifies the hostname whenever it verifies the certificate.
+            "protocol" | "ssl_check_hostname" => {}
+            _ => return self.tls.take(name, value),
+        }
+        Ok(true)
+    }
+}
