@@ -130,6 +130,11 @@ impl Store for Quorum {
         "quorum"
     }
 
+    fn location(&self) -> Option<String> {
+        let nodes = self.nodes.iter().map(|node| node.location().unwrap_or_else(|| node.name().to_owned()));
+        Some(format!("quorum of {}", nodes.collect::<Vec<_>>().join(", ")))
+    }
+
     fn default_prefix(&self) -> &'static str {
         self.nodes
             .iter()

@@ -137,6 +137,10 @@ impl Store for RedisStore {
         "redis"
     }
 
+    fn location(&self) -> Option<String> {
+        Some(self.0.endpoint.location())
+    }
+
     fn default_prefix(&self) -> &'static str {
         DEFAULT_PREFIX
     }

@@ -137,6 +137,7 @@ mod tests {
         let settings = place.settings().redis_settings();
         assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")));
         assert_eq!((settings.db(), options.allow_eviction), (3, true));
+        assert_eq!(place.location(), "redis://host:7000/3");
         let place = named("redis+unix:///run/x.sock?db=2&user=ann&pass=secret").unwrap();
         assert_eq!(place.to_string(), "/run/x.sock, database 2");
     }
@@ -177,6 +178,7 @@ mod tests {
             let text =
                 format!("`mymaster`, the primary of the Sentinels a:26379 and ::1:7000, database {database}");
             assert_eq!(place.to_string(), text, "{url}");
+            assert_eq!(place.location(), format!("redis+sentinel://a:26379,[::1]:7000/mymaster/{database}"));
         }
     }
 

@@ -27,3 +27,14 @@ pub(super) fn tls_names<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAd
     };
     addresses.into_iter().filter_map(name).collect()
 }
+
+/// The host list of a URL.
+pub(super) fn hosts<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> String {
+    let host = |address: &ConnectionAddr| match address {
+        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } if host.contains(':') => {
+            format!("[{host}]:{port}")
+        }
+        _ => address.to_string(),
+    };
+    addresses.into_iter().map(host).collect::<Vec<_>>().join(",")
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{Client, ConnectionAddr, ConnectionInfo, ProtocolVersion};
 
-use super::address::{listed, moved};
+use super::address::{hosts, listed, moved};
 use super::sentinel::Sentinels;
 use super::slots::Address;
 use crate::store::backend::redis::connection::transport::config::Config;
@@ -83,6 +83,22 @@ impl Endpoint {
         match &self.topology {
             Topology::Sentinel(sentinels) => Some(sentinels),
             _ => None,
+        }
+    }
+
+    /// The effective URL, without credentials or options.
+    pub(crate) fn location(&self) -> String {
+        let (address, database) = (self.settings.addr(), self.settings.redis_settings().db());
+        let scheme = if matches!(address, ConnectionAddr::TcpTls { .. }) { "rediss" } else { "redis" };
+        match &self.topology {
+            Topology::Single if matches!(address, ConnectionAddr::Unix(_)) => {
+                format!("redis+unix://{address}?db={database}")
+            }
+            Topology::Single => format!("{scheme}://{}/{database}", hosts([address])),
+            Topology::Sentinel(all) => {
+                format!("{scheme}+sentinel://{}/{}/{database}", hosts(all.hosts()), all.name)
+            }
+            Topology::Cluster(nodes) => format!("{scheme}+cluster://{}", hosts(nodes)),
         }
     }
 

@@ -26,13 +26,17 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The Sentinels that watch a primary.
 pub(crate) struct Sentinels {
     /// The primary's name among them.
-    name: String,
+    pub(super) name: String,
     clients: Vec<Client>,
 }
 
 impl Sentinels {
     pub(crate) fn new(name: String, clients: Vec<Client>) -> Self {
         Self { name, clients }
+    }
+
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &ConnectionAddr> {
+        self.clients.iter().map(|client| client.get_connection_info().addr())
     }
 
     /// Host and port of the primary.
@@ -134,7 +138,7 @@ impl Discovery for Sentinels {
     }
 
     fn tls_names(&self, _: &ConnectionAddr) -> Vec<String> {
-        tls_names(self.clients.iter().map(|client| client.get_connection_info().addr()))
+        tls_names(self.hosts())
     }
 
     fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
@@ -184,7 +188,7 @@ fn why(error: &RedisError) -> String {
 
 impl fmt::Display for Sentinels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses = self.clients.iter().map(|client| client.get_connection_info().addr());
+        let addresses = self.hosts();
         write!(f, "`{}`, the primary of the Sentinels {}", self.name, listed(addresses))
     }
 }
