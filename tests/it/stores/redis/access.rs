@@ -274,7 +274,7 @@ async fn databases_are_separate_and_a_missing_one_is_reported() {
     assert_eq!(other.inspect(&job.key).await.unwrap(), None);
     assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
     let text = refusal(&format!("{url}?db=4")).await;
-    assert!(text.contains("does not have the database"), "{text}");
+    assert!(text.contains("cannot select the database"), "{text}");
 }
 
 #[tokio::test]
@@ -289,7 +289,7 @@ async fn two_urls_with_one_database_exclude_each_other_and_no_other_is_ignored()
     for other in [format!("{url}?db=1"), format!("quorum:{url}/1 {url}/2 {url}?db=3")] {
         let error = Locker::connect(&other).await.unwrap_err();
         assert!(matches!(error, lockattr::LockError::Setup { .. }), "{error}");
-        assert!(error.to_string().contains("until none of them runs"), "{error}");
+        assert!(error.to_string().contains("until they have stopped"), "{error}");
     }
 }
 

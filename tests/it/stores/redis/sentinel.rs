@@ -166,12 +166,12 @@ async fn what_is_wrong_with_sentinels_is_named() {
     let named = |name: &str| format!("redis+sentinel://:hunter2@{address}/{name}");
     common::use_all(&RedisStore::connect(&named("locks")).await.unwrap()).await.unwrap();
     let refused = async |url: &str| refusal(RedisStore::connect(url).await);
-    assert!(refused(&named("lock")).await.contains("no primary that is named `lock`"));
+    assert!(refused(&named("lock")).await.contains("no primary named `lock`"));
     assert!(refused(&format!("redis+sentinel://{address}/locks")).await.contains("password"));
     assert!(refused(&format!("redis://{address}")).await.contains("redis+sentinel://"));
     let mut other = Server::start_with_port(&[]);
     let text = refused(&format!("redis+sentinel://127.0.0.1:{}/locks", other.port())).await;
-    assert!(text.contains("no Sentinel"), "{text}");
+    assert!(text.contains("not a Sentinel"), "{text}");
     let down = format!("127.0.0.1:{}", other.port());
     other.kill();
     let text = common::outage(RedisStore::connect(&format!("redis+sentinel://:hunter2@{down}/locks")).await);

@@ -61,7 +61,7 @@ impl Quorum {
                 is_unknown |= error.is_unknown();
                 lasting += usize::from(error.is_lasting());
                 permanent += usize::from(!error.is_retryable());
-                text.extend(["; number ", &number.to_string(), " (", node.name(), "): ", &why(error)]);
+                text.extend(["; store ", &number.to_string(), " (", node.name(), "): ", &why(error)]);
             }
         }
         let error = if is_unknown { StoreError::unknown(text) } else { StoreError::refused(text) };
@@ -73,7 +73,7 @@ impl Quorum {
     /// The answers, if a majority has answered.
     pub(super) fn enough<T>(&self, answers: Vec<Result<T, StoreError>>) -> Result<Vec<T>, StoreError> {
         if answers.iter().filter(|answer| answer.is_ok()).count() < self.majority() {
-            return Err(self.failure(&answers, "answer"));
+            return Err(self.failure(&answers, "respond"));
         }
         Ok(answers.into_iter().flatten().collect())
     }

@@ -13,7 +13,7 @@ use crate::lease::{Acquired, FencingToken, Lease, Mode, Remarks, Renewed};
 impl Quorum {
     pub(super) async fn grant(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         if lease.mode != Mode::Exclusive || lease.once_per.is_some() {
-            return Err(StoreError::refused("a quorum keeps only exclusive leases, without `once_per`")
+            return Err(StoreError::refused("a quorum supports only exclusive locks without `once_per`")
                 .not_retryable());
         }
         // A node may remark that a holder has not given the key back, who could not reach this node alone.
@@ -38,7 +38,7 @@ impl Quorum {
             Verdict::Taken { remaining, holder } => Ok(Acquired::Taken { remaining, holder, queued: false }),
             Verdict::Spent => Ok(Acquired::Spent),
             Verdict::Failed => {
-                let failure = self.failure(&answers, "grant it");
+                let failure = self.failure(&answers, "grant the lock");
                 // If no node did anything, the same owner may ask again.
                 let did_any = answers.iter().any(votes::may_hold);
                 Err(if did_any { StoreError::unknown(why(&failure)).retried_like(&failure) } else { failure })
@@ -75,7 +75,7 @@ impl Quorum {
         let left = lasts.map(|lasts| lasts.saturating_sub(self.env.now().since(sent)));
         left.filter(|left| !left.is_zero()).ok_or_else(|| {
             StoreError::unknown(format!(
-                "{} of the {} stores granted it, but no majority confirmed that in time; the lease was given back",
+                "{} of the {} stores granted the lock, but no majority confirmed it in time, so it was released",
                 raised.len(),
                 self.nodes.len()
             ))
@@ -95,7 +95,7 @@ impl Quorum {
         for failure in released.iter().filter_map(|answer| answer.as_ref().err()) {
             tracing::debug!(
                 error = why(failure),
-                "a store of the quorum may keep a lease that nobody holds until it expires"
+                "failed to undo a grant on a quorum store; it remains until it expires"
             );
         }
     }

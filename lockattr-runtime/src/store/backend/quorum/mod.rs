@@ -38,8 +38,7 @@ use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange};
 /// How long a node may take to go through many keys.
 const SWEEP: Duration = Duration::from_secs(30);
 
-/// Keeps leases in several independent stores, of which a majority must agree. It works as long as fewer than half
-/// of them are down.
+/// Holds locks on a majority of independent stores (Redlock). It works while fewer than half of them are down.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -53,30 +52,28 @@ const SWEEP: Duration = Duration::from_secs(30);
 /// # }
 /// ```
 ///
-/// By URL it is `quorum:redis://one redis://two redis://three` in [`Locker::connect`](crate::Locker::connect), or
-/// [`Quorum::connect`].
+/// To use URLs, call [`Quorum::connect`], or pass `quorum:redis://one redis://two redis://three` to
+/// [`Locker::connect`](crate::Locker::connect).
 ///
-/// **What it assumes.** A lock is held while a majority of the stores keep it, each by its own clock. The quorum
-/// promises one grant at a time ([`Level::P1`]) while
-/// * no store forgets. If some stores were down, a bare majority granted the lock, and one store that forgets it is
-///   enough for a second holder. Keep a store that lost its data out of the quorum for the longest `expires` in use;
-/// * the clocks run at the same rate within 1 %, and none is set forward: its store may have had the vote that
-///   counted;
-/// * the stores are independent of each other. The same server twice counts twice, and nothing notices.
+/// # Guarantees
 ///
-/// Fencing tokens keep growing as on a single store, whichever majority granted them, unless a majority forgets
-/// while its clocks are behind. Rely on a [`FencingToken`] that the resource checks.
+/// A quorum grants one lease at a time ([`Level::P1`]), provided that:
 ///
-/// **What we recommend instead**, if a second holder would do harm: one store that replicates by consensus, a SQL
-/// database that waits for its standby (`PostgresStore`), or a row that is locked in the same transaction as the
-/// work. They assume less and need fewer requests: a quorum sends two to each store for a grant, and one more for a
-/// renewal or release. One of them is also less to run than five servers. A quorum is for independent servers of a
-/// kind that does not replicate safely, such as Redis, if locks should outlive one of them.
+/// * No store loses data. Keep one that did out of the quorum for the longest `expires` in use.
+/// * The stores' clock rates are within 1% of each other, and no clock is set forward.
+/// * The stores are independent. One server under two addresses gets two votes, which is not detected.
 ///
-/// **What is different**: there is no `once_per`, waiters are not notified and poll, and several keys are taken one
-/// by one. Callers that ask at the same time may each get a minority; then all of them are told "taken" and ask
-/// again. A store that does not answer delays each step by the [time-out](QuorumOptions::node_timeout); a store that
-/// refuses connections delays nothing.
+/// A [`FencingToken`] increases whichever majority grants it, unless a majority loses its data while its clocks are
+/// behind.
+///
+/// If two holders would do harm, prefer a consensus-based store, a SQL database with a synchronous standby, or a row
+/// lock in the same transaction as the work. See `lockattr::guide::stores::quorum`.
+///
+/// # Limitations
+///
+/// `once_per` and shared locks are unsupported, waiters poll, and multiple keys are acquired one at a time.
+/// Concurrent callers may split the vote, in which case they all see the lock as busy and retry. An unresponsive
+/// store delays each operation by a [timeout](QuorumOptions::node_timeout).
 pub struct Quorum {
     nodes: Arc<[Node]>,
     env: Env,
@@ -84,13 +81,12 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// A quorum of `stores`, with the default [`QuorumOptions`]. It sends nothing yet.
+    /// Creates a quorum of `stores` with the default [`QuorumOptions`], without sending a request.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if there are fewer than three stores or an even number of them, if no ttl suits all of
-    /// them, or if one of them cannot raise a token to a floor ([`Feature::TokenFloor`]) or take a key in one step
-    /// ([`Feature::OneStep`]). A quorum cannot do the latter, so it cannot be part of another quorum.
+    /// [`LockError::Setup`] if the number of stores is even or less than three, if their TTL ranges do not overlap, or if
+    /// one lacks [`Feature::TokenFloor`] or [`Feature::OneStep`]. A quorum lacks the latter, so quorums cannot be nested.
     pub fn new<S: Store>(stores: impl IntoIterator<Item = S>) -> Result<Self, LockError> {
         stores.into_iter().fold(QuorumOptions::new(), QuorumOptions::store).open()
     }
@@ -117,8 +113,8 @@ impl Quorum {
     ) -> Result<Option<Record>, StoreError> {
         let seen: Vec<_> = answers.iter().flatten().map(Option::as_ref).collect();
         match records::agreed(key, &seen, self.nodes.len()) {
-            _ if seen.len() < self.majority() => Err(self.failure(answers, "answer")),
-            Agreed::Unclear => Err(self.failure(answers, "agree on who has it")),
+            _ if seen.len() < self.majority() => Err(self.failure(answers, "respond")),
+            Agreed::Unclear => Err(self.failure(answers, "agree on the holder")),
             Agreed::Nothing => Ok(None),
             Agreed::Record(record) => Ok(Some(record)),
         }
@@ -171,7 +167,7 @@ impl Store for Quorum {
                 Ok(Renewed::Renewed { remaining })
             }
             Some(Renewed::Lost) => Ok(Renewed::Lost),
-            None => Err(self.failure(&answers, "renew it")),
+            None => Err(self.failure(&answers, "renew the lock")),
         }
     }
 
@@ -179,7 +175,7 @@ impl Store for Quorum {
         let late = Late::Finish { until: self.env.now() + lease.ttl };
         let request = |node| release(node, lease.clone(), keep);
         let answers = self.ask(self.limit(lease.ttl), late, request).await?;
-        votes::released(&answers).ok_or_else(|| self.failure(&answers, "release it"))
+        votes::released(&answers).ok_or_else(|| self.failure(&answers, "release the lock"))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -248,7 +244,8 @@ impl Store for Quorum {
             return Ok(Forced::Changed);
         }
         Err(StoreError::unknown(format!(
-            "only {forced} of the {} stores released it, which is no majority; inspect the key and try again",
+            "only {forced} of the {} stores released the lock, which is not a majority; inspect the key and \
+             retry",
             self.nodes.len()
         )))
     }
@@ -269,14 +266,14 @@ impl Store for Quorum {
         let mut findings = vec![Finding::new(
             Level::P1,
             format!(
-                "leases end by the clocks of {} stores, of which a majority decides: a single store that forgets, \
-                 or whose clock is set forward, may allow a second holder; check fencing tokens",
+                "leases expire by the clocks of {} stores, and one that loses data or has its clock set forward may \
+                 allow a second holder; check fencing tokens",
                 self.nodes.len()
             ),
         )];
         let mut level = Level::P1;
         for (number, (node, answer)) in (1..).zip(self.nodes.iter().zip(&answers)) {
-            let of = format!("number {number} of the quorum ({})", node.name());
+            let of = format!("store {number} of the quorum ({})", node.name());
             match answer {
                 Ok(audit) => {
                     level = level.min(audit.level);
@@ -285,7 +282,8 @@ impl Store for Quorum {
                         .extend(findings_here.map(|f| Finding { text: format!("{of}: {}", f.text), ..*f }));
                 }
                 Err(error) => {
-                    findings.push(Finding::new(Level::P1, format!("{of} cannot be asked: {}", why(error))));
+                    findings
+                        .push(Finding::new(Level::P1, format!("{of} could not be audited: {}", why(error))));
                 }
             }
         }

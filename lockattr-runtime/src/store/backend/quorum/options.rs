@@ -13,7 +13,7 @@ use crate::store::contract::{Feature, Store, TtlRange};
 
 const FEWEST: usize = 3;
 
-/// How a [`Quorum`] is made.
+/// A builder for a [`Quorum`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -38,7 +38,7 @@ pub struct QuorumOptions {
 }
 
 impl QuorumOptions {
-    /// No stores yet, and the default time-out.
+    /// Creates a builder with no stores and the default timeouts.
     pub fn new() -> Self {
         Self::default()
     }
@@ -61,7 +61,7 @@ impl QuorumOptions {
         self
     }
 
-    /// Makes the quorum. It sends nothing yet.
+    /// Builds the quorum, without sending a request.
     ///
     /// # Errors
     ///
@@ -88,29 +88,30 @@ impl fmt::Debug for QuorumOptions {
 fn check(nodes: &[Node]) -> Result<(), String> {
     let count = nodes.len();
     if count < FEWEST || count.is_multiple_of(2) {
-        return Err(format!(
-            "a quorum has an odd number of stores, at least {FEWEST}, and this has {count}: with an even number, \
-             one more store can fail, but the quorum survives no more failures"
-        ));
+        return Err(format!("a quorum needs an odd number of stores, at least {FEWEST}, but has {count}"));
     }
     for (number, node) in (1..).zip(nodes) {
         let lacks = [
-            (Feature::TokenFloor, "raise a token to a floor, without which a quorum's tokens would not grow"),
+            (
+                Feature::TokenFloor,
+                "raise a token to a floor, which a quorum needs for increasing fencing tokens",
+            ),
             (
                 Feature::OneStep,
-                "take a key in one step; nor can a quorum, so it cannot be part of another one",
+                "acquire a key in one step, which a quorum requires; quorums cannot be nested",
             ),
         ];
         for (feature, what) in lacks {
             if !node.supports(feature) {
-                return Err(format!("number {number} of the quorum ({}) cannot {what}", node.name()));
+                return Err(format!("store {number} of the quorum ({}) cannot {what}", node.name()));
             }
         }
     }
     let range = ttl_range(nodes);
     if range.min > range.max {
         return Err(format!(
-            "no `expires` suits all stores of the quorum: one needs at least {:?}, another keeps at most {:?}",
+            "no `expires` suits all stores of the quorum: one requires at least {:?}, and another allows at \
+             most {:?}",
             range.min, range.max
         ));
     }

@@ -139,7 +139,7 @@ async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
             store = flight.node.name(),
             %error,
             why = super::fanout::why(&error),
-            "a store of the quorum granted a lease too late and did not take it back; the lease ends when it expires"
+            "failed to release a late grant on a quorum store; it remains until it expires"
         );
     }
 }

@@ -87,20 +87,18 @@ fn of_server(server: &ServerInfo, setting: Setting) -> Audit {
     if is_memorydb {
         note(
             Level::P2,
-            "Amazon MemoryDB answers when its log has the step in several zones, so a fail-over loses no lock"
+            "Amazon MemoryDB commits each write in several availability zones, so a failover loses no locks"
                 .to_owned(),
         );
     } else if server.field("aof_enabled") == "0" {
         note(
             Level::None,
-            "the append-only file is off: the server forgets held locks when it restarts, and keeps its \
-             promises only while it stays up; set `appendonly yes`"
-                .to_owned(),
+            "the append-only file is off, so a restart loses held locks; set `appendonly yes`".to_owned(),
         );
     } else if server.field("aof_last_write_status") == "err" {
         note(
             Level::None,
-            "the server cannot write its append-only file, and forgets held locks when it restarts"
+            "the server cannot write its append-only file, so a restart loses held locks; check its disk"
                 .to_owned(),
         );
     } else {
@@ -112,8 +110,7 @@ fn of_server(server: &ServerInfo, setting: Setting) -> Audit {
         );
     }
     if server.is_cluster() && !setting.is_node {
-        let text = "it is a node of a Redis Cluster, and refuses keys of other nodes: with `redis+cluster:` instead of \
-             `redis:` the store uses all";
+        let text = "the server is a Redis Cluster node and rejects other nodes' keys; use `redis+cluster:`";
         note(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
     } else if !is_memorydb && let Some((level, text)) = replication(server, setting) {
         note(level, text);
@@ -124,7 +121,10 @@ fn of_server(server: &ServerInfo, setting: Setting) -> Audit {
              held, and finish an interrupted resharding with `redis-cli --cluster fix`";
         note(Level::P2, text.to_owned());
     }
-    note(Level::P2, "leases end by the server's wall clock: if it is set forward, they end early".to_owned());
+    note(
+        Level::P2,
+        "leases expire by the server's wall clock, so setting it forward ends them early".to_owned(),
+    );
     let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
     Audit::new(level, findings)
 }
@@ -164,28 +164,26 @@ fn replication(
             let learn = if replicas == 1 { "learns" } else { "learn" };
             format!("{learn} of a lock only after it was granted")
         } else {
-            format!("need not have a lock, if {demanded} others have it")
+            format!("may lack a lock that {demanded} others have acknowledged")
         };
         // Sentinels remember replicas that were taken away, and no grant would ever reach those.
-        let gone =
-            if known > connected { "; `SENTINEL RESET` forgets those that are gone for good" } else { "" };
+        let gone = if known > connected { "; `SENTINEL RESET` removes decommissioned replicas" } else { "" };
         let text = format!(
-            "the server has {has}, which {late}: a fail-over may lose locks that are held; set `replicas={replicas}`, or use a \
-             server without fail-over{gone}"
+            "the server has {has}, which {late}, so a failover may lose held locks; set `replicas={replicas}`, \
+             or use a server without failover{gone}"
         );
         return Some((Level::None, text));
     }
     (demanded > 0).then(|| {
         let now = if connected < demanded {
-            format!("; now there are {connected}")
+            format!(" (currently {connected})")
         } else {
             String::new()
         };
         let except = if is_node { " except during resharding" } else { "" };
         let text = format!(
-            "a lock counts when {demanded} replicas have it, so a fail-over loses none{except}; while fewer are there, nobody gets \
-             a lock{now}. The new primary's clock then ends the leases: set `lock_delay` to more than the difference \
-             between the clocks"
+            "with `replicas={demanded}`, a failover loses no locks{except}, but acquisitions fail while fewer \
+             replicas are connected{now}; set `lock_delay` above the clock skew between the servers"
         );
         (Level::P2, text)
     })
@@ -232,7 +230,7 @@ mod tests {
             ("2", 2, 1, Level::None, "set `replicas=2`"),
             ("1", 2, 1, Level::None, "set `replicas=2`"),
             ("2", 2, 2, Level::P2, "`lock_delay`"),
-            ("0", 0, 1, Level::P2, "nobody gets a lock"),
+            ("0", 0, 1, Level::P2, "acquisitions fail"),
         ] {
             let server = ServerInfo::durable(&[("connected_slaves", connected)]);
             let audit = of_server(&server, Setting { known, demanded, ..Setting::default() });

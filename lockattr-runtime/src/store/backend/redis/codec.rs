@@ -111,7 +111,7 @@ pub(super) fn acquired(answer: &Value, leases: &[Lease]) -> Result<AcquiredMany,
         -1 => Ok(AcquiredMany::Spent { index: index(items)? }),
         -2 => Err(not_ours()),
         -3 => Err(StoreError::refused(
-            "the next fencing token would be above 2^53, and Redis cannot count further exactly",
+            "the next fencing token would exceed 2^53, the largest that Redis scripts can represent exactly",
         )
         .not_retryable()),
         _ => Err(unexpected()),
@@ -219,7 +219,7 @@ pub(super) fn one(answer: AcquiredMany, queued: bool) -> Result<Acquired, StoreE
 
 /// The answer makes no sense, so nobody knows what the server has done.
 pub(super) fn unexpected() -> StoreError {
-    StoreError::unknown("the Redis server's answer does not fit the script; does a proxy change it?")
+    StoreError::unknown("unexpected response to a Redis script; check whether a proxy modifies it")
 }
 
 pub(super) fn array(value: &Value) -> Result<&[Value], StoreError> {

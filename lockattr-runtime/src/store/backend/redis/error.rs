@@ -55,9 +55,9 @@ pub(super) fn takes_no_writes(error: &RedisError) -> bool {
 pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreError {
     let Some(code) = code(error) else {
         let why = if error.is_io_error() {
-            "the connection to the Redis server broke before its answer came".to_owned()
+            "the connection to the Redis server was lost before it responded".to_owned()
         } else {
-            format!("the Redis server's answer cannot be read: {}", error.category())
+            format!("invalid response from the Redis server: {}", error.category())
         };
         return StoreError::unknown(why);
     };
@@ -65,12 +65,12 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
     let command = script.and_then(|script| script.command(line(&detail)?));
     if is_denied(&code, &detail) {
         let what = match command {
-            Some(command) => format!("no right to the command `{}`", command.to_lowercase()),
+            Some(command) => format!("the command `{}` is denied", command.to_lowercase()),
             None => without_script(&detail).to_owned(),
         };
         let text = format!(
-            "the Redis user does not have all the rights it needs: {what}; it needs at least `{RIGHTS}`, but on Redis 6.0 \
-             without `resetchannels &lockattr:*`"
+            "the Redis user lacks a permission: {what}; grant `{RIGHTS}` (on Redis 6.0, omit `resetchannels \
+             &lockattr:*`)"
         );
         // A grant ends with one of these, so the commands before it have taken effect.
         let error = match command {
@@ -80,28 +80,29 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
         return error.lasting();
     }
     let text = match code.as_str() {
-        "OOM" => "the Redis server's memory is full (`maxmemory`), so it takes no new locks; renewing and \
-                  releasing still work"
-            .to_owned(),
-        "READONLY" => "the Redis server is a read-only replica; give the address of its primary".to_owned(),
+        "OOM" => {
+            "the Redis server's memory is full, so it can only renew and release locks; free memory or raise \
+         `maxmemory`"
+                .to_owned()
+        }
+        "READONLY" => "the Redis server is a read-only replica; connect to its primary".to_owned(),
         "LOADING" => "the Redis server is still loading its data".to_owned(),
         "MASTERDOWN" => "the Redis server is a replica that has lost its primary".to_owned(),
         "NOREPLICAS" => {
-            "the Redis server has fewer working replicas than `min-replicas-to-write` demands".to_owned()
+            "the Redis server has fewer healthy replicas than `min-replicas-to-write` requires".to_owned()
         }
-        "MISCONF" => "the Redis server takes no writes, because it cannot save its data to disk".to_owned(),
-        "BUSY" => "the Redis server is busy with a script that takes too long".to_owned(),
+        "MISCONF" => "the Redis server rejects writes because it cannot save to disk".to_owned(),
+        "BUSY" => "the Redis server is busy with a long-running script".to_owned(),
         "WRONGTYPE" => FOREIGN_VALUE.to_owned(),
         "MOVED" | "ASK" => {
-            "the key belongs to another node of the Redis Cluster; with `redis+cluster:` the store uses all".to_owned()
+            "the key belongs to another node of the Redis Cluster; use `redis+cluster:`".to_owned()
         }
         "CLUSTERDOWN" => {
-            "the Redis Cluster has lost some of its nodes, and takes no requests before others have their place"
-                .to_owned()
+            "the Redis Cluster is down until its failed nodes recover or are replaced".to_owned()
         }
-        "CROSSSLOT" => "the keys lie in different slots of the Redis Cluster".to_owned(),
+        "CROSSSLOT" => "the keys hash to different Redis Cluster slots".to_owned(),
         "NOAUTH" | "WRONGPASS" => PASSWORD.to_owned(),
-        _ => format!("the Redis server says: {code} {}", without_script(&detail)),
+        _ => format!("Redis returned an error: {code} {}", without_script(&detail)),
     };
     let is_permanent =
         matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
@@ -120,8 +121,7 @@ pub(super) const FOREIGN_VALUE: &str = "the Redis key contains data that lockatt
     nothing else writes to, such as the default `lockattr:`. To replace an existing lock, follow \
     `lockattr::guide::recipes::migration`";
 
-const PASSWORD: &str =
-    "the Redis server does not accept the user name and password, or needs them and got none";
+const PASSWORD: &str = "authentication failed; check the Redis username and password";
 
 /// Whether connecting will keep failing until the client or the server is reconfigured.
 pub(super) fn is_permanent(error: &RedisError) -> bool {
@@ -154,9 +154,9 @@ pub(super) fn of_connecting(error: &RedisError) -> String {
     }
     if let Some(kind) = io_kind(error) {
         return match kind {
-            ErrorKind::ConnectionRefused => "nothing listens there: the connection was refused".to_owned(),
+            ErrorKind::ConnectionRefused => "connection refused; check the address and that the server is running".to_owned(),
             ErrorKind::NotFound => "there is no such socket".to_owned(),
-            ErrorKind::PermissionDenied => "this process may not open the socket".to_owned(),
+            ErrorKind::PermissionDenied => "permission denied for the socket".to_owned(),
             _ if is_closed(error) => {
                 "the server closed the connection during the handshake; use `rediss:` if it requires TLS, and bypass any \
                  proxy that lacks RESP3 (`HELLO 3`), such as twemproxy".to_owned()
@@ -166,15 +166,15 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
         };
     }
     if text.contains("refused to switch database") {
-        return "it does not have the database with that number".to_owned();
+        return "cannot select the database; check its number and the user's `+select` permission".to_owned();
     }
     match error.kind() {
         redis::ErrorKind::AuthenticationFailed => PASSWORD.to_owned(),
         redis::ErrorKind::RESP3NotSupported => {
-            "it does not speak RESP3, which needs Redis 6 or later".to_owned()
+            "the server or proxy does not support RESP3; connect directly to Redis 6 or later".to_owned()
         }
         redis::ErrorKind::Parse => {
-            "its answer is not in the Redis protocol; if it speaks TLS, the URL begins with `rediss`"
+            "the response is not in the Redis protocol; check the port, and use `rediss:` if it requires TLS"
                 .to_owned()
         }
         redis::ErrorKind::Server(_) | redis::ErrorKind::Extension => {
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn why_nothing_answers_is_found() {
         let said = |kind: ErrorKind| of_connecting(&RedisError::from(std::io::Error::from(kind)));
-        assert!(said(ErrorKind::ConnectionRefused).contains("nothing listens"));
+        assert!(said(ErrorKind::ConnectionRefused).contains("connection refused"));
         assert!(said(ErrorKind::NotFound).contains("no such socket"));
         assert!(said(ErrorKind::UnexpectedEof).contains("`rediss:`"));
         assert!(said(ErrorKind::InvalidData).contains("TLS port"));

@@ -45,7 +45,7 @@ use crate::store::adapter::cas;
 use crate::store::contract::{Audit, Feature, Store, Watch};
 use crate::store::rules::ops::Reopen;
 
-/// Keeps leases in Redis 6 or later, or Valkey, for all processes that reach the same server.
+/// Stores locks in Redis 6 or later, or Valkey.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
@@ -58,74 +58,47 @@ use crate::store::rules::ops::Reopen;
 /// # }
 /// ```
 ///
-/// Leases end by the server's clock. One connection serves the whole process. The first request opens it, on a
-/// background thread, and it is opened again when it breaks or when the server has answered nothing for ten seconds.
-/// While there is no connection, requests fail at once with the reason, and the locker tries again for as long as the
-/// caller may wait. Clones share the connection. A tokio runtime of several threads, with I/O enabled as by
-/// `enable_all`, serves one more for the requests of its own tasks, which saves them the way through the other thread.
+/// Leases expire by the server's clock. See `lockattr::guide::stores::redis` for server requirements, ACL
+/// permissions, TLS, failover and cleanup. [`Store::audit`] reports settings that may lose locks.
 ///
-/// **What the server must be**: one primary. The store refuses a replica, and a server that may evict held locks
-/// (`maxmemory-policy allkeys-*` with a memory limit, or an unknown policy); `noeviction` and `volatile-*` are safe. It
-/// notices a change to an unsafe policy within a minute, and then refuses new locks. When memory is full,
-/// renewals and releases still work, and new locks are refused. A server without an append-only file forgets its locks
-/// when it restarts, and a server with replicas may forget some at a fail-over unless [`RedisOptions::replicas`] is their
-/// number: [`Store::audit`](crate::store::Store::audit) reports both.
+/// # Connections
 ///
-/// **A Redis Cluster**, by a `redis+cluster:` URL: the store asks the node that has the key, and follows keys and primaries
-/// that move. Several keys are taken one by one. With a `redis:` URL it uses only the node that this names, and requests for
-/// keys of other nodes fail; [`Locker::prefix`](crate::Locker::prefix) with a hash tag, such as `{locks}:`, keeps all keys
-/// in one slot.
+/// Clones share one connection per server, which a background thread opens on first use and replaces when it fails.
+/// While the server is unreachable, requests fail with the reason, and the locker retries for the caller's `wait`. A
+/// multi-threaded tokio runtime with I/O enabled gets an additional connection, which saves its tasks a thread
+/// switch.
 ///
-/// **What the user needs**, as `ACL SETUSER` takes it, with the locker's prefix for the keys: `~lockattr:*
-/// resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time +hmget +hgetall +hset +hdel +persist
-/// +pexpire +scan +publish +subscribe +pubsub|numsub`. Redis 6.0 has no rights to channels: there, leave out
-/// `resetchannels &lockattr:*`. Without the channel and its two commands the server cannot notify waiters, and they
-/// poll. Without `+info` the store cannot see whether the server evicts held locks. [`RedisOptions::replicas`] needs
-/// `+wait`, and a cluster `+cluster|slots +asking`.
+/// # Fairness
 ///
-/// **Waiters** get a key in the order in which their processes asked for it: a release hands the key to the next
-/// waiter and notifies it. A waiter has no place in that queue if it wants several keys at once, uses `once_per`, or
-/// may not use the channel. While such a waiter is there, the key is free after each release, and the first request
-/// takes it. There is no queue on a Redis Cluster, or with [`RedisOptions::replicas`].
-///
-/// A lock is a hash of some 300 bytes under its key, prefix included. The server removes it when nobody has used it for
-/// seven days, or for as long as [`RedisOptions::retention`] says. With `maxmemory-policy volatile-*` it would evict held
-/// locks that have such a time, so there the records of crashed holders stay, and those of keys with `once_per` or a minimum
-/// hold. So do those that processes of the first version have left. [`Store::collect`](crate::store::Store::collect) removes them,
-/// and any others of that age, if it is asked for less than seven days: it reads the names of all keys in the database; if the
-/// user may not touch all of them, it removes only records under the default prefix `lockattr:`. Lockers ask for that only if
-/// [`Locker::retention`](crate::Locker::retention) is shorter.
+/// A release hands the lock to the waiting processes in arrival order. A waiter is not queued if it requests several
+/// keys, uses `once_per`, or lacks channel permissions. While such a waiter exists, the first request after each
+/// release wins. There is no queue on Redis Cluster or with [`RedisOptions::replicas`].
 #[derive(Clone, Debug)]
 pub struct RedisStore(Arc<Connection>);
 
 impl RedisStore {
-    /// Connects to the server that `url` names and checks it, with the default [`RedisOptions`].
+    /// Connects to `url` with the default [`RedisOptions`], and checks that the server is suitable.
     ///
-    /// * `redis://user:password@host:6379/0`: only the host is required; the number is the database.
-    /// * `rediss://…`: the same over TLS, with the feature `redis-tls`. The system's certificates decide which
-    ///   servers are trusted. The first TLS connection installs ring as rustls's default `CryptoProvider` if there is
-    ///   none. Use the feature `redis-tls-no-provider` to avoid that.
-    /// * `redis+unix:///run/redis.sock?db=0&user=name&pass=password`: a socket on this machine.
-    /// * `redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`: the primary that these Sentinels watch by the
-    ///   name `mymaster`. `sentinel_username=` and `sentinel_password=` after a `?` are for the Sentinels, the others for the
-    ///   primary. `rediss+sentinel:` uses TLS for both, so the names of the servers that the Sentinels give out have to
-    ///   stand in the certificates.
-    /// * `redis+cluster://user:password@host1:6379,host2:6379`: all nodes of the Redis Cluster that these belong to.
-    ///   `rediss+cluster:` uses TLS.
-    /// * `valkey` instead of `redis` means the same. After a `?`, `allow_eviction=true`, `replicas=1` and `retention=24` are
-    ///   the [`RedisOptions`] of these names; the retention is in hours.
+    /// * `redis://user:password@host:6379/0`: a single server. Only the host is required.
+    /// * `redis+unix:///run/redis.sock?db=0&user=name&pass=password`: a Unix socket.
+    /// * `redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`: the primary that these Sentinels monitor.
+    /// * `redis+cluster://user:password@host1:6379,host2:6379`: the Redis Cluster with these seed nodes.
+    ///
+    /// `lockattr::guide::stores::redis` lists the URL parameters.
+    ///
+    /// For TLS, replace `redis` with `rediss` and enable the `redis-tls` feature. The first TLS connection installs ring
+    /// as rustls's default `CryptoProvider` if there is none. The `redis-tls-no-provider` feature avoids that.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong. [`LockError::Store`] if the server cannot be reached or used:
-    /// nothing listens, the password is wrong, a right is missing, the database does not exist, only one side uses
-    /// TLS, or the server is a replica or one that evicts held locks. Neither error shows a password.
+    /// [`LockError::Setup`] if the URL is invalid. [`LockError::Store`] if the server is unreachable, TLS or
+    /// authentication fails, or the server is unsuitable, such as a replica or one that may evict held locks. Errors
+    /// contain no password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         RedisOptions::new().connect(url).await
     }
 
-    /// Opens a store on the server of `client`, with the default [`RedisOptions`]. It sends nothing yet, so a problem
-    /// with the server shows with the first request.
+    /// Creates a store from `client` with the default [`RedisOptions`]. It connects on first use.
     #[must_use]
     pub fn new(client: &Client) -> Self {
         RedisOptions::new().open(client)

@@ -11,7 +11,7 @@ use super::{RedisStore, url};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, Giver};
 
-/// How a [`RedisStore`] is opened.
+/// Options for a [`RedisStore`].
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -31,49 +31,44 @@ pub struct RedisOptions {
 }
 
 impl RedisOptions {
-    /// The defaults: the store refuses a server that may evict held locks.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Accepts a server that has a memory limit and `maxmemory-policy allkeys-*`. It may evict a lock that is
-    /// held, and then two callers can hold the same key.
+    /// Accepts a server whose eviction policy may evict held locks, which lets two callers hold one key. Off by default.
     ///
-    /// [`Store::audit`](crate::store::Store::audit) reports [`Level::None`](crate::store::Level::None) for
-    /// such a server. Every other policy spares held locks.
+    /// [`Store::audit`](crate::store::Store::audit) reports [`Level::None`](crate::store::Level::None) for such a server.
+    /// The `noeviction` and `volatile-*` policies are safe, and do not need this option.
     pub fn allow_eviction(mut self, allow: bool) -> Self {
         self.config.allow_eviction = allow;
         self
     }
 
-    /// How long the record of a lock stays after its last use: seven days by default, and between an hour and seven
-    /// days. A record has some 300 bytes, which counts where each lock has a key of its own.
+    /// Sets how long an unused lock record (about 300 bytes) is kept, from one hour to the default of seven days.
     ///
-    /// It must be longer than every [`lock_delay`](crate::Locker::lock_delay). All processes should say the same.
+    /// It must exceed every [`lock_delay`](crate::Locker::lock_delay). Use the same value in all processes.
     pub fn retention(mut self, retention: Duration) -> Self {
         self.config.retention = retention.clamp(HOUR, RETENTION);
         self
     }
 
-    /// A lock counts only when this many replicas have it: each grant, renewal and minimum hold waits for them. 0 by
-    /// default.
+    /// Sets how many replicas must acknowledge each grant, renewal and minimum hold. Defaults to 0.
     ///
-    /// A fail-over promotes a replica, and forgets the locks that this one lacks. Then two callers may hold one key. It
-    /// cannot happen if the number is that of all replicas, since the promoted one is among them.
+    /// A failover loses the locks that the promoted replica lacks, so two callers may hold one key. To prevent that, set
+    /// this to the total number of replicas, in all processes.
     ///
-    /// While fewer replicas are there, a request fails, nobody gets a lock, and locks that are held are lost when they
-    /// expire. So with one replica a fail-over is over only when the former primary is back. All processes should say the
-    /// same. Waiters of different processes then get a key in no particular order.
+    /// While fewer replicas are available, acquisitions fail and held locks expire. After a failover, that lasts until
+    /// the former primary rejoins. With this option, waiting processes are served in no particular order.
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.config.replicas = replicas;
         self
     }
 
-    /// Asks `give` for user and password at each new connection, for a password that changes or a token that expires.
+    /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
-    /// The store makes new connections while the program runs. `give` runs on the store's background thread, or on a runtime
-    /// whose tasks use locks, and must not block it; it has five seconds. If it fails, its error is part of the lock's error.
-    /// Sentinels keep the user and the password that they have in the URL.
+    /// `give` runs on the store's background thread or on a runtime that uses locks, and must not block. It times out
+    /// after five seconds, and its error is included in the lock error. Sentinels use the credentials in the URL.
     ///
     /// ```no_run
     /// # extern crate lockattr_runtime as lockattr;
@@ -98,20 +93,19 @@ impl RedisOptions {
         self
     }
 
-    /// Opens the store on the server of `client`. It sends nothing yet.
+    /// Creates a store from `client`. It connects on first use.
     ///
-    /// The store takes the client's address, credentials, database and socket settings. It always switches
-    /// `TCP_NODELAY` on and speaks RESP3.
+    /// The store uses the client's address, credentials, database and socket settings, but always enables `TCP_NODELAY`
+    /// and RESP3.
     #[must_use]
     pub fn open(self, client: &redis::Client) -> RedisStore {
         RedisStore(Connection::new(Endpoint::new(client), self.config))
     }
 
-    /// Opens the store on the primary that these Sentinels watch by the name `primary`. It sends nothing yet.
+    /// Creates a store on the primary that `sentinels` monitor under the name `primary`. It connects on first use.
     ///
-    /// The store asks the Sentinels at each new connection. It takes everything but host and port from `client`: the
-    /// credentials for the primary, the database, and whether to use TLS. The credentials for the Sentinels are those of
-    /// `sentinels`.
+    /// Each new connection gets its host and port from the Sentinels, and its credentials, database and TLS settings from
+    /// `client`.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -137,10 +131,9 @@ impl RedisOptions {
         RedisStore(Connection::new(Endpoint::watched(client, sentinels), self.config))
     }
 
-    /// Opens the store on all nodes of the Redis Cluster that `node` belongs to. It sends nothing yet.
+    /// Creates a store on the Redis Cluster that `node` belongs to. It connects on first use.
     ///
-    /// The store asks `node` for the others, or one of `others` if that is out of reach. All have the credentials and the TLS
-    /// settings of `node`.
+    /// `node` and `others` are the seed nodes. All connections use the credentials and TLS settings of `node`.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -158,13 +151,11 @@ impl RedisOptions {
         RedisStore(Connection::new(Endpoint::cluster(node, others), self.config))
     }
 
-    /// Connects to the server that `url` names and checks it. [`RedisStore::connect`] lists the forms of the
-    /// URL.
+    /// Connects to `url` and checks that the server is suitable.
     ///
     /// # Errors
     ///
-    /// [`LockError::Setup`] if the URL is wrong, [`LockError::Store`] if the server cannot be reached or used.
-    /// The error says why, and never shows a password.
+    /// See [`RedisStore::connect`], which also lists the URL formats.
     pub async fn connect(self, url: &str) -> Result<RedisStore, LockError> {
         let store = self.open_named(url)?;
         match store.0.check().await {

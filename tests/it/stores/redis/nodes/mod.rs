@@ -97,7 +97,7 @@ async fn keys_of_all_nodes_are_used_listed_and_removed() {
 
     let single = server::Server::start_with_port(&[]);
     let text = refusal(RedisStore::connect(&format!("redis+cluster://127.0.0.1:{}", single.port())).await);
-    assert!(text.contains("no node of a Redis Cluster"), "{text}");
+    assert!(text.contains("not a Redis Cluster node"), "{text}");
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn a_node_that_was_removed_is_not_asked_for_the_others() {
     }
     let removed = format!("redis+cluster://{}", cluster.nodes[0].place.address());
     let text = outage(RedisStore::connect(&removed).await);
-    assert!(text.contains("belongs to no Redis Cluster"), "{text}");
+    assert!(text.contains("not part of a Redis Cluster"), "{text}");
 }
 
 /// One primary after the other is killed or stopped, and its replica takes its place.

@@ -12,7 +12,7 @@ fn refusal(made: Result<Quorum, LockError>) -> String {
 fn it_takes_an_odd_number_of_at_least_three() {
     for count in [0, 1, 2, 4, 6] {
         let made = Quorum::new((0..count).map(|_| MemoryStore::new()));
-        assert!(refusal(made).contains(&format!("this has {count}")));
+        assert!(refusal(made).contains(&format!("but has {count}")));
     }
     for count in [3, 5, 7] {
         assert!(Quorum::new((0..count).map(|_| MemoryStore::new())).is_ok());
@@ -25,7 +25,7 @@ fn a_store_that_cannot_do_its_part_is_refused() {
         let stores: [Stand; 3] = std::array::from_fn(|_| FaultStore::new(MemoryStore::new()));
         stores[1].faults().hide(feature);
         let why = refusal(Quorum::new(stores));
-        assert!(why.contains("number 2 of the quorum (memory)") && why.contains(word), "{why}");
+        assert!(why.contains("store 2 of the quorum (memory)") && why.contains(word), "{why}");
     }
     let three = || Quorum::new([(); 3].map(|()| MemoryStore::new())).unwrap();
     assert!(refusal(Quorum::new([three(), three(), three()])).contains("one step"));
@@ -48,8 +48,8 @@ async fn it_is_made_of_a_list_of_urls() {
     assert!(Quorum::connect(["memory:"; 3]).await.is_ok());
 
     for (url, word) in [
-        ("quorum:", "this has 0"),
-        ("quorum:memory:", "this has 1"),
+        ("quorum:", "but has 0"),
+        ("quorum:memory:", "but has 1"),
         ("quorum:memory: memory: quorum:memory:", "cannot be nested"),
         ("quorum:memory: memory: nothing://:hunter2@host", "unknown URL scheme `nothing:`"),
         ("quorum:memory:,memory:,memory:", "takes no path"),
@@ -67,7 +67,7 @@ async fn a_server_that_is_down_does_not_keep_the_others_from_being_used() {
     take(&quorum, &lease("k")).await;
     let audit = quorum.audit().await.unwrap();
     let texts = format!("{:?}", audit.findings);
-    assert!(texts.contains("number 2 of the quorum (redis) cannot be asked"), "{texts}");
+    assert!(texts.contains("store 2 of the quorum (redis) could not be audited"), "{texts}");
     assert!(!texts.contains("hunter2"), "{texts}");
 
     let twice = ["memory:", "redis://:hunter2@127.0.0.1:1", "redis://:hunter2@127.0.0.1:1"];

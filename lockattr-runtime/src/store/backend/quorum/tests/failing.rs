@@ -59,14 +59,14 @@ async fn a_failure_says_which_nodes_failed_and_why() {
     let error = five.quorum().acquire(&lease("secret-key")).await.expect_err("two are too few");
     let text = format!("{error}: {}", why(&error));
     for part in [
-        "3 of the 5 stores must grant it",
-        "number 2 (memory): injected fault: the request was rejected",
-        "number 3 (memory): no response within 2.25s",
-        "number 4",
+        "3 of the 5 stores must grant the lock",
+        "store 2 (memory): injected fault: the request was rejected",
+        "store 3 (memory): no response within 2.25s",
+        "store 4",
     ] {
         assert!(text.contains(part), "{text}");
     }
-    assert!(!text.contains("number 1") && !text.contains("number 5") && !text.contains("secret"), "{text}");
+    assert!(!text.contains("store 1") && !text.contains("store 5") && !text.contains("secret"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -155,8 +155,7 @@ fn check_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), Sto
     if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
         return Ok(());
     }
-    Err(StoreError::refused("the lock delay is longer than the store keeps its records; raise `retention`")
-        .lasting())
+    Err(StoreError::refused("the lock delay exceeds the store's retention; raise `retention`").lasting())
 }
 
 async fn acquire_all(connection: &Arc<Connection>, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {

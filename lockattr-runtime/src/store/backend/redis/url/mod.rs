@@ -108,13 +108,12 @@ fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
         None => Ok(()),
         Some(Ok(number)) if i64::from(number) == used => Ok(()),
         Some(Ok(number)) => Err(format!(
-            "the database of a `redis:` URL is the number at its end, not `db=`: write `redis://host:6379/{number}`. Only \
-             if processes lock with `db={number}` already, write `redis://host:6379/{used}` until none of them runs: \
-             they have their locks in database {used}"
+            "`db=` only applies to Unix sockets; use `redis://host:6379/{number}`. Processes that are already \
+             running with `db={number}` lock in database {used}, so use `redis://host:6379/{used}` until they \
+             have stopped"
         )),
         Some(Err(_)) => {
-            Err("the database of a `redis:` URL is the number at its end, as in `redis://host:6379/0`"
-                .to_owned())
+            Err("invalid `db=`; put the database number in the path, as in `redis://host:6379/0`".to_owned())
         }
     }
 }

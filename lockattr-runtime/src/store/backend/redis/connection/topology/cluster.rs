@@ -125,7 +125,9 @@ impl Cluster {
             }
             node = self.node(next);
         }
-        Err(StoreError::refused("the nodes of the Redis Cluster do not agree on who has the key"))
+        Err(StoreError::refused(
+            "too many redirects: the Redis Cluster nodes disagree on which one serves the key",
+        ))
     }
 
     /// The connections to all primaries, each with its number of replicas.
@@ -146,7 +148,7 @@ impl Cluster {
                 None => self.learn(None).await?,
             }
         }
-        Err(StoreError::refused("no node of the Redis Cluster has the key at the moment"))
+        Err(StoreError::refused("no Redis Cluster node currently serves the key's slot"))
     }
 
     fn node(self: &Arc<Self>, address: Address) -> Arc<Node> {
@@ -235,7 +237,7 @@ impl Cluster {
                 _ => {}
             }
         }
-        let nobody = || StoreError::refused("no node of the Redis Cluster answers");
+        let nobody = || StoreError::refused("no Redis Cluster node responded");
         self.learned(first.ok_or_else(|| failure.unwrap_or_else(nobody))?);
         Ok(())
     }
@@ -270,7 +272,7 @@ impl Discovery for Seeds {
         Box::pin(async move {
             let (link, server) = opened?;
             if link.ask(&slots::question()).await.is_ok_and(|answer| Slots::read(&answer, "").is_none()) {
-                let why = "it belongs to no Redis Cluster at the moment; give the addresses of nodes that do";
+                let why = "the node is not part of a Redis Cluster with assigned slots; list nodes that are";
                 return Err(ConnectError::transient(why));
             }
             Ok((link, server))

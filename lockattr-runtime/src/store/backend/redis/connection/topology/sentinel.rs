@@ -81,9 +81,7 @@ impl Sentinels {
                 let why = match answer {
                     Ok(Ok(answer)) => match read(answer) {
                         Some(answer) => return Ok(answer),
-                        None => {
-                            ConnectError::permanent(format!("it watches no primary that is named `{name}`"))
-                        }
+                        None => ConnectError::permanent(format!("it monitors no primary named `{name}`")),
                     },
                     Ok(Err(error)) if error.is_io_error() => {
                         ConnectError::at(client.get_connection_info().addr(), error)
@@ -150,7 +148,9 @@ impl Discovery for Sentinels {
                 Ok((link, server))
             }
         });
-        Box::pin(ready(opened.map_err(|why| why.context(&format!("they name {address}")))))
+        Box::pin(ready(
+            opened.map_err(|why| why.context(&format!("the Sentinels report {address} as the primary"))),
+        ))
     }
 
     fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
@@ -172,16 +172,15 @@ async fn ask(client: &Client, question: &str, name: &str) -> Result<Value, Redis
 
 fn why(error: &RedisError) -> String {
     if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH") {
-        return "it does not accept the user name and password, or needs them and got none; a URL has those of a Sentinel \
-                in `sentinel_username=` and `sentinel_password=`"
+        return "authentication failed; set `sentinel_username=` and `sentinel_password=` in the URL"
             .to_owned();
     }
     if error.code() == Some("NOPERM") {
-        return "its user needs the rights `+sentinel|get-master-addr-by-name` and `+sentinel|replicas`"
+        return "permission denied; grant `+sentinel|get-master-addr-by-name` and `+sentinel|replicas`"
             .to_owned();
     }
     if error.detail().is_some_and(|text| text.contains("unknown command")) {
-        return "it is a Redis server and no Sentinel, which usually has the port 26379".to_owned();
+        return "the server is not a Sentinel; check the port, which is usually 26379".to_owned();
     }
     error::of_connecting(error)
 }

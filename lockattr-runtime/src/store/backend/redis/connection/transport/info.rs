@@ -98,18 +98,14 @@ impl ServerInfo {
     pub(crate) fn refusal(&self) -> Option<String> {
         // Valkey has its own name for the field.
         if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
-            return Some(
-                "it is a Sentinel, which stores no data; with its address the URL is written as in \
-                 `redis+sentinel://host:26379/mymaster`"
-                    .to_owned(),
-            );
+            return Some("the server is a Sentinel; use `redis+sentinel://host:26379/mymaster`".to_owned());
         }
         if self.is_replica() && self.field("master_host").is_empty() {
-            return Some("it is a read-only replica; give the address of the primary".to_owned());
+            return Some("the server is a read-only replica; connect to the primary".to_owned());
         }
         if self.is_replica() {
             return Some(format!(
-                "it is a read-only replica of {}:{}; give the address of the primary",
+                "the server is a read-only replica of {}:{}; connect to the primary",
                 self.field("master_host"),
                 self.field("master_port")
             ));

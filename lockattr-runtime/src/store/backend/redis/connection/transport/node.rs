@@ -171,8 +171,7 @@ impl Node {
             Ok(link) => State::Up(link),
             Err(why) => {
                 let pause = PAUSE.saturating_mul(1 << failures.min(10)).min(LONGEST_PAUSE);
-                let why = why
-                    .context(&format!("there is no connection to the Redis server at {}", self.dialer.name));
+                let why = why.context(&format!("cannot connect to the Redis server at {}", self.dialer.name));
                 State::Down { why, failures: failures + 1, until: Moment::now() + pause }
             }
         };
@@ -190,7 +189,7 @@ impl Node {
         let weak = Arc::downgrade(self);
         let (link, server) = self.dialer.open(number, move |push| received(&weak, number, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
-            return Err(ConnectError::permanent("it is no node of a Redis Cluster; write `redis:`"));
+            return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
         // A replica knows the nodes of its cluster as well as a primary.
         if !(self.dialer.discovery.is_seed() && server.is_replica()) {
@@ -285,7 +284,7 @@ impl Node {
                 tracing::debug!(
                     store = "redis",
                     why,
-                    "no hints of released locks; waiters ask again instead"
+                    "cannot subscribe to release notifications; waiters will poll"
                 );
             }
         }

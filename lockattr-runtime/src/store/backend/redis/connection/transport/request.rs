@@ -123,8 +123,8 @@ async fn copied(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<(), Sto
             // If another server is the primary now, the next connection leads there.
             node.lose(link.number);
             Err(StoreError::unknown(format!(
-                "{replicas} of the {wanted} replicas that `replicas` demands have it, so a fail-over could forget it; \
-                     start those that are missing"
+                "{replicas} of the {wanted} replicas that `replicas` requires acknowledged the write, so a failover \
+                 could lose it; restore the missing replicas"
             ))
             .failing_at(Duty::Renew))
         }
@@ -132,7 +132,7 @@ async fn copied(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<(), Sto
             node.look_at(link, &error);
             // What was asked before has been done.
             if error.code() == Some("NOPERM") {
-                let why = "the Redis user has no right to `+wait`, which the option `replicas` needs";
+                let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";
                 return Err(StoreError::unknown(why).lasting());
             }
             let error = error::of_request(&error, None);
