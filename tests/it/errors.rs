@@ -44,7 +44,7 @@ fn each_cause_is_printed_once() {
     run(async {
         let url = format!("redis+unix://{}", socket.display());
         let client = redis::Client::open(url).unwrap();
-        assert_out_of_reach(RedisOptions::new().open(&client), "no connection to the Redis server").await;
+        assert_out_of_reach(RedisOptions::new().open(&client), "cannot connect to the Redis server").await;
 
         let options = sqlx::postgres::PgConnectOptions::new_without_pgpass().socket(directory.path());
         let why = "the PostgreSQL server cannot be reached: there is no such socket";

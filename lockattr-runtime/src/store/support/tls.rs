@@ -1,6 +1,6 @@
 //! TLS settings from URL parameters, and explanations of certificate errors.
 
-use crate::store::{Finding, Level};
+use crate::store::contract::{Finding, Level};
 
 const UNVERIFIED: &str = "TLS certificate verification is disabled, so anyone on the network path can impersonate the \
                           server; if possible, enable it and pass the server's CA certificate as `ca=/path/to/ca.pem`";

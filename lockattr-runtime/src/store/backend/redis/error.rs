@@ -170,7 +170,9 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
     }
     match error.kind() {
         redis::ErrorKind::AuthenticationFailed => PASSWORD.to_owned(),
-        redis::ErrorKind::RESP3NotSupported => {
+        kind if kind == redis::ErrorKind::RESP3NotSupported
+            || is_unsupported(error) && detail(error).contains("HELLO") =>
+        {
             "the server or proxy does not support RESP3; connect directly to Redis 6 or later".to_owned()
         }
         redis::ErrorKind::Parse => {

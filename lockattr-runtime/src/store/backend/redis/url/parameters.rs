@@ -59,7 +59,7 @@ impl Parameters {
             }
             "replicas" => {
                 options.replicas =
-                    value.parse().map_err(|_| "`replicas=` must be a number, as in `replicas=1`")?
+                    value.parse().map_err(|_| "`replicas=` must be a number, as in `replicas=1`")?;
             }
             "db" => self.database = Some(value.to_owned()),
             "user" | "username" => self.login.user = credential(),
