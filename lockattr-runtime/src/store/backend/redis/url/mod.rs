@@ -51,8 +51,7 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     if has_tls && !cfg!(feature = "redis-tls-no-provider") {
         let what = if others.wants_tls.is_some() { "TLS".to_owned() } else { format!("`{scheme}:`") };
         return Err(format!(
-            "{what} needs the Cargo feature `redis-tls` of lockattr, which this build does not have; add it to \
-             the dependency's `features`"
+            "{what} needs the Cargo feature `redis-tls`; enable it on the lockattr dependency"
         ));
     }
     let server = if has_tls { "rediss" } else { server };
