@@ -46,7 +46,7 @@ impl Parameters {
         plain: &str,
         value: &str,
     ) -> Result<bool, String> {
-        let is_on = || flag(name, value) != Ok(false);
+        let is_on = || !matches!(value, "off" | "none") && flag(name, value) != Ok(false);
         match (plain, value) {
             ("sslmode", _) => {
                 self.mode = Some(self.parse_mode(value).ok_or_else(|| {
@@ -63,7 +63,6 @@ impl Parameters {
             | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.opts_out = true,
             // sqlx has no channel binding, so the certificate has to authenticate the server.
             ("channelbinding" | "sslaccept", _)
-            | ("sslrootcert" | "sslca", "system")
             | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => self.verify(true, name),
             (
                 "verifyservercertificate"
@@ -75,6 +74,7 @@ impl Parameters {
             ) => {
                 self.verify(is_on(), name);
             }
+            ("sslrootcert" | "sslca", "system") => self.verify(true, "sslrootcert"),
             ("trustservercertificate", _) => self.opts_out |= flag(name, value)?,
             _ => return self.take_common(name, plain, raw),
         }
@@ -151,6 +151,10 @@ impl Parameters {
             ));
         }
         let mode = self.mode.max(self.minimum.map(|(mode, _)| mode));
+        // On PostgreSQL, a CA would turn verification back on.
+        if self.ca_verifies && self.opts_out && mode == Some(Mode::Require) {
+            self.files.ca = None;
+        }
         Ok(Resolved { mode, files: self.files, opts_out: self.opts_out })
     }
 }
