@@ -39,7 +39,7 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
     let (place, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (place, query) = split::at_query(place);
-    let others = Parameters::read(query, options)?;
+    let mut others = Parameters::read(query, options)?;
     let is_socket = server == "unix" || kind == "unix";
     let has_tls = matches!(server, "rediss" | "valkeys") || others.wants_tls == Some(true) && !is_socket;
     if others.wants_tls.is_some_and(|wanted| wanted != has_tls) {
@@ -56,12 +56,21 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     }
     let server = if has_tls { "rediss" } else { server };
     let url = match kind {
-        "sentinel" => return hosts::watched(server, place, fragment, &others),
-        "" if others.has_master_name => return hosts::watched(server, place, fragment, &others),
+        "sentinel" => {
+            // go-redis has no such scheme, so the credentials are the primary's.
+            others.has_master_name = false;
+            return hosts::watched(server, place, fragment, &others);
+        }
+        "" if others.has_master_name || others.primary.is_some() && !others.hosts.is_empty() => {
+            return hosts::watched(server, place, fragment, &others);
+        }
         _ if others.has_master_name => {
             return Err(format!("`master_name=` contradicts the scheme `{scheme}:`"));
         }
         "cluster" => return hosts::cluster(server, place, fragment, &others),
+        _ if !others.hosts.is_empty() && others.database.as_deref().is_some_and(|db| db != "0") => {
+            return Err(format!("Redis Cluster only has database 0; remove `db=`, as in {CLUSTER}"));
+        }
         _ if !others.hosts.is_empty() => return hosts::cluster(server, place, fragment, &others),
         "" => &format!("{server}:{rest}"),
         _ => url,
@@ -167,6 +176,8 @@ mod tests {
             ("valkey+sentinel://ann:p%40ss@a,[::1]:7000/mymaster?db=3", 3),
             ("redis-sentinel://ann:p%40ss@a,[::1]:7000/3#mymaster", 3),
             ("redis-sentinel://ann:p%40ss@a,[::1]:7000?sentinelMasterId=mymaster", 0),
+            ("redis+sentinel://ann:p%40ss@a,[::1]:7000?master_name=mymaster", 0),
+            ("redis://ann:p%40ss@a?sentinelServiceName=mymaster&node=[::1]:7000", 0),
             ("redis-sentinel://ann:p%40ss@a/3?sentinelServiceName=mymaster&node=[::1]:7000", 3),
             ("redis://:other@a/3?master_name=mymaster&addr=[::1]:7000&username=ann&password=p%40ss", 3),
         ] {
@@ -207,6 +218,7 @@ mod tests {
     #[test]
     fn tls_parameters_are_never_dropped() {
         for (url, reason) in [
+            ("redis://a?ssl_check_hostname=true", "use `rediss:`"),
             ("redis://a?ca=x", "use `rediss:`"),
             ("rediss://a?ssl=false", "contradicts"),
             ("unix:///a?tls=true", "contradicts"),
@@ -243,6 +255,7 @@ mod tests {
             "redis+sentinel://a:26379/:hunter2@mymaster",
             "redis+cluster://:hunter2@a:6379/1",
             "redis+cluster:",
+            "redis://a?addr=b&db=3",
             "redis://a?pass=x&hunter2=y",
         ] {
             let Err(why) = named(url) else { panic!("{url} is accepted") };

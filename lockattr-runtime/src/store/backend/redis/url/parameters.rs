@@ -75,6 +75,7 @@ impl Parameters {
             }
             "addr" | "node" => self.hosts.push(value.to_owned()),
             "ssl" | "tls" => self.wants_tls = self.wants_tls.max(Some(flag(name, value)?)),
+            "ssl_check_hostname" if flag(name, value)? => return self.tls.take("insecure", "false"),
             // The store always uses RESP3, and verifies the hostname whenever it verifies the certificate.
             "protocol" | "ssl_check_hostname" => {}
             _ => return self.tls.take(name, value),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use redis::{RedisError, Value};
 
 use super::link::Link;
+use crate::store::backend::redis::error::is_unsupported;
 
 /// Marks fields that came from `HELLO`. No field of `INFO` can have a colon in its name.
 const FROM_HELLO: &str = ":hello";
@@ -14,8 +15,7 @@ const FROM_HELLO: &str = ":hello";
 pub(crate) struct ServerInfo(HashMap<String, String>);
 
 fn is_forbidden(error: &RedisError) -> bool {
-    // Hosted services word a disabled command in many ways.
-    matches!(error.code(), Some("NOPERM" | "ERR"))
+    error.code() == Some("NOPERM") || is_unsupported(error)
 }
 
 impl ServerInfo {
