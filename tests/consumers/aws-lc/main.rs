@@ -3,6 +3,8 @@
 
 #[path = "../../it/stores/certificate.rs"]
 mod certificate;
+#[path = "../../it/stores/latency.rs"]
+mod latency;
 #[path = "../../servers/mod.rs"]
 mod servers;
 #[path = "../workload.rs"]
@@ -36,6 +38,7 @@ async fn run(name: &str, url: &str) -> Result<(), Failure> {
 
 async fn etcd(pem: &str) -> Result<(), Failure> {
     let server = Server::start(Etcd::alone()?.secured(pem, pem))?;
+    Locker::connect(&format!("etcds://{}?insecure=true", server.place.address())).await?;
     run("etcd", &format!("etcds://{}?ca={pem}", server.place.address())).await
 }
 
@@ -90,9 +93,15 @@ async fn zookeeper(pem: &str) -> Result<(), Failure> {
     let _server = Server::start(ZooKeeper::alone().and(&format!(
         "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n\
          serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
-         ssl.keyStore.location={pem}\nssl.keyStore.type=PEM\nssl.clientAuth=none"
+         ssl.keyStore.location={pem}\nssl.keyStore.type=PEM\n\
+         ssl.trustStore.location={pem}\nssl.trustStore.type=PEM\nssl.hostnameVerification=false"
     )))?;
-    let tls = zookeeper_client::TlsOptions::new().with_pem_ca(&fs::read_to_string(pem)?)?;
+    let error = Locker::connect(&format!("zookeepers://127.0.0.1:{port}?ca={pem}")).await.unwrap_err();
+    assert!(error.to_string().contains("`cert=`"), "{error}");
+    let distant = servers::proxy::distant(([127, 0, 0, 1], port).into(), latency::ROUND_TRIP).await?;
+    latency::locks_work(&format!("zookeepers://{distant}?ca={pem}&cert={pem}")).await;
+    let pem = &fs::read_to_string(pem)?;
+    let tls = zookeeper_client::TlsOptions::new().with_pem_ca(pem)?.with_pem_identity(pem, pem)?;
     let connect = async || {
         let options =
             ZooKeeperOptions::new().connector(zookeeper_client::Client::connector().with_tls(tls.clone()));
