@@ -108,7 +108,7 @@ impl Parameters {
                 Mode::Require
             }
             "verifyca" => Mode::VerifyCa,
-            "verifyfull" | "verifyidentity" => Mode::VerifyFull,
+            "verifyfull" | "verifyidentity" | r#"{"rejectunauthorized":true}"# => Mode::VerifyFull,
             _ => return None,
         })
     }

@@ -126,6 +126,7 @@ mod tests {
             ("ssl=true&sslmode=require", "ssl-mode=on"),
             ("ssl=require", "ssl-mode=on"),
             (r#"ssl={"rejectUnauthorized":true}"#, "ssl-mode=full"),
+            (r#"sslmode=require&ssl={"rejectUnauthorized":true}"#, "ssl-mode=full"),
             ("ssl=%7B%22rejectUnauthorized%22:false%7D", "ssl-mode=on"),
             ("useSSL=true&verifyServerCertificate=false", "ssl-mode=on"),
             ("ssl=true&sslfactory=org.postgresql.ssl.NonValidatingFactory", "ssl-mode=on"),
