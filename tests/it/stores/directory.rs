@@ -50,6 +50,7 @@ impl Directory {
         Ok(Cell::new(bytes.clone(), bytes).aged(age))
     }
 
+    #[allow(clippy::incompatible_msrv, reason = "the tests need sqlx, and so a newer compiler")]
     fn swap(&self, key: &str, seen: &[u8], new: &[u8]) -> io::Result<bool> {
         let guard = File::create(self.0.join("guard"))?;
         // Until it is dropped.
