@@ -53,6 +53,10 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         Some(url) => (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), place(url)),
         None => ("sqlite".to_owned(), own_file()?.display().to_string()),
     };
+    // Scripts rely on the released form, so it is replaced only where it omits the hosts or the database.
+    let is_partial = place.ends_with('…')
+        || scheme.starts_with("mongodb") && place.split('/').nth(3).is_none_or(str::is_empty);
+    let place = locker.location().filter(|_| is_partial).unwrap_or(place);
     let code = if audit.level >= Level::P1 {
         0
     } else if is_incomplete(&report) {

@@ -41,6 +41,20 @@ passes_on! {
     zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
 }
 
+#[cfg(feature = "mongodb")]
+#[test]
+fn the_place_names_the_default_database_and_a_list_of_hosts() {
+    let server = Server::start(servers::mongodb::MongoDb::default()).unwrap();
+    let host = server.place.address();
+    for (url, database) in
+        [(format!("mongodb://{host}"), "lockattr"), (format!("mongodb://{host},{host}/app"), "app")]
+    {
+        let output = User::of(&url).lockattr("doctor --json").output().unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(report["place"].as_str().unwrap().contains(&format!("{host}/{database}")), "{report}");
+    }
+}
+
 #[cfg(feature = "postgres")]
 fn doctor_after(statements: &str, role: &str) -> (i32, String) {
     let server = Server::start(servers::postgres::Postgres::default()).unwrap();
