@@ -42,6 +42,7 @@ pages! {
     command: "docs/cli.md"
     measurements: "docs/measurements.md" {
         torture: "docs/measurements/torture.md"
+        databases: "docs/measurements/databases/README.md"
         peers: "docs/measurements/peers/README.md"
     }
 }

@@ -232,7 +232,9 @@ fn the_store_of_the_guide_is_the_one_that_passes_the_suite() {
 fn the_figures_of_the_readme_are_the_measured_ones() {
     let readme = read(&root().join("README.md"));
     let speed = readme.split("\n## ").find(|section| section.starts_with("Speed")).expect("the section");
-    let results = read(&root().join("docs/measurements/peers/README.md"));
+    let results = ["databases", "peers"]
+        .map(|name| read(&root().join(format!("docs/measurements/{name}/README.md"))))
+        .concat();
     let figures: Vec<_> = speed
         .split_whitespace()
         .map(|word| word.trim_end_matches(['.', ',']))
@@ -241,10 +243,7 @@ fn the_figures_of_the_readme_are_the_measured_ones() {
     assert!(figures.len() >= 4, "{figures:?}");
     for figure in figures {
         let measured = results.split([' ', '*']).any(|word| word == figure);
-        assert!(
-            measured,
-            "{figure} is not in docs/measurements/peers; take over the figures of the last run"
-        );
+        assert!(measured, "{figure} is not in docs/measurements; take over the figures of the last run");
     }
 }
 
