@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The features, each with the crates that it brings. None of these crates comes without a feature.
-const FEATURES: [(&str, &[&str]); 18] = [
+const FEATURES: [(&str, &[&str]); 19] = [
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
     ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
     ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),
     ("mongodb", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
+    ("mongodb-bson2", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
     ("mongodb-core", &["mongodb", "tokio-macros"]),
     (
         "mongodb-srv",

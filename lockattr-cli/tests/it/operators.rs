@@ -39,7 +39,8 @@ fn a_lock_is_listed_and_shown() {
     let by = json!([{ "host": host, "pid": holder.id(), "label": "night" }]);
     assert_eq!(shown["holders"], by);
     assert!(shown["expires_in_ms"].as_f64().unwrap() <= 60_000.0 && shown["held_ms"].is_number(), "{shown}");
-    let members: Vec<_> = shown.as_object().unwrap().keys().collect();
+    let mut members: Vec<_> = shown.as_object().unwrap().keys().collect();
+    members.sort();
     assert_eq!(members, ["expires_in_ms", "held_ms", "holders", "key", "permits", "state", "token"]);
     assert_eq!(object(&user, "list --json re")[0]["token"], shown["token"]);
     assert_eq!(object(&user, "list --json x"), json!([]));
@@ -202,7 +203,8 @@ fn a_holder_that_leaves_others_or_a_minimum_hold_behind_is_watched() {
 fn the_doctor_says_what_locks_are_worth() {
     let file = object(&User::new(), "doctor --json");
     assert_eq!((&file["store"], &file["level"]), (&"sqlite".into(), &"P2".into()), "{file}");
-    let members: Vec<_> = file.as_object().unwrap().keys().collect();
+    let mut members: Vec<_> = file.as_object().unwrap().keys().collect();
+    members.sort();
     assert_eq!(
         members,
         [

@@ -82,9 +82,8 @@ async fn mongodb(pem: &str) -> Result<(), Failure> {
         "--tlsCAFile",
         pem,
     ]))?;
-    // The driver's `dns-resolver` is honored: only the port is rejected, before any lookup.
     let error = Locker::connect("mongodb+srv://localhost:1").await.unwrap_err();
-    assert!(!error.to_string().contains("feature"), "{error}");
+    assert!(error.to_string().contains("dns-resolver"), "{error}");
     run("MongoDB", &format!("{}&tls=true&tlsCAFile={pem}", server.url())).await
 }
 

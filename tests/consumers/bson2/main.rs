@@ -16,8 +16,5 @@ async fn main() -> Result<(), Failure> {
 
     let server = Server::start(MongoDb::default())?;
     workload::run("MongoDB", async || Locker::connect(&server.url()).await).await?;
-
-    let error = Locker::connect("mongodb+srv://localhost:1").await.unwrap_err();
-    assert!(error.to_string().contains("dns-resolver"), "{error}");
     Ok(())
 }
