@@ -17,7 +17,7 @@ pub use lockattr_runtime::store::Credentials;
 pub use lockattr_runtime::store::normalize_url;
 pub use lockattr_runtime::store::{
     Audit, Cell, CellStore, Cells, Change, Feature, Finding, Level, MemoryStore, Quorum, QuorumOptions,
-    Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
+    Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch, run_in_background,
 };
 #[cfg(feature = "etcd")]
 pub use lockattr_runtime::store::{Etcd, EtcdOptions, EtcdStore};

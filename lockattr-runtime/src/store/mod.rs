@@ -18,7 +18,7 @@ pub(crate) mod rules;
 mod support;
 
 pub use crate::error::StoreError;
-pub use adapter::cells::{Cell, CellStore, Cells, Change};
+pub use adapter::cells::{Cell, CellStore, Cells, Change, run_in_background};
 #[cfg(feature = "etcd")]
 pub use backend::etcd::{Etcd, EtcdOptions, EtcdStore};
 pub use backend::memory::MemoryStore;

@@ -3,6 +3,7 @@
 #[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres"))]
 mod batches;
 mod broken;
+mod cells;
 #[cfg(unix)]
 mod certificate;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]

@@ -3,6 +3,7 @@
 //!
 //! Invariant: a change that a later version makes here is a method with a default that does no harm.
 
+mod background;
 pub(crate) mod format;
 mod memory;
 pub(crate) mod purpose;
@@ -14,10 +15,13 @@ mod timer;
 
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::background::run_in_background;
 pub use self::store::CellStore;
 use crate::error::StoreError;
+use crate::lease::{Holder, RecordState};
 use crate::store::contract::{Audit, TtlRange, Watch};
 
 /// A key-value store with compare-and-swap, which [`CellStore`] turns into a [`Store`](crate::store::Store).
@@ -28,7 +32,7 @@ use crate::store::contract::{Audit, TtlRange, Watch};
 ///
 /// Methods must not block. They run on the caller's runtime, except for renewals, which run on a background
 /// runtime and must succeed while the application's is blocked. If your client's connection is tied to a
-/// runtime, open it on a dedicated thread.
+/// runtime, use [`run_in_background`].
 ///
 /// # Cancel safety
 ///
@@ -73,6 +77,14 @@ pub trait Cells: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<(String, Cell<Self::Version>)>, StoreError>> + Send;
 
+    /// Returns `true`, the default, if [`scan`](Self::scan) can page through keys in byte order.
+    ///
+    /// Otherwise, as with hashed names, `scan` must ignore `limit` and return all matching keys in any order.
+    /// It may include other keys. The caller filters and sorts them.
+    fn scans_in_order(&self) -> bool {
+        true
+    }
+
     /// Checks the server's configuration and returns the guarantee that it provides.
     fn audit(&self) -> impl Future<Output = Result<Audit, StoreError>> + Send;
 
@@ -82,6 +94,12 @@ pub trait Cells: Send + Sync + 'static {
     /// Without a stream, waiters poll. A stream that ends is not reopened.
     fn watch(&self) -> Option<Watch> {
         None
+    }
+
+    /// Returns `true` if [`watch`](Self::watch) is implemented. The default opens a stream and drops it, so
+    /// override this if that sends a request.
+    fn has_watch(&self) -> bool {
+        self.watch().is_some()
     }
 
     /// See [`Store::default_prefix`](crate::store::Store::default_prefix).
@@ -159,6 +177,16 @@ impl<'a> Change<'a> {
     #[must_use]
     pub const fn mark(&self) -> Option<Duration> {
         self.mark
+    }
+
+    /// Returns who holds the key after this change, for display in the server's own tools.
+    #[must_use]
+    pub fn holders(&self) -> Vec<Arc<Holder>> {
+        match format::read(self.bytes).map(|written| written.record.state(written.at)) {
+            Ok(RecordState::Held { holder, .. }) => vec![holder],
+            Ok(RecordState::Shared { holders, .. }) => holders,
+            _ => Vec::new(),
+        }
     }
 
     /// Returns `true` if this change may make the key available, in which case a [watch](Cells::watch) must

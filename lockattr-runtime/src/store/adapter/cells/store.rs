@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::Cells;
+use super::{Cell, Cells};
 use super::purpose::Purpose;
 use super::records::Shared;
 use crate::error::StoreError;
@@ -19,6 +19,8 @@ use crate::store::rules::ops::{Force, Reopen};
 
 /// How many records one request reads.
 const PAGE: usize = 1000;
+
+type Page<V> = Vec<(String, Cell<V>)>;
 
 /// An adapter that implements [`Store`] on top of [`Cells`].
 ///
@@ -74,6 +76,19 @@ impl<C: Cells> CellStore<C> {
     pub fn cells(&self) -> &C {
         &self.shared.cells
     }
+
+    /// Returns the next keys in byte order, and whether they are the last.
+    async fn page(&self, prefix: &str, after: Option<&str>) -> Result<(Page<C::Version>, bool), StoreError> {
+        let mut page = self.cells().scan(prefix, after, PAGE).await?;
+        if self.cells().scans_in_order() {
+            // A server may send fewer than were asked for.
+            let is_last = page.is_empty();
+            return Ok((page, is_last));
+        }
+        page.retain(|(key, _)| key.starts_with(prefix) && Some(key.as_str()) > after);
+        page.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        Ok((page, true))
+    }
 }
 
 impl<C: Cells> Store for CellStore<C> {
@@ -95,7 +110,7 @@ impl<C: Cells> Store for CellStore<C> {
 
     fn supports(&self, feature: Feature) -> bool {
         match feature {
-            Feature::Watch => *self.is_watched.get_or_init(|| self.cells().watch().is_some()),
+            Feature::Watch => *self.is_watched.get_or_init(|| self.cells().has_watch()),
             _ => feature.is_of_records(),
         }
     }
@@ -130,9 +145,7 @@ impl<C: Cells> Store for CellStore<C> {
         let is_whole = after.is_none();
         let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
         while found.len() < limit {
-            let page = self.cells().scan(prefix, after.as_deref(), PAGE).await?;
-            // A server may send fewer than were asked for.
-            let is_last = page.is_empty();
+            let (page, is_last) = self.page(prefix, after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 match self.shared.found(&key, cell) {
@@ -168,8 +181,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let (mut removed, mut after) = (0, None::<String>);
         while removed < limit {
-            let page = self.cells().scan("", after.as_deref(), PAGE).await?;
-            let is_last = page.is_empty();
+            let (page, is_last) = self.page("", after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 // A key without bytes is removed already, as far as this store can.
