@@ -243,6 +243,7 @@ suite! {
         collect_removes_thousands_of_keys_in_bounded_steps;
         collect_removes_nothing_that_was_just_taken;
         earlier_holders_of_collected_keys_are_refused;
+        a_renewal_does_not_recreate_a_collected_key;
     }
     watching {
         a_release_is_hinted needs watch;

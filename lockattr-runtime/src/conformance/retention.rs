@@ -113,3 +113,18 @@ pub(super) async fn earlier_holders_of_collected_keys_are_refused<S: Store>(benc
         refuse(store, &rival(&lease)).await;
     }
 }
+
+/// Some servers create a missing record on a conditional update, whatever version it names.
+pub(super) async fn a_renewal_does_not_recreate_a_collected_key<S: Store>(bench: &Bench<S>) {
+    let (store, other) = (&*bench.store, bench.another().await);
+    let lease = bench.lease("deleted");
+    let token = take(store, &lease).await;
+    eventually("the record to be collected", async || {
+        other.force_release(&lease.key, token).await.unwrap();
+        other.collect(Duration::ZERO, 1000).await.unwrap();
+        other.inspect(&lease.key).await.unwrap().is_none().then_some(())
+    })
+    .await;
+    let renewed = store.renew(&lease).await.unwrap();
+    assert!(!matches!(renewed, Renewed::Renewed { .. }), "a deleted lease was renewed");
+}

@@ -1,5 +1,5 @@
-//! A store of bytes that breaks two rules: the versions of a key begin anew when it was removed, and a mark ends with the
-//! handle that wrote it.
+//! A store of bytes that breaks three rules: the versions of a key begin anew when it was removed, an update creates a
+//! missing key, and a mark ends with the handle that wrote it.
 
 use std::collections::BTreeMap;
 use std::future::{Ready, ready};
@@ -39,7 +39,7 @@ impl Cells for Shelf {
 
     async fn replace(&self, key: &str, seen: &u64, change: Change<'_>) -> Result<Option<u64>, StoreError> {
         let mut records = self.records.lock().unwrap();
-        if records.get(key).map_or(0, |(_, version, _)| *version) != *seen {
+        if records.get(key).is_some_and(|(_, version, _)| version != seen) {
             return Ok(None);
         }
         if change.bytes().is_empty() {

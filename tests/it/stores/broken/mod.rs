@@ -261,6 +261,10 @@ finds!(
         "collect (0ns, 1000)",
     ]
 );
+finds!(
+    an_update_that_creates_a_missing_key_is_found:
+    cells::storage(), retention::a_renewal_does_not_recreate_a_collected_key, ["a deleted lease was renewed",]
+);
 finds!(a_time_in_whole_seconds_is_found: WholeSeconds, expiry::an_expired_lease_is_taken_over_but_not_before_its_time, [
     "taken over after",
 ]);
