@@ -68,7 +68,7 @@ oldest() {
     use_oldest_rust Cargo.toml
     # The SQL stores need the CLI's compiler.
     cargo check --locked --target-dir "$target/oldest" --package lockattr \
-        --features etcd-tls,metrics,mongodb-srv,redis-tls,testing,zookeeper
+        --features etcd-tls,kubernetes,metrics,mongodb-srv,redis-tls,testing,zookeeper
 }
 
 oldest_for_cli() {
@@ -130,6 +130,7 @@ if [ $# = 0 ]; then echo "Then runs for hours."; fi
 
 step "tools" 600 tools
 if ! has_mongodb; then step "MongoDB" 900 ci/server.sh mongodb; fi
+if ! has_kubernetes; then step "Kubernetes" 900 ci/server.sh kubernetes-server kubernetes-client; fi
 only=("$@")
 has_run=
 # What takes minutes comes first, so that it does not fail after hours.

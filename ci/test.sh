@@ -45,7 +45,10 @@ compile() {
 }
 
 step "tools" 600 tools
-if ! has_mongodb; then meanwhile step "MongoDB" 900 ci/server.sh mongodb; fi
+absent=()
+if ! has_mongodb; then absent+=(mongodb); fi
+if ! has_kubernetes; then absent+=(kubernetes-server kubernetes-client); fi
+if [ ${#absent[@]} != 0 ]; then meanwhile step "servers" 900 ci/server.sh "${absent[@]}"; fi
 step "dependencies" 300 cargo fetch --locked
 step "format" 60 cargo fmt --all --check
 # By a pattern, since `--tests` leaves out those that have a command of their own.

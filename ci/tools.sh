@@ -8,6 +8,10 @@ PATH=$PATH:$servers/bin:$servers/cargo-nextest/bin
 has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ]; }
 # `tests/servers/mongodb.rs` looks in the same places.
 has_mongodb() { has mongod || [ -x "$servers/mongodb/bin/mongod" ]; }
+has_kubernetes() {
+    { has kube-apiserver || [ -x "$servers/kubernetes-server/bin/kube-apiserver" ]; } &&
+        { has kubectl || [ -x "$servers/kubernetes-client/bin/kubectl" ]; }
+}
 
 # The packages of Debian that are not there: a compiler, since SQLite comes as source, and the servers that the tests
 # start on ports of their own.
@@ -24,7 +28,7 @@ missing_packages() {
     if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then echo postgresql; fi
     if ! has pgbouncer; then echo pgbouncer; fi
     if ! has pgrep; then echo procps; fi
-    if ! { has_mongodb && has cargo-nextest; } && ! has micromamba; then
+    if ! { has_mongodb && has_kubernetes && has cargo-nextest; } && ! has micromamba; then
         if ! has curl; then echo curl ca-certificates; fi
         if ! has bzip2; then echo bzip2; fi
     fi
@@ -58,6 +62,7 @@ say_what_is_missing() {
     packages=$(missing_packages | xargs)
     if [ -n "$packages" ]; then echo "Installs with apt-get: $packages."; fi
     if ! has cargo-nextest; then echo "Puts cargo-nextest from conda-forge into $servers."; fi
+    if ! has_kubernetes; then echo "Puts kube-apiserver and kubectl from conda-forge into $servers."; fi
     if ! has_mongodb; then
         echo "Puts MongoDB from conda-forge into $servers: 130 MB to download, and 500 MB there."
     fi

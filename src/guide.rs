@@ -22,6 +22,7 @@ pages! {
         mongodb: "docs/stores/mongodb.md"
         etcd: "docs/stores/etcd.md"
         zookeeper: "docs/stores/zookeeper.md"
+        kubernetes: "docs/stores/kubernetes.md"
         quorum: "docs/stores/quorum.md"
         custom: "docs/stores/custom.md"
     }

@@ -23,6 +23,8 @@ pub use lockattr_runtime::store::{
 pub use lockattr_runtime::store::{Etcd, EtcdOptions, EtcdStore};
 #[cfg(feature = "testing")]
 pub use lockattr_runtime::store::{Fault, FaultStore, Faults, Verb};
+#[cfg(any(feature = "kubernetes", feature = "kubernetes-core"))]
+pub use lockattr_runtime::store::{Kubernetes, KubernetesStore};
 #[cfg(any(feature = "mongodb", feature = "mongodb-core"))]
 pub use lockattr_runtime::store::{MongoDbOptions, MongoDbStore};
 #[cfg(feature = "mysql")]

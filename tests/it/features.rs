@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The features, each with the crates that it brings. None of these crates comes without a feature.
-const FEATURES: [(&str, &[&str]); 19] = [
+const FEATURES: [(&str, &[&str]); 21] = [
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
     ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
     ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),
+    ("kubernetes", &["kube-client", "k8s-openapi", "rustls", "ring", "tokio-rustls"]),
+    ("kubernetes-core", &["kube-client", "k8s-openapi", "rustls", "tokio-rustls"]),
     ("mongodb", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
     ("mongodb-bson2", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
     ("mongodb-core", &["mongodb", "tokio-macros"]),

@@ -7,6 +7,7 @@ pub(crate) mod clock;
 #[cfg(feature = "redis")]
 pub(crate) mod cluster;
 pub(crate) mod etcd;
+pub(crate) mod kubernetes;
 #[cfg(feature = "mysql")]
 pub(crate) mod mariadb;
 #[cfg(feature = "mongodb")]

@@ -14,6 +14,7 @@ use crate::rows::{Kind, Row};
 use crate::servers::clock::{Clock, Clocked};
 use crate::servers::cluster::Cluster;
 use crate::servers::etcd::Etcd;
+use crate::servers::kubernetes::Kubernetes;
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
@@ -64,6 +65,7 @@ impl Ground {
             Kind::Mongodb => vec![Box::new(MongoDb::default())],
             Kind::Etcd => vec![Box::new(Etcd::alone()?)],
             Kind::ZooKeeper => vec![Box::new(ZooKeeper::alone())],
+            Kind::Kubernetes => vec![Box::new(Kubernetes::default())],
             Kind::Sentinel => {
                 let watched = Watched::start(1)?;
                 return Ok(Self::group(&watched.url(), Group::Watched(watched)));

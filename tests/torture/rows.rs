@@ -52,6 +52,7 @@ pub(crate) enum Kind {
     Mongodb,
     Etcd,
     ZooKeeper,
+    Kubernetes,
     /// A quorum of five Redis servers, one of which is disturbed.
     Quorum,
     Broken(Fault),
@@ -95,6 +96,7 @@ impl Row {
             Kind::Mongodb => "mongodb".to_owned(),
             Kind::Etcd => "etcd".to_owned(),
             Kind::ZooKeeper => "zookeeper".to_owned(),
+            Kind::Kubernetes => "kubernetes".to_owned(),
             Kind::Quorum => "quorum".to_owned(),
             Kind::Broken(fault) => {
                 let name = Fault::ALL.iter().find(|(known, _)| *known == fault).map_or("", |(_, name)| name);
@@ -114,7 +116,8 @@ impl Row {
         let gives_back =
             matches!(self.nemesis, Nemesis::Cancel | Nemesis::NoRuntime | Nemesis::Panic | Nemesis::Fork);
         // These have none below two seconds.
-        let shortest = if matches!(self.kind, Kind::Etcd | Kind::ZooKeeper) { 2 } else { 1 };
+        let shortest =
+            if matches!(self.kind, Kind::Etcd | Kind::ZooKeeper | Kind::Kubernetes) { 2 } else { 1 };
         Duration::from_secs(if gives_back { 4 } else { shortest })
     }
 
@@ -215,13 +218,14 @@ const OF_QUORUMS: [(Nemesis, u64); 13] = [
 
 /// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes
 /// and lost answers.
-const OF_SHARED_KEYS: [(Kind, Nemesis, u64); 6] = [
+const OF_SHARED_KEYS: [(Kind, Nemesis, u64); 7] = [
     (Kind::Memory, Nemesis::Cancel, 3),
     (Kind::Sqlite, Nemesis::Kill, 8),
     (Kind::Redis, Nemesis::ReplyLost, 6),
     (Kind::Postgres, Nemesis::Kill, 8),
     (Kind::Mysql, Nemesis::ReplyLost, 6),
     (Kind::Mongodb, Nemesis::Kill, 8),
+    (Kind::Kubernetes, Nemesis::ReplyLost, 8),
 ];
 
 /// Faults that hit one request of a batch, or all of them at once.
@@ -244,7 +248,8 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
         sample.iter().any(|other| other.kind == row.kind)
             && sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
     };
-    match rest.iter().find(|row| !is_covered(row)) {
+    // An API server needs so much CPU to start that it would disturb the other short rows.
+    match rest.iter().find(|row| row.kind != Kind::Kubernetes && !is_covered(row)) {
         Some(row) => Err(format!("`SAMPLE` lacks the store or the fault of `{row}`")),
         None => Ok(sample),
     }
@@ -284,7 +289,7 @@ pub(crate) fn all() -> Vec<Row> {
         }
     }
     // They have no clock that could be set.
-    for kind in [Kind::Etcd, Kind::ZooKeeper] {
+    for kind in [Kind::Etcd, Kind::ZooKeeper, Kind::Kubernetes] {
         for (nemesis, seconds) in OF_SERVERS.into_iter().filter(|(nemesis, _)| !nemesis.is_of_the_clock()) {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }

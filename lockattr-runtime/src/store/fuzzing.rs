@@ -44,6 +44,7 @@ pub fn url_error(url: &str) -> Option<String> {
     };
     match &*scheme {
         "etcd" | "etcds" => EtcdOptions::new().read(url).err(),
+        "kubernetes" => super::backend::kubernetes::url::Url::parse(url).err(),
         "memory" | "quorum" => None,
         "mongodb" | "mongodb+srv" => MongoDbOptions::new().read(url).err(),
         "mysql" | "mariadb" => MySqlOptions::new().read(url).err(),

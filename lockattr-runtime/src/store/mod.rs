@@ -21,6 +21,8 @@ pub use crate::error::StoreError;
 pub use adapter::cells::{Cell, CellStore, Cells, Change, run_in_background};
 #[cfg(feature = "etcd")]
 pub use backend::etcd::{Etcd, EtcdOptions, EtcdStore};
+#[cfg(feature = "kubernetes-core")]
+pub use backend::kubernetes::{Kubernetes, KubernetesStore};
 pub use backend::memory::MemoryStore;
 #[cfg(feature = "mongodb-core")]
 pub use backend::mongodb::{MongoDbOptions, MongoDbStore};

@@ -24,6 +24,7 @@ async fn main() -> Result<(), Failure> {
     let certificate = certificate::certificate();
     let pem = &certificate.display().to_string();
     etcd(pem).await?;
+    run("Kubernetes", &Server::start(servers::kubernetes::Kubernetes::default())?.url()).await?;
     redis(pem).await?;
     postgres(pem).await?;
     mysql(pem).await?;

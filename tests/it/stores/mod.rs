@@ -16,6 +16,8 @@ mod contenders;
 mod directory;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
+#[cfg(all(unix, feature = "kubernetes"))]
+mod kubernetes;
 #[cfg(any(feature = "etcd-tls", feature = "mongodb", feature = "zookeeper"))]
 mod latency;
 mod model;

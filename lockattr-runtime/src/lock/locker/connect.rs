@@ -32,6 +32,7 @@ impl Locker {
     /// | `mysql://…`, `mariadb://…` | MySQL or MariaDB | `mysql` |
     /// | `mongodb://host/database` | MongoDB | `mongodb` |
     /// | `etcd://host1,host2,host3` | etcd | `etcd` |
+    /// | `kubernetes://namespace` | Kubernetes Leases | `kubernetes` |
     /// | `zookeeper://host1,host2,host3/root` | ZooKeeper | `zookeeper` |
     /// | `quorum:` and at least three URLs, separated by spaces | A [`Quorum`](crate::store::Quorum) of stores | |
     ///

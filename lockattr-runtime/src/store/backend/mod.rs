@@ -2,6 +2,8 @@
 
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
+#[cfg(feature = "kubernetes-core")]
+pub(crate) mod kubernetes;
 pub(crate) mod memory;
 #[cfg(feature = "mongodb-core")]
 pub(crate) mod mongodb;

@@ -18,6 +18,7 @@ use crate::rt::future::Boxed;
 /// Opens the store that `url` names.
 ///
 /// * `etcd:` and `etcds:` are as in `EtcdStore::connect`.
+/// * `kubernetes:` is as in `KubernetesStore::connect`.
 /// * `memory:` is a new store in this process alone.
 /// * `mongodb:` is as in `MongoDbStore::connect`.
 /// * `mysql:` and `mariadb:` are as in `MySqlStore::connect`.
@@ -67,6 +68,8 @@ fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
             "etcds" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
             #[cfg(feature = "etcd")]
             "etcd" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
+            #[cfg(feature = "kubernetes-core")]
+            "kubernetes" => erase(super::backend::kubernetes::KubernetesStore::connect(url).await?),
             // Where a build lacks `mongodb+srv:`, the store itself says so.
             #[cfg(feature = "mongodb-core")]
             "mongodb" | "mongodb+srv" => erase(super::backend::mongodb::MongoDbStore::connect(url).await?),

@@ -4,10 +4,11 @@ use crate::error::LockError;
 use crate::store::support::scheme::normalize;
 
 /// The schemes by the Cargo feature that adds them, and whether this build has it.
-pub(super) const SCHEMES: [(Option<&str>, bool, &[&str]); 11] = [
+pub(super) const SCHEMES: [(Option<&str>, bool, &[&str]); 12] = [
     (None, true, &["memory", "quorum"]),
     (Some("etcd"), cfg!(feature = "etcd"), &["etcd"]),
     (Some("etcd-tls"), cfg!(feature = "etcd-tls-no-provider"), &["etcds"]),
+    (Some("kubernetes"), cfg!(feature = "kubernetes-core"), &["kubernetes"]),
     (Some("mongodb"), cfg!(feature = "mongodb-core"), &["mongodb"]),
     (Some("mongodb-srv"), cfg!(feature = "mongodb-srv"), &["mongodb+srv"]),
     (Some("mysql"), cfg!(feature = "mysql"), &["mysql", "mariadb"]),

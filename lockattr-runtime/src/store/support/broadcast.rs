@@ -148,6 +148,7 @@ impl Broadcast {
     /// Tells every watcher that some hints were missed.
     #[cfg(any(
         feature = "etcd",
+        feature = "kubernetes-core",
         feature = "mongodb-core",
         feature = "postgres",
         feature = "redis",
@@ -169,6 +170,7 @@ impl Broadcast {
     /// A stream of hints for a store that has no queue.
     #[cfg(any(
         feature = "etcd",
+        feature = "kubernetes-core",
         feature = "mongodb-core",
         feature = "postgres",
         feature = "sqlite-system",

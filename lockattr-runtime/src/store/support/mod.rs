@@ -9,6 +9,7 @@ pub(crate) mod broadcast;
 pub(crate) mod credentials;
 #[cfg(any(
     feature = "etcd",
+    feature = "kubernetes-core",
     feature = "mongodb-core",
     feature = "postgres",
     feature = "sqlite-system",
@@ -37,6 +38,7 @@ pub(crate) mod task;
 pub(crate) mod tls;
 #[cfg(any(
     feature = "etcd",
+    feature = "kubernetes-core",
     feature = "mongodb-core",
     feature = "mysql",
     feature = "postgres",

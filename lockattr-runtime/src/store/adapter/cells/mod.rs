@@ -24,6 +24,8 @@ use crate::error::StoreError;
 use crate::lease::{Holder, RecordState};
 use crate::store::contract::{Audit, TtlRange, Watch};
 
+pub(crate) type Page<V> = Vec<(String, Cell<V>)>;
+
 /// A key-value store with compare-and-swap, which [`CellStore`] turns into a [`Store`](crate::store::Store).
 ///
 /// This is the simplest way to write a custom store, and the guide has a complete example. It supports every

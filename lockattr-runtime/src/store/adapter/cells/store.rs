@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::{Cell, Cells};
 use super::purpose::Purpose;
 use super::records::Shared;
+use super::{Cells, Page};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
@@ -19,8 +19,6 @@ use crate::store::rules::ops::{Force, Reopen};
 
 /// How many records one request reads.
 const PAGE: usize = 1000;
-
-type Page<V> = Vec<(String, Cell<V>)>;
 
 /// An adapter that implements [`Store`] on top of [`Cells`].
 ///

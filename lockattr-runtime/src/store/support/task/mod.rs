@@ -3,7 +3,7 @@
 //! Invariants: a request leaves the queue when its caller has gone, unless it is a release. A request that has been sent
 //! runs to its end.
 
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "kubernetes-core", feature = "zookeeper"))]
 pub(crate) mod queues;
 
 use std::future::poll_fn;
@@ -114,7 +114,7 @@ pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
 }
 
 /// Runs the rest of the current request even if its caller has gone.
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "kubernetes-core", feature = "zookeeper"))]
 fn uncancellable<F: Future>(rest: F) -> impl Future<Output = F::Output> {
     CALLER.scope(None, rest)
 }

@@ -1,0 +1,32 @@
+//! Checks the API server's version and the connection's settings.
+
+use std::sync::Arc;
+
+use super::connection::Connection;
+use crate::error::StoreError;
+use crate::store::contract::{Audit, Finding, Level};
+
+/// Rejects a server that may not update the time in `managedFields`, where a renewed lease would look expired.
+/// Returns `false` if the version is unavailable.
+pub(super) async fn check_version(connection: &Arc<Connection>) -> Result<bool, StoreError> {
+    let response = connection.get("/version".to_owned()).await?;
+    if matches!(response.status, 403 | 404) {
+        return Ok(false);
+    }
+    // Managed services report versions such as `31+`.
+    match response.ok()?["minor"].as_str().and_then(|minor| minor.trim_end_matches('+').parse::<u32>().ok()) {
+        Some(..25) => Err(StoreError::refused("the cluster is too old; use 1.25 or later").lasting()),
+        minor => Ok(minor.is_some()),
+    }
+}
+
+pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
+    let mut notes = vec!["the API servers' clocks must agree within one second plus `lock_delay`"];
+    if !check_version(connection).await? {
+        notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
+    }
+    if connection.config.accept_invalid_certs {
+        notes.push("TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig");
+    }
+    Ok(Audit::new(Level::P2, notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect()))
+}

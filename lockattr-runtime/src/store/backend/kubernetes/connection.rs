@@ -1,0 +1,138 @@
+//! Raw requests to the API server, because `kube::Api` hides the `Date` header.
+//!
+//! Invariant: the client lives on the keeper, and a write is repeated only after a 401, which has no effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Method, Request, header};
+use k8s_openapi::jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
+use k8s_openapi::serde_json::{self, Value};
+use kube_client::{Client, Config, client::Body};
+use tokio::{sync::Mutex, task::spawn_blocking};
+
+use super::error::{of_driver, of_status};
+use crate::error::StoreError;
+use crate::rt::fork::Process;
+use crate::store::support::task::queues::{self, Queues};
+
+/// Longer than the locker's own five seconds.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) struct Connection {
+    pub(super) config: Config,
+    pub(super) process: Process,
+    client: Mutex<Option<Arc<Client>>>,
+    queues: Queues,
+}
+
+pub(super) struct Response {
+    pub(super) status: u16,
+    pub(super) body: Value,
+    pub(super) date: Option<Timestamp>,
+}
+
+impl Response {
+    pub(super) fn ok(&self) -> Result<&Value, StoreError> {
+        match self.status {
+            200..=202 if self.body.is_object() => Ok(&self.body),
+            status => Err(of_status(status, self.body["message"].as_str().unwrap_or("unexpected response"))),
+        }
+    }
+
+    /// A 404 for the namespace or from a proxy says nothing about the Lease.
+    pub(super) fn is_missing(&self) -> bool {
+        self.status == 404 && self.body["details"]["kind"] == "leases"
+    }
+}
+
+impl Connection {
+    pub(super) fn new(mut config: Config) -> Self {
+        // The driver panics if two providers are compiled in and neither is installed.
+        #[cfg(feature = "kubernetes")]
+        #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
+        rustls::crypto::ring::default_provider().install_default().ok();
+        config.default_retry = false;
+        Self { config, process: Process::this(), client: Mutex::default(), queues: Queues::default() }
+    }
+
+    pub(super) fn server(&self) -> &str {
+        let authority = self.config.cluster_url.authority().map_or("", |authority| authority.as_str());
+        authority.rsplit('@').next().unwrap_or_default()
+    }
+
+    pub(super) async fn get(self: &Arc<Self>, path: String) -> Result<Response, StoreError> {
+        self.request(Method::GET, path, String::new()).await
+    }
+
+    pub(super) async fn request(
+        self: &Arc<Self>,
+        method: Method,
+        path: String,
+        body: String,
+    ) -> Result<Response, StoreError> {
+        let this = Arc::clone(self);
+        let request = async move {
+            match this.attempt(&method, &path, &body).await {
+                Ok(response) if response.status == 401 => this.attempt(&method, &path, &body).await,
+                response => response,
+            }
+        };
+        self.queues.run(&self.process, request).await
+    }
+
+    async fn attempt(&self, method: &Method, path: &str, body: &str) -> Result<Response, StoreError> {
+        let client = self.client().await?;
+        queues::check_caller()?;
+        let exchange = async {
+            let (head, body) = send(&client, method, path, body).await?.into_parts();
+            let body = serde_json::from_slice(&body.collect_bytes().await.map_err(StoreError::unknown)?);
+            let date = head.headers.get(header::DATE);
+            let date = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+            Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date })
+        };
+        let response = tokio::time::timeout(TIMEOUT, exchange).await;
+        // A new client reloads rotated credentials, and has no dead connections in its pool.
+        if matches!(response, Err(_) | Ok(Ok(Response { status: 401, .. }))) {
+            self.client.lock().await.take_if(|current| Arc::ptr_eq(current, &client));
+        }
+        response.map_err(|_| StoreError::unknown(format!("no response within {TIMEOUT:?}")))?
+    }
+
+    /// Must run on the keeper.
+    pub(super) async fn client(&self) -> Result<Arc<Client>, StoreError> {
+        let mut current = self.client.lock().await;
+        if let Some(client) = &*current {
+            return Ok(Arc::clone(client));
+        }
+        queues::check_caller()?;
+        let config = self.config.clone();
+        // This may run a credential plugin, several times.
+        let task = spawn_blocking(|| Client::try_from(config).map_err(|error| of_driver(&error)));
+        let built = tokio::time::timeout(TIMEOUT * 3, task).await;
+        let built = built.map_err(|_| StoreError::refused("the credential plugin timed out"))?;
+        let client = built.map_err(|panic| StoreError::refused(panic).lasting())??;
+        Ok(Arc::clone(current.insert(Arc::new(client))))
+    }
+}
+
+pub(super) async fn send(
+    client: &Client,
+    method: &Method,
+    path: &str,
+    body: &str,
+) -> Result<http::Response<Body>, StoreError> {
+    let format = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+    let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, format);
+    let request = request.header(header::USER_AGENT, "lockattr").body(Vec::from(body).into());
+    client.send(request.map_err(StoreError::refused)?).await.map_err(|error| of_driver(&error))
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if self.process.is_forked() {
+            // The driver's tasks stayed in the parent, and may have left its queues locked.
+            std::mem::forget(self.client.get_mut().take());
+        }
+    }
+}

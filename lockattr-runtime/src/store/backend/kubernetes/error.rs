@@ -1,0 +1,51 @@
+//! Classifies failures, and hides the driver's messages that may quote credentials.
+
+use std::error::Error as StdError;
+
+use kube_client::Error;
+use kube_client::client::AuthError;
+use kube_client::config::KubeconfigError;
+
+use crate::error::StoreError;
+
+pub(super) fn of_status(status: u16, message: &str) -> StoreError {
+    let text = format!("the API server returned {status}: {message}");
+    match status {
+        401 => StoreError::refused(format!("{text}; check the token or client certificate")).not_retryable(),
+        403 => StoreError::refused(format!("{text}; check the namespace's Role and quota")).lasting(),
+        400 | 404 | 405 | 413 | 415 | 422 => StoreError::refused(text).lasting(),
+        410 | 429 => StoreError::refused(text),
+        _ => StoreError::unknown(text),
+    }
+}
+
+pub(super) fn of_kubeconfig(error: KubeconfigError) -> String {
+    match error {
+        KubeconfigError::Parse(_) => "the kubeconfig is malformed; run `kubectl config view`".to_owned(),
+        error => format!("{error}; check the kubeconfig, or set `kubeconfig=` and `context=` in the URL"),
+    }
+}
+
+pub(super) fn of_driver(error: &Error) -> StoreError {
+    let causes = || std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
+    let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+    let permanent = match (error, causes().find_map(|cause| cause.downcast_ref())) {
+        (_, Some(error @ (AuthError::ReadTokenFile(..) | AuthError::AuthExecStart(_)))) => error.to_string(),
+        (_, Some(AuthError::InvalidBearerToken(_))) => {
+            "invalid token; remove any trailing newline".to_owned()
+        }
+        (_, Some(_)) => {
+            return StoreError::refused("the credential plugin failed; run `kubectl` to see why");
+        }
+        (Error::ProxyProtocolDisabled { .. } | Error::ProxyProtocolUnsupported { .. }, _) => {
+            "the kubeconfig's `proxy-url` is not supported; use an `http:` proxy".to_owned()
+        }
+        (Error::Service(_) | Error::HyperError(_), _) if !cause.contains("invalid peer certificate") => {
+            // The driver exposes only as text that a request was never sent.
+            let is_unsent = error.to_string().contains("(Connect)");
+            return if is_unsent { StoreError::refused(cause) } else { StoreError::unknown(cause) };
+        }
+        _ => format!("{cause}; check the kubeconfig's server and certificates"),
+    };
+    StoreError::refused(permanent).not_retryable()
+}

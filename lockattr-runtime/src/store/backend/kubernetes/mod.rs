@@ -1,0 +1,156 @@
+//! The Kubernetes store: one `coordination.k8s.io` Lease per key, replaced by its `resourceVersion`.
+
+mod audit;
+mod codec;
+mod connection;
+mod error;
+pub(crate) mod url;
+mod watch;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+
+use self::codec::{Codec, Version};
+use self::connection::Connection;
+use self::url::Url;
+use crate::error::{LockError, Step, StoreError};
+use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, Page};
+use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::support::listener::Listener;
+
+/// Stores locks as Lease objects in Kubernetes 1.25 or later.
+///
+/// ```no_run
+/// # extern crate lockattr_runtime as lockattr;
+/// # use lockattr::{Locker, store::KubernetesStore};
+/// # async fn start() -> Result<(), lockattr::LockError> {
+/// let locker = Locker::new(KubernetesStore::connect("kubernetes://locks").await?);
+/// # Ok(()) }
+/// ```
+///
+/// The API servers' clocks must agree within one second. The guide has the required Role.
+pub type KubernetesStore = CellStore<Kubernetes>;
+
+impl KubernetesStore {
+    /// Connects to `kubernetes://NAMESPACE/SET?kubeconfig=PATH&context=NAME`. Only the namespace is required.
+    ///
+    /// Without `kubeconfig`, it uses `KUBECONFIG`, the pod's service account or `~/.kube/config`, in that order.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Setup`] if the URL or the configuration is invalid, and [`LockError::Store`] if the
+    /// API server is unreachable, is too old or rejects the credentials.
+    pub async fn connect(url: &str) -> Result<Self, LockError> {
+        let setup = |reason| LockError::Setup { reason };
+        let url = Url::parse(url).map_err(setup)?;
+        let connection = Arc::new(Connection::new(url.config().map_err(setup)?));
+        let location = format!("{}, namespace {}, set {}", connection.server(), url.namespace, url.set);
+        if let Err(error) = audit::check_version(&connection).await {
+            return Err(LockError::of_store(&location, Step::Connect, "kubernetes", error));
+        }
+        let codec = Codec::new(url);
+        Ok(Self::new(Kubernetes { connection, codec, location, listener: Listener::default() }))
+    }
+}
+
+/// The [`Cells`] of a [`KubernetesStore`].
+pub struct Kubernetes {
+    connection: Arc<Connection>,
+    codec: Codec,
+    location: String,
+    listener: Listener,
+}
+
+impl fmt::Debug for Kubernetes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Kubernetes").field(&self.location).finish()
+    }
+}
+
+impl Cells for Kubernetes {
+    type Version = Version;
+
+    fn name(&self) -> &'static str {
+        "kubernetes"
+    }
+
+    fn location(&self) -> Option<String> {
+        Some(self.location.clone())
+    }
+
+    fn ttl_range(&self) -> TtlRange {
+        // An API server may take a second for a write and still meet its latency objective.
+        TtlRange { min: Duration::from_secs(2), ..TtlRange::default() }
+    }
+
+    async fn read(&self, key: &str) -> Result<Cell<Version>, StoreError> {
+        let response = self.connection.get(self.codec.path(key)).await?;
+        if response.is_missing() {
+            return Ok(Cell::new([], None));
+        }
+        codec::cell(response.ok()?, response.date)
+    }
+
+    async fn replace(
+        &self,
+        key: &str,
+        seen: &Version,
+        change: Change<'_>,
+    ) -> Result<Option<Version>, StoreError> {
+        let deletes = change.bytes().is_empty();
+        let (method, path) = match (seen, deletes) {
+            (None, true) => return Ok(Some(None)),
+            (None, false) => (Method::POST, self.codec.leases.clone()),
+            // PUT would recreate a deleted Lease, whatever version it names.
+            (Some(_), false) => (Method::PATCH, self.codec.path(key)),
+            (Some(_), true) => (Method::DELETE, self.codec.path(key)),
+        };
+        let body = self.codec.body(key, seen.as_deref(), change);
+        let path = format!("{path}?fieldManager={}", codec::MANAGER);
+        let response = self.connection.request(method, path, body.to_string()).await?;
+        if response.status == 409 || response.is_missing() {
+            return Ok(None);
+        }
+        let lease = response.ok()?;
+        Ok(Some(if deletes { None } else { Some(codec::version(lease)?) }))
+    }
+
+    async fn scan(&self, _: &str, _: Option<&str>, limit: usize) -> Result<Page<Version>, StoreError> {
+        let (mut found, mut cursor) = (Vec::new(), String::new());
+        loop {
+            let page =
+                self.connection.get(format!("{}&limit={limit}&continue={cursor}", self.codec.all())).await?;
+            for lease in page.ok()?["items"].as_array().into_iter().flatten() {
+                let Some(key) = codec::key(lease) else { continue };
+                found.push((key.to_owned(), codec::cell(lease, page.date)?));
+            }
+            match page.body["metadata"]["continue"].as_str() {
+                None | Some("") => return Ok(found),
+                Some(next) => next.clone_into(&mut cursor),
+            }
+        }
+    }
+
+    fn scans_in_order(&self) -> bool {
+        false
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        if self.connection.process.is_forked() {
+            return None;
+        }
+        let (connection, codec) = (Arc::clone(&self.connection), self.codec.clone());
+        self.listener.watch(move |hints| watch::listen(Arc::clone(&connection), codec.clone(), hints))
+    }
+
+    fn has_watch(&self) -> bool {
+        true
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        audit::audit(&self.connection).await
+    }
+}

@@ -1,0 +1,47 @@
+//! Notifies waiters of released keys, through one watch on the store's Leases.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use http_body_util::BodyExt as _;
+use k8s_openapi::serde_json::{self, Value};
+
+use super::codec::{self, Codec, FREED};
+use super::connection::{Connection, send};
+use crate::error::StoreError;
+use crate::store::support::broadcast::Broadcast;
+
+/// A dead connection looks like an idle one, so the watch is reopened after this time.
+const LIFETIME: Duration = Duration::from_secs(120);
+
+/// Sends notifications until the watch ends, and returns the reason.
+pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, hints: Broadcast) -> StoreError {
+    match tokio::time::timeout(LIFETIME, receive(&connection, &codec, &hints)).await {
+        Ok(Err(error)) => error,
+        _ => StoreError::refused("the watch has ended"),
+    }
+}
+
+async fn receive(connection: &Arc<Connection>, codec: &Codec, hints: &Broadcast) -> Result<(), StoreError> {
+    // Without a version to start from, the server would first send every free Lease.
+    let version = codec::version(connection.get(format!("{}?limit=1", codec.leases)).await?.ok()?)?;
+    let path = format!("{},{FREED}%3Dtrue&watch=1&resourceVersion={version}", codec.all());
+    let mut response = send(&*connection.client().await?, &Method::GET, &path, "").await?;
+    if !response.status().is_success() {
+        return Err(super::error::of_status(response.status().as_u16(), "cannot watch"));
+    }
+    hints.miss();
+    let mut buffer = Vec::new();
+    while let Some(frame) = response.frame().await {
+        buffer.extend(frame.map_err(StoreError::refused)?.into_data().unwrap_or_default());
+        while let Some(end) = buffer.iter().position(|&byte| byte == b'\n') {
+            let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
+            // A Lease that is acquired again leaves the selection, which is reported as a deletion.
+            if let Some(key) = codec::key(&event["object"]).filter(|_| event["type"] != "DELETED") {
+                hints.send(&key.into());
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Responses that a healthy API server does not give, from a mock.
+
+use axum::http::StatusCode;
+use axum::routing::get;
+use lockattr::LockError;
+use lockattr::store::{KubernetesStore, Level, Store};
+
+use crate::stores::common::{lease, refusal, why};
+
+/// Connects to a server that has nothing but `/version`.
+async fn connect(status: StatusCode, version: &'static str) -> Result<KubernetesStore, LockError> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (file, ca) = (tempfile::NamedTempFile::new().unwrap(), crate::stores::certificate::certificate());
+    let config = format!(
+        "contexts: [{{ name: mock, context: {{ cluster: mock }} }}]\n\
+         clusters: [{{ name: mock, cluster: {{ server: 'http://{}', certificate-authority: '{}' }} }}]",
+        listener.local_addr().unwrap(),
+        ca.display()
+    );
+    std::fs::write(&file, config).unwrap();
+    let routes = axum::Router::new().route("/version", get(move || async move { (status, version) }));
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    KubernetesStore::connect(&format!("kubernetes://locks?context=mock&kubeconfig={}", file.path().display()))
+        .await
+}
+
+#[tokio::test]
+async fn an_old_server_is_rejected() {
+    let text = refusal(connect(StatusCode::OK, r#"{"minor": "24+"}"#).await);
+    assert!(text.contains("1.25 or later"), "{text}");
+}
+
+#[tokio::test]
+async fn a_forbidden_version_is_only_a_finding() {
+    let audit = connect(StatusCode::FORBIDDEN, "").await.unwrap().audit().await.unwrap();
+    assert_eq!(audit.level, Level::P2);
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("not checked")), "{audit:?}");
+}
+
+#[tokio::test]
+async fn a_404_from_a_proxy_is_not_a_lost_lease() {
+    let store = connect(StatusCode::OK, r#"{"minor": "25"}"#).await.unwrap();
+    assert!(why(&store.renew(&lease("k")).await.unwrap_err()).contains("404"));
+}

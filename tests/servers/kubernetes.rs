@@ -1,0 +1,117 @@
+//! A Kubernetes API server, with the namespace and Role from the manual.
+//!
+//! Invariant: every client gets an explicit kubeconfig, so that no test can reach the developer's own cluster.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use super::etcd::Etcd;
+use super::{Failure, Place, Program, Server, found};
+
+const MANUAL: &str = include_str!("../../docs/stores/kubernetes.md");
+/// Token, user, id and group.
+const USERS: &str = "admin,admin,0,system:masters\napp,system:serviceaccount:locks:app,1\nguest,guest,2\n";
+
+#[derive(Debug, Default)]
+pub(crate) struct Kubernetes {
+    directory: OnceLock<PathBuf>,
+}
+
+impl Program for Kubernetes {
+    fn prepare(&self, place: &Place) -> Result<(), Failure> {
+        self.directory.get_or_init(|| place.directory.clone());
+        Ok(fs::write(place.directory.join("users.csv"), USERS)?)
+    }
+
+    fn command(&self, place: &Place) -> Result<Command, Failure> {
+        let server = found(&[program("server", "kube-apiserver")], "`ci/server.sh kubernetes-server`")?;
+        let etcd = Etcd::alone()?;
+        let etcd = Server::shared("kubernetes-etcd", || Box::new(etcd))?.address();
+        // The server generates `apiserver.crt` and `apiserver.key`.
+        let arguments = format!(
+            "--etcd-servers=http://{etcd} --etcd-prefix=/{port} --secure-port={port} --cert-dir=. \
+             --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
+             --token-auth-file=users.csv --authorization-mode=RBAC --service-account-issuer=https://127.0.0.1:{port} \
+             --service-account-key-file=apiserver.key --service-account-signing-key-file=apiserver.key",
+            port = place.port
+        );
+        let mut command = isolated(&server);
+        // Less garbage collection leaves more CPU for requests.
+        command.args(arguments.split(' ')).env("GOGC", "400");
+        Ok(command)
+    }
+
+    fn asks(&self, place: &Place) -> Result<(), Failure> {
+        TcpStream::connect(place.address())?;
+        // Running kubectl in a tight loop would starve the server.
+        kubectl(place, "get --raw /readyz", "")
+            .inspect_err(|_| std::thread::sleep(Duration::from_millis(500)))?;
+        let role = MANUAL
+            .split("```")
+            .find_map(|block| block.strip_prefix("yaml"))
+            .ok_or("the manual has no Role")?;
+        let objects = format!("apiVersion: v1\nkind: Namespace\nmetadata: {{ name: locks }}\n---{role}");
+        kubectl(place, "apply --server-side --validate=false -f -", &objects)?;
+        kubectl(place, "--token app get leases -n locks", "").map(drop)
+    }
+
+    fn url(&self, address: SocketAddr) -> String {
+        let directory = self.directory.get().expect("the server has started").clone();
+        url(&Place { directory, port: address.port() }, "locks", "token: app")
+    }
+}
+
+/// The URL for `NAMESPACE/SET`, with these kubeconfig fields for the user.
+pub(crate) fn url(place: &Place, names: &str, user: &str) -> String {
+    let path = kubeconfig(place, user).expect("the server's directory is writable");
+    format!("kubernetes://{names}?kubeconfig={}", path.display())
+}
+
+fn kubeconfig(place: &Place, user: &str) -> Result<PathBuf, Failure> {
+    let (mut file, path) = tempfile::NamedTempFile::new_in(&place.directory)?.keep()?;
+    writeln!(
+        file,
+        "current-context: test\n\
+         contexts: [{{ name: test, context: {{ cluster: test, user: test }} }}]\n\
+         clusters: [{{ name: test, cluster: {{ server: 'https://{}', certificate-authority: apiserver.crt }} }}]\n\
+         users: [{{ name: test, user: {{ {user} }} }}]",
+        place.address()
+    )?;
+    Ok(path)
+}
+
+/// Runs kubectl as the administrator, and returns its output.
+pub(crate) fn kubectl(place: &Place, arguments: &str, input: &str) -> Result<String, Failure> {
+    let mut command = isolated(&program("client", "kubectl"));
+    command.env("HOME", &place.directory).arg("--kubeconfig").arg(kubeconfig(place, "token: admin")?);
+    command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child =
+        command.spawn().map_err(|error| format!("kubectl: {error}; run `ci/server.sh kubernetes-client`"))?;
+    child.stdin.take().ok_or("no input")?.write_all(input.as_bytes())?;
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        return Err(String::from_utf8(output.stderr)?.into());
+    }
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn isolated(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KUBE")) {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Prefers the program that `ci/server.sh` has installed.
+fn program(package: &str, name: &str) -> PathBuf {
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
+    let installed = cache.map(|cache| cache.join(format!("lockattr/kubernetes-{package}/bin/{name}")));
+    installed.filter(|path| path.exists()).unwrap_or_else(|| name.into())
+}
