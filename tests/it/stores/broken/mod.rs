@@ -68,6 +68,10 @@ impl Broken {
 
 #[deny(clippy::missing_trait_methods, reason = "a method that is missing here would hide the fault")]
 impl Store for Broken {
+    fn location(&self) -> Option<String> {
+        self.0.location()
+    }
+
     fn name(&self) -> &'static str {
         "broken"
     }
