@@ -35,6 +35,7 @@ pub enum OnLost {
 /// documents each field in detail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[allow(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub struct LockOptions {
     /// The lease duration (TTL), from 100 ms to 24 h. Defaults to 60 s.
     pub expires: Duration,
@@ -60,6 +61,8 @@ pub struct LockOptions {
     pub reentrant: bool,
     /// The label that describes the holder in the store. Defaults to the key template.
     pub label: Option<String>,
+    /// Set by `lead`, for which an endless wait is normal.
+    pub(crate) is_campaign: bool,
 }
 
 impl Default for LockOptions {
@@ -77,6 +80,7 @@ impl Default for LockOptions {
             permits: None,
             reentrant: false,
             label: None,
+            is_campaign: false,
         }
     }
 }

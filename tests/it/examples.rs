@@ -38,7 +38,10 @@ fn every_example_is_run_here() {
         .map(|path| path.file_stem().expect("a name").to_owned())
         .collect();
     found.sort();
-    assert_eq!(found, ["axum", "cron", "fencing", "fencing_sql", "guard", "payment", "transfer"]);
+    assert_eq!(
+        found,
+        ["axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "payment", "transfer"]
+    );
 }
 
 #[test]
@@ -85,6 +88,21 @@ fn axum_answers_with_the_status_and_without_the_holder() {
             "HTTP/1.1 409 Conflict: another request is at work on this account; try again",
             "HTTP/1.1 500 Internal Server Error: the work was stopped; look at the account before you try again",
             "HTTP/1.1 503 Service Unavailable: this is not possible at the moment; try again later",
+        ]
+    );
+}
+
+#[test]
+fn editing_spans_requests_and_names_the_editor() {
+    assert_eq!(
+        lines("editing"),
+        [
+            "ann/begin: 200 editing",
+            "bob/begin: 409 ann is editing this article",
+            "ann/heartbeat: 200 still editing",
+            "ann/save: 200 saved",
+            "bob/begin: 200 editing",
+            "bob/save: 410 your edit has ended; reload the article"
         ]
     );
 }

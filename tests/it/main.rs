@@ -14,6 +14,8 @@ mod features;
 mod forked;
 mod key_encoding;
 mod layers;
+#[cfg(feature = "testing")]
+mod long_lived;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis", feature = "testing"))]
 mod migration;
 #[cfg(all(feature = "sqlite", feature = "testing"))]

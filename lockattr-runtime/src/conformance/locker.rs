@@ -15,7 +15,7 @@ use crate::{LockError, Locker};
 
 const LONG: Duration = Duration::from_secs(600);
 
-async fn locker<S: Store>(bench: &Bench<S>) -> Locker {
+pub(super) async fn locker<S: Store>(bench: &Bench<S>) -> Locker {
     Locker::new(bench.another().await).prefix(&bench.prefix).unwrap()
 }
 

@@ -94,6 +94,7 @@ mod sharing;
 mod steps;
 mod suite;
 mod table;
+mod tickets;
 mod waitlist;
 mod watching;
 mod windows;
@@ -230,6 +231,11 @@ suite! {
         a_minimum_hold_keeps_a_place needs permits;
         another_number_of_permits_is_refused needs permits;
         permits_are_never_exceeded needs permits;
+    }
+    tickets {
+        other_clients_renew_and_release_a_ticket;
+        a_ticket_lasts_its_time_and_spares_the_next_holder;
+        a_ticket_holds_one_permit needs permits;
     }
     fresh_clients {
         a_crashed_lease_and_its_lock_delay_end needs fresh_clients;

@@ -26,7 +26,7 @@ impl LockError {
             | Self::ShuttingDown { locked }
             | Self::Forked { locked } => Some(locked),
             Self::Store { locked, step, .. } => step.is_about_a_key().then_some(locked),
-            Self::Setup { .. } => None,
+            Self::InvalidTicket { .. } | Self::Setup { .. } => None,
         }
     }
 
@@ -60,7 +60,7 @@ impl LockError {
     /// |---|---|---|
     /// | 409 Conflict | [`Busy`](Self::Busy) | Another request holds the lock; retry later |
     /// | 503 Service Unavailable | [`Store`](Self::Store), [`QueueFull`](Self::QueueFull), [`ShuttingDown`](Self::ShuttingDown) | Retry later or on another instance |
-    /// | 400 Bad Request | [`InvalidKey`](Self::InvalidKey) | The key is empty, is too long or contains control characters |
+    /// | 400 Bad Request | [`InvalidKey`](Self::InvalidKey), [`InvalidTicket`](Self::InvalidTicket) | The key or ticket is malformed |
     /// | 500 Internal Server Error | [`Lost`](Self::Lost) | The work was interrupted; a retry may repeat part of it |
     /// | 500 Internal Server Error | All others | A bug or misconfiguration in the service |
     ///
@@ -78,7 +78,7 @@ impl LockError {
         match self {
             Self::Busy { .. } => 409,
             Self::Store { .. } | Self::QueueFull { .. } | Self::ShuttingDown { .. } => 503,
-            Self::InvalidKey { .. } => 400,
+            Self::InvalidKey { .. } | Self::InvalidTicket { .. } => 400,
             Self::Lost { .. }
             | Self::WouldDeadlock { .. }
             | Self::InvalidOptions { .. }

@@ -54,8 +54,9 @@ pub enum LockError {
     },
     /// The lock was lost after it was acquired. With `on_lost = cancel`, the body has already been cancelled.
     #[error(
-        "{locked} was lost after {held_for:.1?} because {cause}{}; another holder may have run since, so \
+        "{locked} was lost{} because {cause}{}; another holder may have run since, so \
          check for partial work before retrying",
+        text::after(*held_for),
         text::last_renewal(renewal_error.as_deref())
     )]
     #[non_exhaustive]
@@ -64,7 +65,7 @@ pub enum LockError {
         locked: Locked,
         /// Why the lock was lost.
         cause: LossCause,
-        /// How long the lock was held.
+        /// How long the lock was held, or zero if that is unknown, as for a ticket.
         held_for: Duration,
         /// Why renewals were failing when the lock was lost, if they were.
         renewal_error: Option<Arc<StoreError>>,
@@ -193,6 +194,13 @@ pub enum LockError {
     Forked {
         /// The requested lock.
         locked: Locked,
+    },
+    /// A [`Ticket`](crate::Ticket) is malformed or does not belong to this locker. No request was sent.
+    #[error("the ticket {reason}")]
+    #[non_exhaustive]
+    InvalidTicket {
+        /// The problem and how to fix it.
+        reason: &'static str,
     },
 }
 

@@ -92,6 +92,10 @@ pub(crate) fn causes(error: &StoreError) -> String {
     text
 }
 
+pub(super) fn after(held_for: Duration) -> String {
+    if held_for.is_zero() { String::new() } else { format!(" after {held_for:.1?}") }
+}
+
 pub(super) fn unsupported(locked: &Locked, feature: &str, store: &str) -> String {
     let (verb, remedy) = match feature {
         REOPENING => ("reopened", "run the job once without `once_per`"),

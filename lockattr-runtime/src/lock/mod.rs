@@ -15,6 +15,7 @@ mod scope;
 mod self_test;
 mod shutdown;
 mod state;
+mod ticket;
 mod unit;
 
 #[cfg(test)]
@@ -23,7 +24,7 @@ mod model;
 mod tests;
 
 pub use blocking::{Blocking, shutdown_blocking};
-pub use builder::LockBuilder;
+pub use builder::{Leader, LockBuilder};
 #[cfg(feature = "testing")]
 pub(crate) use engine::shared::either;
 pub use guard::Guard;
@@ -33,4 +34,5 @@ pub(crate) use scope::all as held_by_body;
 pub use scope::{Scope, current, holds};
 pub use self_test::{Check, CheckOutcome, SelfTest};
 pub use shutdown::shutdown;
+pub use ticket::Ticket;
 pub use unit::unit;

@@ -45,6 +45,7 @@ impl Locker {
     ///
     /// Returns the locks that are still held after `grace`. They are not released, but their renewal stops,
     /// so their bodies are cancelled before the leases expire, as for any lost lock.
+    /// [Leaders](crate::LockBuilder::lead) are stopped and released, and [tickets](crate::Ticket) stay valid.
     ///
     /// # Cancel safety
     ///
@@ -71,12 +72,19 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
         |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
     settle(&after(grace), |leases| leases.count().0 == 0).await;
+    let releases = after(RELEASE_TIMEOUT);
+    for shared in lockers {
+        shared.grace_ended.send_replace(true);
+    }
+    for (shared, end) in releases.iter().filter(|(shared, _)| !shared.grace_ended.is_closed()) {
+        either(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
+    }
     let still_held: Vec<_> = lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::of).collect();
     for held in &still_held {
         held.holds().for_each(|hold| hold.step(|term| term.stop_renewing(LossCause::ShutDown)));
     }
     // A request that nobody polls does not notice the end, and is not waited for as long as a release.
-    settle(&after(RELEASE_TIMEOUT), |leases| leases.count().1 == 0).await;
+    settle(&releases, |leases| leases.count().1 == 0).await;
     settle(&latest, |leases| !leases.are_going_back()).await;
     // A place left behind would delay the next waiter.
     for (shared, end) in latest {

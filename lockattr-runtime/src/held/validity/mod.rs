@@ -91,6 +91,10 @@ impl Validity {
         self.valid_until - (self.span / 10).max(LEAST_MARGIN)
     }
 
+    pub(crate) fn has_max_hold(&self) -> bool {
+        self.terms.max_hold.is_some()
+    }
+
     pub(crate) fn entered(&self) -> Moment {
         self.entered
     }

@@ -249,6 +249,12 @@ impl<'a> Acquisition<'a> {
         match (answer, &self.answers.failure) {
             // The next attempt would fail in the same way.
             (Answer::Failed { .. }, Some(failure)) if failure.is_lasting() => Ok(Next::GiveUp(Reason::Store)),
+            // A campaign has no deadline at which to report it.
+            (Answer::Failed { .. }, Some(failure))
+                if self.request.options.is_campaign && !failure.is_retryable() =>
+            {
+                Ok(Next::GiveUp(Reason::Store))
+            }
             _ => Ok(self.retry.answered(sent, now, answer, self.locker.shared.env.random())),
         }
     }
@@ -302,6 +308,7 @@ impl<'a> Acquisition<'a> {
         let waited = shared.env.now().since(*started);
         if let Some((index, obstacle)) = &self.answers.taken
             && waited >= LONG_WAIT
+            && !self.request.options.is_campaign
             && obstacle.window.is_none()
             && !std::mem::replace(&mut self.is_long_told, true)
         {

@@ -101,7 +101,8 @@ impl<'a> Request<'a> {
     pub(crate) fn wish(&self) -> Option<Wish> {
         let is_plain = self.kind() == Kind::Alone && self.options.min_hold.is_none();
         let wish = Wish { ttl: self.terms.ttl, lock_delay: self.lock_delay };
-        (is_plain && self.keys.len() == 1 && self.terms.renews).then_some(wish)
+        // A handoff keeps the record's label, which followers would take for the new leader's.
+        (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.terms.renews).then_some(wish)
     }
 
     /// The error for a request that `obstacle` kept from its key number `index` until `now`.

@@ -1,10 +1,12 @@
 //! The request for a lock that callers build.
 
+mod leader;
 mod taking;
 
 use std::panic::Location;
 use std::time::Duration;
 
+pub use self::leader::Leader;
 use super::locker::Locker;
 use crate::error::Locked;
 use crate::options::{LockOptions, OnLost, Wait};

@@ -1,15 +1,16 @@
 //! What the clones of a locker share: its store, its waiters, and its leases.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::throttle::Throttle;
-use crate::lease::{Holder, Lease};
+use crate::lease::{Holder, Lease, Owner};
 use crate::lock::state::contention::Contention;
 use crate::lock::state::flow::Renewals;
 use crate::lock::state::polling::Budget;
@@ -46,6 +47,10 @@ pub(crate) struct Shared {
     pub(crate) multi_key_places: Arc<Semaphore>,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
+    /// Set when a shutdown's grace period ends. Each leader subscribes until it has released its lease.
+    pub(crate) grace_ended: watch::Sender<bool>,
+    /// Recently detached owners, whose grants the store's queue may still announce.
+    pub(crate) detached: Mutex<BTreeSet<Owner>>,
     pub(crate) collected: AtomicU64,
     /// Whether the task of `engine::renewal` runs, and that of `engine::wakeups`.
     pub(crate) kept_up: AtomicBool,
@@ -75,6 +80,8 @@ impl Shared {
             multi_key_places: Arc::new(Semaphore::new(MAX_MULTI_KEY_PLACES.into())),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
+            grace_ended: watch::Sender::new(false),
+            detached: Mutex::default(),
             collected: AtomicU64::new(0),
             kept_up: AtomicBool::new(false),
             watching: AtomicBool::new(false),

@@ -64,7 +64,8 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
                 // through a stream that nobody reads.
                 shared.others.listen(0, shared.env.now());
                 // A late grant of a lease that is in use would otherwise find nobody, and end the lease.
-                let may_be_granted = shared.store.supports(Feature::Queue) && shared.leases.count() != (0, 0);
+                let may_be_granted = shared.store.supports(Feature::Queue)
+                    && (shared.leases.count() != (0, 0) || !shared.detached.lock().is_empty());
                 if shared.queue.waiting() > 0 || may_be_granted {
                     listen_for_turns(&shared, &watch);
                     time_to_look = shared.env.sleep_until(shared.env.now() + LOOK);
@@ -98,7 +99,9 @@ fn hear(shared: &Arc<Shared>, watch: &Watch, wake: Wake) {
         }
         // The answer to a request that a waiter sent earlier. If the waiter has gone, the key is given back.
         Wake::Granted(turn) => {
-            if let Err(turn) = shared.leases.deliver(turn, shared.env.now()) {
+            if let Err(turn) = shared.leases.deliver(turn, shared.env.now())
+                && !shared.detached.lock().contains(&turn.owner)
+            {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 shared.leases.add([turn.clone().into_lease()].into(), locked.clone(), None);
                 drop(Claim::of_nobody(shared, turn, locked));

@@ -2,6 +2,8 @@
 //!
 //! Invariants: dropping a guard only queues the release. The body's own result is never replaced.
 
+mod detach;
+
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -71,6 +73,8 @@ pub struct Guard {
     on_lost: OnLost,
     span: Span,
     done: bool,
+    /// The store's longest lease is shorter than `expires`.
+    is_shortened: bool,
 }
 
 impl Guard {
@@ -90,8 +94,18 @@ impl Guard {
     fn of(shared: &Arc<Shared>, hold: Arc<HeldState>, number: u32, options: &LockOptions) -> Self {
         let frame = Frame::new(Held::of(Arc::clone(&hold)));
         let (shared, on_lost, around) = (Arc::clone(shared), options.on_lost, Vec::new());
-        let mut guard =
-            Self { shared, hold, frame, number, around, on_lost, span: Span::none(), done: false };
+        let is_shortened = hold.leases[0].ttl < options.expires;
+        let mut guard = Self {
+            shared,
+            hold,
+            frame,
+            number,
+            around,
+            on_lost,
+            span: Span::none(),
+            done: false,
+            is_shortened,
+        };
         // The guard is there first: if the application's subscriber panics, it gives the lock back.
         let (hold, store) = (&guard.hold, guard.shared.store.name());
         guard.span = observe::holding(hold.locked(), store, hold.tokens.first());

@@ -1,0 +1,187 @@
+//! Leader election: acquire, run the body, and start over after a loss.
+//!
+//! Invariant: the body is dropped before its lease is released.
+
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::LockBuilder;
+use crate::error::LockError;
+use crate::held::Held;
+use crate::lease::{Holder, RecordState};
+use crate::lock::engine::shared::{Shared, until};
+use crate::lock::guard::Guard;
+use crate::lock::locker::Locker;
+use crate::lock::state::retry::full_jitter;
+use crate::options::{LockOptions, OnLost, Wait};
+
+/// One term of leadership, passed to the body of [`LockBuilder::lead`].
+///
+/// It dereferences to [`Held`], which has the term's fencing token.
+#[derive(Clone, Debug)]
+pub struct Leader {
+    held: Held,
+    shared: Arc<Shared>,
+    handles_shutdown: Arc<AtomicBool>,
+}
+
+impl Leader {
+    /// Returns a future that completes when the locker starts to shut down. The body should then return.
+    ///
+    /// Calling this method is like installing a signal handler: for the rest of the term, a shutdown gives the
+    /// body its grace period instead of cancelling it immediately.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future is cancel safe.
+    pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.handles_shutdown.store(true, Ordering::Release);
+        let shared = Arc::clone(&self.shared);
+        async move { closing(&shared).await }
+    }
+}
+
+impl Deref for Leader {
+    type Target = Held;
+
+    fn deref(&self) -> &Held {
+        &self.held
+    }
+}
+
+impl LockBuilder {
+    /// Campaigns for leadership, and runs a clone of `body` whenever this process is elected.
+    ///
+    /// If the lock is lost, the body is cancelled at its next await point and the campaign resumes. Outages are
+    /// retried with backoff, and [`wait`](Self::wait) is ignored. The campaign ends, releasing the lock, when:
+    ///
+    /// - the body returns while it still leads. Its output is returned in `Some`. If the lock turns out to
+    ///   have been lost, the output is dropped and the body runs again in the next term.
+    /// - the locker [shuts down](Locker::shutdown). The body is cancelled and `None` is returned, unless the body
+    ///   handles [`Leader::shutdown_signal`] and returns within the grace period.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = lockattr::Locker::connect("memory:").await?;
+    /// let campaign = tokio::spawn(locker.lock("scheduler").lead(async |leader| {
+    ///     println!("leading with token {}", leader.token());
+    ///     leader.shutdown_signal().await;
+    /// }));
+    /// locker.shutdown(Duration::from_secs(10)).await;
+    /// campaign.await??;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns any error of [`acquire`](Self::acquire) that is not [retryable](LockError::is_retryable), such as
+    /// a wrong password. Options that would allow two leaders or delay a successor are
+    /// [invalid](LockError::InvalidOptions): `read`, `permits`, `reentrant`, `on_lost`, `min_hold` and `once_per`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`run`](Self::run).
+    #[doc(alias = "campaign", alias = "elect", alias = "leader_election")]
+    // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure borrows.
+    pub async fn lead<T>(
+        mut self,
+        body: impl AsyncFnOnce(Leader) -> T + Clone,
+    ) -> Result<Option<T>, LockError> {
+        if let Some(option) = conflicting_option(&self.options) {
+            let reason = format!("leader election does not support `{option}`; remove it");
+            return Err(LockError::InvalidOptions { locked: self.locked(), reason });
+        }
+        (self.options.wait, self.options.is_campaign) = (Wait::Forever, true);
+        let shared = &self.locker.shared;
+        let mut failures = 0_u32;
+        loop {
+            match self.clone().acquire().await {
+                Ok(guard) => {
+                    let elected = shared.env.now();
+                    if let Some(output) = run_term(shared, guard, body.clone()).await {
+                        return Ok(Some(output));
+                    }
+                    if shared.env.now().since(elected) > self.options.expires {
+                        failures = 0;
+                    }
+                }
+                Err(LockError::ShuttingDown { .. }) => return Ok(None),
+                Err(error) if error.is_retryable() => {}
+                Err(error) => return Err(error),
+            }
+            if shared.env.is_forked() {
+                return Err(LockError::Forked { locked: self.locked() });
+            }
+            failures = failures.saturating_add(1);
+            let backoff = full_jitter(failures, shared.env.random());
+            if shared.within(backoff, pin!(closing(shared))).await.is_some() {
+                return Ok(None);
+            }
+        }
+    }
+}
+
+impl Locker {
+    /// Returns the process that [leads](LockBuilder::lead) `key`, or `None` between terms.
+    ///
+    /// A crashed leader is reported until its lease expires. Candidates can publish an address in their
+    /// [`label`](LockBuilder::label).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`inspect`](Self::inspect).
+    pub async fn leader(&self, key: &str) -> Result<Option<Arc<Holder>>, LockError> {
+        Ok(self.inspect(key).await?.and_then(|record| match record.state {
+            RecordState::Held { holder, .. } => Some(holder),
+            _ => None,
+        }))
+    }
+}
+
+/// Returns `None` if the lock was lost or a shutdown cancelled the body.
+async fn run_term<T>(
+    shared: &Arc<Shared>,
+    mut guard: Guard,
+    body: impl AsyncFnOnce(Leader) -> T,
+) -> Option<T> {
+    let mut grace_ended = shared.grace_ended.subscribe();
+    let leader = Leader { held: guard.held(), shared: Arc::clone(shared), handles_shutdown: Arc::default() };
+    let outcome = {
+        let cancelled = pin!(async {
+            closing(shared).await;
+            if leader.handles_shutdown.load(Ordering::Acquire) {
+                drop(grace_ended.wait_for(|has_ended| *has_ended).await);
+            }
+        });
+        let mut body = pin!(body(leader.clone()));
+        until(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
+    };
+    // A body may return because of the loss, as when a fenced write is rejected. That is not a resignation.
+    let was_lost = guard.release().await.is_err_and(|error| error.is_lost());
+    outcome?.ok().filter(|_| !was_lost)
+}
+
+async fn closing(shared: &Shared) {
+    let closed = shared.closed.notified();
+    if !shared.is_closing() {
+        closed.await;
+    }
+}
+
+fn conflicting_option(options: &LockOptions) -> Option<&'static str> {
+    [
+        (options.read, "read"),
+        (options.permits.is_some(), "permits"),
+        (options.reentrant, "reentrant"),
+        (options.on_lost != OnLost::Cancel, "on_lost"),
+        (options.min_hold.is_some(), "min_hold"),
+        (options.once_per.is_some(), "once_per"),
+    ]
+    .into_iter()
+    .find_map(|(is_set, name)| is_set.then_some(name))
+}

@@ -1,0 +1,109 @@
+//! Exchanges a guard for a ticket.
+//!
+//! Invariant: a detached lease is never handed off, so no later guard shares its owner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Guard;
+use crate::error::{LockError, LossCause};
+use crate::held::validity::Standing;
+use crate::lock::engine::handoff;
+use crate::lock::ticket::Ticket;
+use crate::store::contract::Feature;
+
+/// How long a notification from the store's queue may still be in flight.
+const LATE_GRANT: Duration = Duration::from_secs(120);
+const REENTERED: &str =
+    "a reentered lock cannot be detached; detach the outermost guard after the others are gone";
+
+impl Guard {
+    /// Stops renewal, and returns a [`Ticket`] with which any process can renew or release the lease.
+    ///
+    /// The lease is extended to its full [`expires`](crate::LockBuilder::expires), and survives a shutdown and the
+    /// exit of this process. [`Held`](crate::Held) handles report it as released.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use lockattr::{Locker, LockError, Ticket};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+    /// # let locker = Locker::connect("memory:").await?;
+    /// let saved = locker.lock("article:7").acquire().await?.detach().await?.expose_secret();
+    /// // Later, in any process:
+    /// let ticket: Ticket = saved.parse()?;
+    /// locker.renew(&ticket).await?;
+    /// locker.release(&ticket).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// On any error the guard is dropped, which releases its lock.
+    ///
+    /// - [`LockError::InvalidOptions`] if the lock has multiple keys, `min_hold` or `max_hold`, is reentered, or has
+    ///   a longer `expires` than the store can keep without renewal.
+    /// - [`LockError::Lost`] if the lock was already lost.
+    /// - [`LockError::Store`] if the store fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the guard.
+    pub async fn detach(mut self) -> Result<Ticket, LockError> {
+        let (shared, hold, locked) = (&self.shared, &self.hold, self.locked().clone());
+        if shared.env.is_forked() {
+            return Err(LockError::Forked { locked });
+        }
+        if let Some(reason) = self.why_not_detachable() {
+            return Err(LockError::InvalidOptions { locked, reason });
+        }
+        self.check()?;
+        let ticket = Ticket::of(hold);
+        // After a handoff or a long hold, only part of the lease is left.
+        if ticket.renew(shared).await?.is_none() {
+            hold.lose(LossCause::NotOurs);
+        }
+        self.done = true;
+        if !hold.guards.leave(self.number) {
+            return Err(LockError::InvalidOptions { locked, reason: REENTERED.to_owned() });
+        }
+        if let Standing::Lost(cause) = hold.close() {
+            drop(handoff::end(shared, hold));
+            return Err(hold.lost_error(cause));
+        }
+        self.ignore_late_grants();
+        shared.leases.settle(hold.owner());
+        tracing::debug!(template = locked.template(), store = shared.store.name(), "lock detached");
+        Ok(ticket)
+    }
+
+    fn why_not_detachable(&self) -> Option<String> {
+        Some(if self.number != 0 || !self.around.is_empty() {
+            REENTERED.to_owned()
+        } else if self.hold.leases.len() > 1 {
+            "a ticket covers one key; acquire and detach each key separately".to_owned()
+        } else if self.hold.least.is_some() || self.hold.step(|term| term.has_max_hold()) {
+            "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
+        } else if self.is_shortened {
+            let (store, limit) = (self.shared.store.name(), self.hold.leases[0].ttl);
+            format!(
+                "the {store} store keeps a ticket's lease for at most {limit:?}; lower `expires` and renew more often"
+            )
+        } else {
+            return None;
+        })
+    }
+
+    /// A waiter can learn of its grant by polling before the queue's notification arrives. That notification would
+    /// find no lease in the table, or no locker, and release the key.
+    fn ignore_late_grants(&self) {
+        if self.hold.leases[0].waits.is_zero() || !self.shared.store.supports(Feature::Queue) {
+            return;
+        }
+        let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
+        shared.detached.lock().insert(owner);
+        self.shared.env.spawn(Box::pin(async move {
+            shared.env.sleep_until(shared.env.now() + LATE_GRANT).await;
+            shared.detached.lock().remove(&owner);
+        }));
+    }
+}

@@ -1,0 +1,193 @@
+//! Tickets: renewing and releasing a detached lease from any process.
+//!
+//! Invariant: a ticket never acquires, so it can neither revive its lease nor yield a guard.
+
+mod format;
+
+use std::fmt;
+use std::pin::pin;
+use std::time::Duration;
+
+use super::engine::renewal;
+use super::engine::shared::{RELEASE_TIMEOUT, Shared};
+use super::locker::Locker;
+use super::state::retry::full_jitter;
+use crate::error::{LockError, Locked, LossCause, Step, StoreError, causes};
+use crate::held::HeldState;
+use crate::key;
+use crate::lease::{FencingToken, Lease, Mode, Owner, Renewed};
+use crate::rt::future::Boxed;
+use crate::store::contract::Feature;
+use crate::time::valid_until;
+
+/// The right to [renew](Locker::renew) and [release](Locker::release) a lease from any process. Created by
+/// [`Guard::detach`](crate::Guard::detach).
+///
+/// Dropping a ticket does nothing: the lease lasts until it is released or expires.
+///
+/// A ticket is a secret, so it does not implement `Display`, and `Debug` redacts it. It is neither encrypted nor
+/// signed. Keep it on the server or in a signed cookie, because its bearer could alter the token and duration.
+#[derive(Clone)]
+#[must_use = "without its ticket, the lock stays held until it expires"]
+pub struct Ticket {
+    prefix: Box<str>,
+    key: Box<str>,
+    owner: Owner,
+    mode: Mode,
+    ttl: Duration,
+    token: FencingToken,
+    /// The last token of the lease's block, if a delayed request could acquire the key for the same owner again.
+    ceiling: Option<FencingToken>,
+}
+
+impl Ticket {
+    pub(super) fn of(hold: &HeldState) -> Self {
+        let (lease, key) = (&hold.leases[0], key::canonical(hold.locked().key()));
+        // The token of a shared key or a quorum may grow while the lease lasts.
+        let needs_ceiling = hold.state.may_be_late(hold.env.now(), lease.ttl)
+            && lease.mode == Mode::Exclusive
+            && hold.store.supports(Feature::OneStep);
+        Self {
+            prefix: lease.key.strip_suffix(&*key).unwrap_or_default().into(),
+            key: key.into(),
+            owner: lease.owner,
+            mode: lease.mode,
+            ttl: lease.ttl,
+            token: hold.tokens[0],
+            ceiling: hold.last_tokens().next().filter(|_| needs_ceiling).map(|(_, last)| last),
+        }
+    }
+
+    /// Returns the key without its prefix. A long key has the shortened form that [`Locker::list`] returns.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Returns the detached guard's fencing token. This does not check that the lock is still held.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.token
+    }
+
+    fn lease(&self) -> Lease {
+        Lease { mode: self.mode, ..Lease::new([&*self.prefix, &*self.key].concat(), self.owner, self.ttl) }
+    }
+
+    /// Returns how long the lease lasts now, or `None` if it is lost.
+    pub(super) async fn renew(&self, shared: &Shared) -> Result<Option<Duration>, LockError> {
+        let (lease, sent) = (self.lease(), shared.env.now());
+        let response = self.send(shared, Step::Renew, || shared.store.renew(&lease)).await?;
+        let Renewed::Renewed { remaining } = response else { return Ok(None) };
+        if let Some(ceiling) = self.ceiling {
+            let record = self.send(shared, Step::Renew, || shared.store.inspect(&lease.key)).await?;
+            if record.is_some_and(|record| record.token > ceiling) {
+                // Nobody uses this second lease. If the release fails, it expires.
+                let _ = self.release(shared).await;
+                return Ok(None);
+            }
+        }
+        let remaining = shared.env.now().until(valid_until(sent, remaining));
+        if remaining.is_zero() {
+            let error =
+                StoreError::unknown("the response took longer than the lease; use a longer `expires`");
+            return Err(LockError::of_store(&self.key, Step::Renew, shared.store.name(), error));
+        }
+        Ok(Some(remaining))
+    }
+
+    async fn release(&self, shared: &Shared) -> Result<(), LockError> {
+        let lease = self.lease();
+        // Any response will do, since a retry may find the effect of an earlier attempt.
+        self.send(shared, Step::Release, || shared.store.release(&lease, None)).await?;
+        shared.queue.hint(&lease.key);
+        Ok(())
+    }
+
+    /// Sends an idempotent request, and retries transient failures until the timeout.
+    async fn send<'a, T>(
+        &self,
+        shared: &Shared,
+        step: Step,
+        request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
+    ) -> Result<T, LockError> {
+        let (env, limit) = (&shared.env, shared.timeout(RELEASE_TIMEOUT, &[self.lease()]));
+        let (deadline, mut failures, mut is_in_doubt) = (env.now() + limit, 0, false);
+        loop {
+            let error = match shared.within(limit, pin!(shared.throttle.apply(env, limit, request()))).await {
+                Some(Ok(response)) => return Ok(response),
+                Some(Err(error)) if is_in_doubt => StoreError::unknown(causes(&error)).retried_like(&error),
+                Some(Err(error)) => error,
+                None => StoreError::unknown(format!("no response within {limit:.0?}")),
+            };
+            let retry_at = env.now() + full_jitter(failures, env.random());
+            if !error.is_retryable() || retry_at >= deadline {
+                return Err(LockError::of_store(&self.key, step, shared.store.name(), error));
+            }
+            (failures, is_in_doubt) = (failures + 1, error.is_unknown());
+            env.sleep_until(retry_at).await;
+        }
+    }
+}
+
+impl fmt::Debug for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Ticket(..)")
+    }
+}
+
+impl Locker {
+    /// Extends a [detached](crate::Guard::detach) lease to its full `expires`, and returns how long it is now valid.
+    ///
+    /// The ticket does not change. This also works during a shutdown.
+    ///
+    /// # Errors
+    ///
+    /// - [`LockError::Lost`] if the lease has expired or was released. A later holder is not affected.
+    /// - [`LockError::InvalidTicket`] if the ticket is for another prefix, or the store does not support its
+    ///   duration.
+    /// - [`LockError::Store`] if the store fails. Transient failures are retried for 5 seconds.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the lease may or may not have been extended.
+    #[doc(alias = "extend", alias = "heartbeat")]
+    pub async fn renew(&self, ticket: &Ticket) -> Result<Duration, LockError> {
+        let (shared, locked) = (&self.shared, Locked::plain(&ticket.key));
+        if shared.env.is_forked() {
+            return Err(LockError::Forked { locked });
+        }
+        if *ticket.prefix != *self.prefix {
+            let reason = "was issued for another key prefix; use the store and prefix that issued it";
+            return Err(LockError::InvalidTicket { reason });
+        }
+        if ticket.ttl > shared.store.ttl_range().max {
+            let reason = "is for a longer lease than this store can keep; use the store that issued it";
+            return Err(LockError::InvalidTicket { reason });
+        }
+        // Timeouts need the keeper.
+        renewal::start(shared)?;
+        ticket.renew(shared).await?.ok_or(LockError::Lost {
+            locked,
+            cause: LossCause::NotOurs,
+            held_for: Duration::ZERO,
+            renewal_error: None,
+        })
+    }
+
+    /// Releases a [detached](crate::Guard::detach) lease. Success means that it was held without interruption.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`renew`](Self::renew), so a second release returns [`LockError::Lost`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped or the store fails, the lock may stay held for another `expires`. Retrying is safe,
+    /// but returns [`LockError::Lost`] if the first call took effect.
+    pub async fn release(&self, ticket: &Ticket) -> Result<(), LockError> {
+        // Stores confirm the release of an expired lease too, so only a renewal detects the loss.
+        self.renew(ticket).await?;
+        ticket.release(&self.shared).await
+    }
+}

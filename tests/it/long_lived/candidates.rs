@@ -1,0 +1,134 @@
+//! Three processes of `examples/leader.rs` on Redis.
+
+use std::fs::{self, File};
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+use lockattr::Locker;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::NamedTempFile;
+
+use crate::examples::example;
+use crate::servers::{Server, redis::Redis};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Tick {
+    at: u64,
+    token: u64,
+    pid: u32,
+}
+
+struct Election {
+    server: Server,
+    expires: &'static str,
+    log: NamedTempFile,
+    candidates: Vec<Child>,
+}
+
+impl Election {
+    fn start(expires: &'static str) -> Self {
+        let (server, log) = (Server::start(Redis::durable()).unwrap(), NamedTempFile::new().unwrap());
+        let mut election = Self { server, expires, log, candidates: Vec::new() };
+        (0..3).for_each(|_| election.add_candidate());
+        election
+    }
+
+    fn add_candidate(&mut self) {
+        let log = File::options().append(true).open(&self.log).unwrap();
+        let child = example("leader").args([&self.server.url(), self.expires]).stdout(log).spawn().unwrap();
+        let ready = format!("{} sees leader", child.id());
+        self.candidates.push(child);
+        self.wait_for(|log| log.find(&ready));
+    }
+
+    fn wait_for<T>(&self, find: impl Fn(&str) -> Option<T>) -> T {
+        let started = Instant::now();
+        loop {
+            let log = fs::read_to_string(&self.log).unwrap();
+            if let Some(found) = find(&log).filter(|_| log.ends_with('\n')) {
+                return found;
+            }
+            assert!(started.elapsed() < Duration::from_secs(30), "timed out:\n{log}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// Waits for a term with a larger token, and checks that no terms have overlapped.
+    fn term_after(&self, token: u64) -> Tick {
+        let tick = |line: &str| {
+            let [pid, "leads", _, _, token, _, at] = line.split(' ').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            Some(Tick { at: at.parse().ok()?, token: token.parse().ok()?, pid: pid.parse().ok()? })
+        };
+        let mut ticks = self.wait_for(|log| {
+            let ticks: Vec<_> = log.lines().filter_map(tick).collect();
+            (ticks.last()?.token > token).then_some(ticks)
+        });
+        ticks.sort();
+        assert!(
+            ticks.is_sorted_by(|a, b| a.token < b.token || (a.token, a.pid) == (b.token, b.pid)),
+            "{ticks:?}"
+        );
+        ticks.pop().unwrap()
+    }
+}
+
+impl Drop for Election {
+    fn drop(&mut self) {
+        for child in &mut self.candidates {
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+}
+
+fn signal(leader: Tick, signal: Signal) {
+    kill_process(Pid::from_raw(leader.pid.try_into().unwrap()).unwrap(), signal).unwrap();
+}
+
+#[test]
+fn terms_never_overlap_through_a_pause_an_outage_and_kills() {
+    let mut election = Election::start("1");
+    let paused = election.term_after(0);
+    signal(paused, Signal::STOP);
+    let second = election.term_after(paused.token);
+    signal(paused, Signal::CONT);
+
+    election.server.kill().unwrap();
+    // The outage has to outlast the lease.
+    std::thread::sleep(Duration::from_millis(1200));
+    election.server.start_again().unwrap();
+    let mut leader = election.term_after(second.token);
+
+    // All three must still be campaigning.
+    for _ in 0..2 {
+        signal(leader, Signal::KILL);
+        leader = election.term_after(leader.token);
+    }
+}
+
+#[test]
+fn a_rolling_restart_does_not_wait_for_expiry() {
+    let mut election = Election::start("3600");
+    let mut leader = election.term_after(0);
+    for _ in 0..3 {
+        signal(leader, Signal::INT);
+        let child = election.candidates.iter_mut().find(|child| child.id() == leader.pid).unwrap();
+        assert!(child.wait().unwrap().success());
+        election.wait_for(|log| log.find(&format!("{} steps down", leader.pid)));
+        leader = election.term_after(leader.token);
+        election.add_candidate();
+    }
+}
+
+#[tokio::test]
+async fn a_rejected_login_ends_the_campaign() {
+    let server = Server::start(Redis::durable()).unwrap();
+    let ask = |command: &[&str]| Redis::ask(server.place.address(), command).unwrap();
+    ask(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);
+    let locker = Locker::connect(&server.url().replace("://", "://app:secret@")).await.unwrap();
+    ask(&["ACL", "DELUSER", "app"]);
+    let error = locker.lock("k").lead(async |_| ()).await.unwrap_err();
+    assert!(matches!(error, lockattr::LockError::Store { .. }) && !error.is_retryable(), "{error}");
+}

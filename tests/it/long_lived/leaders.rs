@@ -1,0 +1,106 @@
+//! Leader election in simulated time.
+
+use std::future::pending;
+use std::sync::Mutex;
+
+use lockattr::store::Verb;
+use lockattr::{Leader, LockError, OnLost};
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::{Instant, sleep};
+
+use super::{SECOND, lockers};
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_cancels_the_body_and_the_campaign_resumes_with_backoff() {
+    let (locker, follower, faults) = lockers();
+    let (terms, mut elected) = unbounded_channel();
+    tokio::spawn(locker.lock("k").label("first").expires(SECOND).lead(async move |leader| {
+        let (_running, cancelled) = tokio::sync::oneshot::channel::<()>();
+        terms.send((leader.token(), cancelled)).unwrap();
+        pending::<()>().await;
+    }));
+    let (token, cancelled) = elected.recv().await.unwrap();
+    assert_eq!(follower.leader("k").await.unwrap().unwrap().label, "first");
+    faults.cut();
+    cancelled.await.unwrap_err();
+    assert!(follower.leader("k").await.unwrap().is_some(), "the body should stop before the lease expires");
+    sleep(SECOND * 100).await;
+    assert_eq!(follower.leader("k").await.unwrap(), None);
+    assert!((50..300).contains(&faults.calls(Verb::Acquire)), "{}", faults.calls(Verb::Acquire));
+    faults.heal();
+    assert!(elected.recv().await.unwrap().0 > token);
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_resigns_unless_the_lock_was_lost() {
+    let (locker, operator, _) = lockers();
+    // The closure borrows, and the task must still be `Send`.
+    let task = tokio::spawn(async move {
+        let terms = Mutex::new(1..);
+        let campaign = locker.lock("k").lead(async |leader| {
+            let term = terms.lock().unwrap().next().unwrap();
+            if term == 1 {
+                operator.force_release("k", leader.token()).await.unwrap();
+            }
+            term
+        });
+        (campaign.await.unwrap(), operator.leader("k").await.unwrap())
+    });
+    assert_eq!(task.await.unwrap(), (Some(2), None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_releases_as_soon_as_the_body_has_stopped() {
+    for (cleanup, seconds, output) in [(None, 0, None), (Some(2), 2, Some(())), (Some(99), 10, None)] {
+        let (locker, successor, _) = lockers();
+        let body = async move |leader: Leader| {
+            let Some(cleanup) = cleanup else { return pending().await };
+            leader.shutdown_signal().await;
+            sleep(SECOND * cleanup).await;
+        };
+        let campaign = tokio::spawn(locker.lock("k").lead(body));
+        sleep(SECOND).await;
+        let follower = tokio::spawn(locker.lock("k").lead(async |_| ()));
+        let next = tokio::spawn(successor.lock("k").lead(async |_| Instant::now()));
+        sleep(SECOND).await;
+
+        let started = Instant::now();
+        assert!(locker.shutdown(SECOND * 10).await.is_empty());
+        assert_eq!(started.elapsed().as_secs(), seconds);
+        assert_eq!((next.await.unwrap().unwrap().unwrap() - started).as_secs(), seconds);
+        assert_eq!(campaign.await.unwrap().unwrap(), output);
+        assert_eq!(follower.await.unwrap().unwrap(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_options_end_the_campaign() {
+    let (locker, ..) = lockers();
+    let lock = || locker.lock("k");
+    for request in [
+        lock().read(true),
+        lock().permits(2),
+        lock().reentrant(true),
+        lock().on_lost(OnLost::Continue),
+        lock().min_hold(SECOND),
+        lock().once_per(SECOND),
+        lock().expires(SECOND / 1000),
+    ] {
+        assert!(matches!(request.lead(async |_| ()).await, Err(LockError::InvalidOptions { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn candidates_in_one_process_lead_under_their_own_labels() {
+    let (locker, follower, _) = lockers();
+    let campaigns = ["a", "b", "c", "d", "e"].map(|label| {
+        let follower = follower.clone();
+        tokio::spawn(locker.lock("k").label(label).lead(async move |_| {
+            sleep(SECOND / 1000).await;
+            assert_eq!(follower.leader("k").await.unwrap().unwrap().label, label);
+        }))
+    });
+    for campaign in campaigns {
+        assert_eq!(campaign.await.unwrap().unwrap(), Some(()));
+    }
+}
