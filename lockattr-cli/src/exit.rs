@@ -62,6 +62,7 @@ impl From<LockError> for Failure {
             LockError::Store { .. } => UNAVAILABLE,
             LockError::Setup { .. }
             | LockError::InvalidKey { .. }
+            | LockError::InvalidTicket { .. }
             | LockError::InvalidOptions { .. }
             | LockError::Unsupported { .. }
             | LockError::WouldDeadlock { .. } => USAGE,

@@ -51,6 +51,9 @@ async fn serve(arguments: Arguments) -> ExitCode {
     let Arguments { store, json, command } = arguments;
     let answer = match command {
         Command::Run(options) => return run::run(&options, &store, json).await,
+        Command::Acquire(options) => return run::ticket::acquire(&options.into(), &store, json).await,
+        Command::Renew(arguments) => run::ticket::renew(&arguments, &store, json).await,
+        Command::Release(arguments) => run::ticket::release(&arguments, &store, json).await,
         Command::Watch { beginning } => admin::watch(&store, &beginning, json).await,
         Command::List { beginning } => admin::list(&store, &beginning, json).await,
         Command::Show { key } => admin::show(&store, &key, json).await,

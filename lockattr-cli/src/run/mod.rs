@@ -11,6 +11,7 @@ mod report;
 pub(crate) mod signals;
 mod supervise;
 pub(crate) mod terminal;
+pub(crate) mod ticket;
 mod wait;
 pub(crate) mod watchdog;
 
@@ -44,10 +45,15 @@ pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> Ex
     };
     if json {
         let _ = writeln!(std::io::stderr(), "{}", object(&ending, &facts, &options.keys));
-    } else if let Some(message) = &ending.message
+    }
+    finish(&ending, say)
+}
+
+fn finish(ending: &Ending, say: Say) -> ExitCode {
+    if let Some(message) = &ending.message
         && !ending.is_told
         // A run that may be skipped is skipped without a word.
-        && (ending.outcome != Outcome::Busy || ending.code != 0 || options.verbose)
+        && (ending.outcome != Outcome::Busy || ending.code != 0 || say.verbose)
     {
         say.line(message);
     }
@@ -75,29 +81,8 @@ async fn attempt(
     }
     nested::refuse_long(&options.keys)?;
     let mut signals = Signals::listen()?;
-    let asked = Moment::now();
-    let connected = signals.or(connect(store, options, say)).await;
-    facts.waited = Moment::now().since(asked);
-    let locker = connected.map_err(Ending::interrupted)??.lock_delay(options.lock_delay);
-    signals.or(nested::refuse(&locker, &options.keys)).await.map_err(Ending::interrupted)??;
-
-    let acquired = acquire(&locker, options, asked, &mut signals, say).await;
-    let taken = Moment::now();
-    facts.waited = taken.since(asked);
-    let guard = match acquired {
-        Ok(guard) => guard,
-        Err(unlocked) => return Err(not_locked(unlocked, &locker, options, facts).await),
-    };
-    let held = guard.held();
-    facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
-    let place = place_of(&locker);
-    say.detail(&format!(
-        "acquired {} in {place} after {}, token {}",
-        names(options),
-        time(facts.waited),
-        held.token()
-    ));
-
+    let (locker, guard) = lock(options, store, &mut signals, say, facts).await?;
+    let (held, taken) = (guard.held(), Moment::now());
     let ended = hold(&held, options, store, &mut signals, say).await;
     let lost = give_back(&locker, guard, options, &mut signals, say).await;
     facts.held = Some(Moment::now().since(taken));
@@ -117,6 +102,38 @@ async fn attempt(
         }
     }
     Ok(ending)
+}
+
+/// Connects and acquires the lock, both within `--wait`.
+async fn lock(
+    options: &Run,
+    store: &StoreArguments,
+    signals: &mut Signals,
+    say: Say,
+    facts: &mut Facts,
+) -> Result<(Locker, Guard), Ending> {
+    let asked = Moment::now();
+    let connected = signals.or(connect(store, options, say)).await;
+    facts.waited = Moment::now().since(asked);
+    let locker = connected.map_err(Ending::interrupted)??.lock_delay(options.lock_delay);
+    signals.or(nested::refuse(&locker, &options.keys)).await.map_err(Ending::interrupted)??;
+
+    let acquired = acquire(&locker, options, asked, signals, say).await;
+    facts.waited = Moment::now().since(asked);
+    let guard = match acquired {
+        Ok(guard) => guard,
+        Err(unlocked) => return Err(not_locked(unlocked, &locker, options, facts).await),
+    };
+    let held = guard.held();
+    facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
+    let place = place_of(&locker);
+    say.detail(&format!(
+        "acquired {} in {place} after {}, token {}",
+        names(options),
+        time(facts.waited),
+        held.token()
+    ));
+    Ok((locker, guard))
 }
 
 /// Gives the lock back. The answer is why it was lost, if that shows only now.

@@ -14,6 +14,7 @@ fn assert_passes(user: &User) {
     assert_eq!(outcomes, ["passed"; 6], "{report}");
     assert_eq!(code(output.status), 0, "{report}");
     assert_eq!(text(&user.lockattr("list --json").output().unwrap()), "[]\n");
+    crate::tickets::assert_spans_processes(user);
 }
 
 #[test]

@@ -16,5 +16,6 @@ mod shared;
 mod signals;
 mod support;
 mod terminal;
+mod tickets;
 mod warnings;
 mod windows;

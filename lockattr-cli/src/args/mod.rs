@@ -1,6 +1,8 @@
 //! The options of the command. Their texts are those of `--help` and of the manual pages.
 #![allow(clippy::doc_markdown, reason = "these texts are read on a terminal")]
 
+mod ticket;
+
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -9,6 +11,8 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, V
 use clap_complete::Shell;
 use lockattr::Wait;
 use lockattr::lease::FencingToken;
+
+pub(crate) use self::ticket::{Acquire, TicketArguments};
 
 const EXAMPLES: &str = "\
 Without a URL, locks are stored in a SQLite file under $XDG_STATE_HOME or ~/.local/state, and only exclude your own \
@@ -101,6 +105,15 @@ pub(crate) enum Command {
     /// Run a command while holding a lock
     #[command(after_help = AFTER_RUN)]
     Run(Box<Run>),
+    /// Acquire a lock for several commands, and print its ticket
+    #[command(after_help = ticket::EXAMPLE)]
+    Acquire(Acquire),
+    /// Renew the lock in LOCKATTR_TICKET, and print its fencing token
+    #[command(after_help = ticket::EXAMPLE)]
+    Renew(TicketArguments),
+    /// Release the lock in LOCKATTR_TICKET
+    #[command(after_help = ticket::EXAMPLE)]
+    Release(TicketArguments),
     /// List held locks
     List {
         /// Only include keys that start with this prefix

@@ -1,0 +1,93 @@
+//! The options of `acquire`, `renew` and `release`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use lockattr::Wait;
+
+use super::{OnLost, Run, duration, wait};
+
+pub(super) const EXAMPLE: &str = "\
+Example:
+  LOCKATTR_TICKET=$(lockattr acquire --key deploy --expires 15m) || exit
+  export LOCKATTR_TICKET
+  ./migrate && lockattr renew && ./deploy
+  lockattr release
+
+The ticket is a secret. `renew` and `release` exit with 75 if the lock was lost.";
+
+#[derive(Debug, Args)]
+pub(crate) struct Acquire {
+    /// Key to lock
+    #[arg(short, long, value_name = "KEY")]
+    key: String,
+
+    /// Fail immediately if the lock is busy or the store is unreachable
+    #[arg(short, long, conflicts_with = "wait")]
+    nonblock: bool,
+
+    /// Maximum time to wait for the store and the lock, or `forever`
+    #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = wait)]
+    wait: Wait,
+
+    /// Lease duration (TTL). The lock expires unless `lockattr renew` is run within this time
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
+    expires: Duration,
+
+    /// Extra delay before acquiring a lock that expired without being released. `doctor` reports whether the store
+    /// needs one
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    lock_delay: Duration,
+
+    /// Use the key as a semaphore with N permits. All callers must use the same count
+    #[arg(long, value_name = "N")]
+    permits: Option<u32>,
+
+    /// Holder label, printed by `show` and `list --json`
+    #[arg(long, value_name = "LABEL")]
+    label: Option<String>,
+
+    /// Exit code if the lock is busy
+    // With 0, a script would carry on without the lock.
+    #[arg(short = 'E', long, value_name = "CODE", default_value_t = crate::exit::BUSY)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..))]
+    conflict_exit_code: u8,
+
+    /// Report when the lock is acquired
+    #[arg(short, long)]
+    verbose: bool,
+}
+
+/// `acquire` waits like a `run` without a command.
+impl From<Acquire> for Run {
+    fn from(options: Acquire) -> Self {
+        let Acquire { key, nonblock, wait, expires, lock_delay, permits, label, conflict_exit_code, verbose } =
+            options;
+        Self {
+            keys: vec![key],
+            nonblock,
+            wait,
+            expires,
+            lock_delay,
+            min_hold: None,
+            once_per: None,
+            window_offset: None,
+            permits,
+            label,
+            on_lost: OnLost::Kill,
+            kill_after: Duration::ZERO,
+            conflict_exit_code,
+            verbose,
+            shell: None,
+            command: Vec::new(),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TicketArguments {
+    // Catches a ticket passed as an argument, which clap's own error would quote.
+    #[arg(hide = true)]
+    pub(crate) misplaced: Vec<OsString>,
+}

@@ -1,0 +1,97 @@
+//! `lockattr acquire`, `renew` and `release`: a lock that spans several commands.
+//!
+//! Invariant: a ticket appears only on the stdout of `acquire`.
+
+use std::io::{Write as _, stdout};
+use std::process::ExitCode;
+
+use lockattr::{LockError, Locker, Ticket};
+use serde_json::json;
+
+use super::report::{Ending, Facts, Say};
+use super::signals::Signals;
+use super::wait::{UNDO, is_settled};
+use super::{finish, lock};
+use crate::args::{Run, StoreArguments, TicketArguments};
+use crate::exit::{Answer, Failure, LOST};
+use crate::store::{open_existing, place_of};
+use crate::text::{milliseconds, quoted};
+
+const VARIABLE: &str = "LOCKATTR_TICKET";
+
+pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
+    // Only stdout has JSON.
+    let say = Say { json: false, verbose: options.verbose };
+    match issue(options, store, say, json).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(ending) => finish(&ending, say),
+    }
+}
+
+async fn issue(options: &Run, store: &StoreArguments, say: Say, json: bool) -> Result<(), Ending> {
+    let mut signals = Signals::listen()?;
+    let (locker, guard) = lock(options, store, &mut signals, say, &mut Facts::default()).await?;
+    let detached = signals.or(guard.detach()).await;
+    // Leave the waitlist, or finish the release if detaching failed.
+    is_settled(&locker, UNDO).await;
+    let ticket = detached.map_err(Ending::interrupted)?.map_err(Failure::from)?;
+    let mut text = ticket.expose_secret();
+    if json {
+        text = json!({ "ticket": text, "key": ticket.key(), "token": ticket.token().get() }).to_string();
+    }
+    // Even a broken pipe is an error here, because nobody else could release the lock.
+    if let Err(error) = writeln!(stdout(), "{text}") {
+        locker.release(&ticket).await.map_err(Failure::from)?;
+        return Err(
+            Failure::broken(format!("failed to print the ticket: {error}; the lock was released")).into()
+        );
+    }
+    Ok(())
+}
+
+pub(crate) async fn renew(
+    arguments: &TicketArguments,
+    store: &StoreArguments,
+    json: bool,
+) -> Result<Answer, Failure> {
+    let (ticket, locker) = (read(arguments)?, open_existing(store).await?);
+    let remaining = locker.renew(&ticket).await.map_err(|error| explain(error, &ticket, &locker))?;
+    let token = ticket.token().get();
+    let object = json!({ "key": ticket.key(), "token": token, "expires_in_ms": milliseconds(remaining) });
+    Ok(if json { object.to_string() } else { token.to_string() }.into())
+}
+
+pub(crate) async fn release(
+    arguments: &TicketArguments,
+    store: &StoreArguments,
+    json: bool,
+) -> Result<Answer, Failure> {
+    let (ticket, locker) = (read(arguments)?, open_existing(store).await?);
+    locker.release(&ticket).await.map_err(|error| explain(error, &ticket, &locker))?;
+    let object = json!({ "key": ticket.key(), "token": ticket.token().get() });
+    Ok(if json { object.to_string() } else { String::new() }.into())
+}
+
+fn read(arguments: &TicketArguments) -> Result<Ticket, Failure> {
+    if !arguments.misplaced.is_empty() {
+        return Err(Failure::usage(format!("unexpected argument; pass the ticket in {VARIABLE}")));
+    }
+    match std::env::var_os(VARIABLE).filter(|text| !text.is_empty()) {
+        Some(text) => Ok(text.to_string_lossy().parse()?),
+        None => {
+            Err(Failure::usage(format!("{VARIABLE} is not set; export the output of `lockattr acquire`")))
+        }
+    }
+}
+
+/// The wrong store looks like a lost lock, so the message names it.
+fn explain(error: LockError, ticket: &Ticket, locker: &Locker) -> Failure {
+    if !error.is_lost() {
+        return error.into();
+    }
+    let (key, place) = (quoted(ticket.key()), place_of(locker));
+    let text = format!(
+        "the ticket no longer holds {key} in {place}: it expired or was released, so another holder may have run"
+    );
+    Failure { code: LOST, text }
+}
