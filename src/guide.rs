@@ -29,6 +29,8 @@ pages! {
     recipes: "docs/guides/README.md" {
         web_services: "docs/guides/web-services.md"
         scheduled_jobs: "docs/guides/scheduled-jobs.md"
+        leader_election: "docs/guides/leader-election.md"
+        tickets: "docs/guides/tickets.md"
         lock_types: "docs/guides/lock-types.md"
         guards: "docs/guides/guards.md"
         testing: "docs/guides/testing.md"
