@@ -47,11 +47,11 @@ fn each_cause_is_printed_once() {
         assert_out_of_reach(RedisOptions::new().open(&client), "cannot connect to the Redis server").await;
 
         let options = sqlx::postgres::PgConnectOptions::new_without_pgpass().socket(directory.path());
-        let why = "the PostgreSQL server cannot be reached: there is no such socket";
+        let why = "the PostgreSQL server cannot be reached: no such socket";
         assert_out_of_reach(PostgresOptions::new().open(options), why).await;
 
         let options = sqlx::mysql::MySqlConnectOptions::new().socket(&socket);
-        let why = "the MySQL server cannot be reached: there is no such socket";
+        let why = "the MySQL server cannot be reached: no such socket";
         assert_out_of_reach(MySqlOptions::new().open(options), why).await;
 
         let store = SqliteStore::open(directory.path().join("locks.db")).await.unwrap();

@@ -47,7 +47,7 @@ async fn a_killed_process_of_the_quickstart_loses_nothing() {
     stdout.read_to_end(&mut rest).expect("the rest");
     let status = quickstart.wait().expect("it ends");
     let lines = succeeded("quickstart", &Output { status, stdout: rest, stderr: Vec::new() });
-    assert!(lines.iter().any(|line| line.contains(&format!("process {killed} ended early"))), "{lines:?}");
+    assert!(lines.iter().any(|line| line.contains(&format!("process {killed} exited early"))), "{lines:?}");
     let result = lines.iter().find(|line| line.starts_with("locked: 0 lost of ")).expect("nothing is lost");
     let done: usize = result.split_whitespace().nth(4).and_then(|word| word.parse().ok()).expect("a number");
     assert!((300..400).contains(&done), "{result}");
