@@ -97,9 +97,11 @@ async fn patient<S: Store>(bench: &Bench<S>) -> (Locker, Faults) {
 /// Waits for the key, which `free` gives back once it was asked for. Also returns whether the wait took more
 /// than one request. It does, unless the store has a queue and hands the key on; then this is always true.
 async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>) -> (Guard, bool) {
-    let before = faults.calls(Verb::Acquire);
-    let asked = async || (faults.calls(Verb::Acquire) > before).then_some(());
-    let (guard, ()) = tokio::join!(
+    // A waiter that expects contention starts with the waitlist, whose requests count as `Inspect`.
+    let requests = || faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect);
+    let before = requests();
+    let asked = async || (requests() > before).then_some(());
+    let (guard, while_held) = tokio::join!(
         async {
             let waiting = locker.lock("k").expires(LONG).wait(Wait::Forever).acquire();
             timeout(PATIENCE, waiting).await.expect("a notification should wake the waiter").unwrap()
@@ -109,11 +111,13 @@ async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>)
             // Most of the time the request has been refused by this moment. If it has not, the round does not
             // count.
             tokio::time::sleep(PAUSE).await;
+            let while_held = requests();
             free.await;
+            while_held
         }
     );
     let is_handed_on = locker.shared.store.supports(Feature::Queue);
-    (guard, is_handed_on || faults.calls(Verb::Acquire) > before + 1)
+    (guard, is_handed_on || requests() > while_held)
 }
 
 pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(bench: &Bench<S>) {
