@@ -83,9 +83,9 @@ fn single_threaded_runtimes_do_not_deadlock(url: &str) {
     let locks =
         Locker::connect_blocking(url).unwrap().prefix(&lockattr::uuid::Uuid::new_v4().to_string()).unwrap();
     let one_worker = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let on_worker = one_worker.spawn(share_a_thread(locks.clone(), "worker"));
+    let spawned = one_worker.spawn(share_a_thread(locks.clone(), "worker"));
     run(share_a_thread(locks, "current"));
-    run(on_worker).unwrap();
+    run(spawned).unwrap();
 }
 
 #[test]
