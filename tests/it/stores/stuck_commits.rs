@@ -13,15 +13,16 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
 ) {
     take(&store, &lease("before")).await;
     set_standby_away(true).await;
-    let requests = (0..6).map(|n| {
+    // Further requests would share the fifth one's batch, and so its session.
+    let requests = (0..5).map(|n| {
         let store = store.clone();
         async move { store.acquire(&lease(&format!("stuck:{n}"))).await.unwrap_err() }
     });
     requests.collect::<JoinSet<_>>().join_all().await;
-    assert_eq!(waiting().await, 6);
+    assert_eq!(waiting().await, 5);
     for store in [&store, &fresh] {
         let error = store.acquire(&lease("more")).await.unwrap_err();
-        assert_eq!(waiting().await, 6);
+        assert_eq!(waiting().await, 5);
         assert!(!error.is_unknown() && why(&error).contains("synchronous standby"), "{error:?}");
         store.inspect("before").await.unwrap().unwrap();
     }
