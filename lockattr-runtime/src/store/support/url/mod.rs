@@ -10,6 +10,7 @@
 mod clients;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod hosts;
+#[allow(dead_code, reason = "each store uses its part")]
 pub(crate) mod split;
 
 #[cfg(feature = "redis")]

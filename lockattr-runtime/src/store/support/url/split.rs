@@ -14,7 +14,6 @@ pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, 
 }
 
 /// Names a parameter of `query` for an error, unless it may be part of a password that was not percent-encoded.
-#[cfg(any(feature = "etcd", feature = "mongodb-core", feature = "zookeeper"))]
 pub(crate) fn describe(query: &str, name: &str) -> String {
     let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
     let is_safe = query.split_once(name).is_some_and(|(_, rest)| !rest.contains('@'))
@@ -27,13 +26,11 @@ pub(crate) fn describe(query: &str, name: &str) -> String {
 }
 
 /// The parameters that have a value.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
     parameters(query).filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Splits `user:password@host1,host2/path` into the login with its `@`, at least one host, and the path.
-#[cfg(any(feature = "etcd", feature = "redis", feature = "zookeeper"))]
 pub(crate) fn hosts(location: &str) -> (&str, impl Iterator<Item = &str> + Clone, &str) {
     let (authority, path) = location.split_once('/').unwrap_or((location, ""));
     let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
