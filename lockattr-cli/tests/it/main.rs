@@ -1,6 +1,8 @@
 //! The command as its users have it: the real binary, in shells, on terminals and without, over stores that fail.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "../../../tests/it/stores/certificate.rs"]
+mod certificate;
 #[path = "../../../tests/servers/mod.rs"]
 mod servers;
 
@@ -17,5 +19,6 @@ mod signals;
 mod support;
 mod terminal;
 mod tickets;
+mod tls;
 mod warnings;
 mod windows;

@@ -66,8 +66,8 @@ impl Locker {
         Self::on(erase(store), Arc::new(Machine::new()))
     }
 
-    /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix or a second
-    /// lock table.
+    /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
+    /// lock table or disabled TLS verification.
     ///
     /// [`connect`](Self::connect) and [`prefix`](Self::prefix) detect and log them. This method sends no
     /// request.

@@ -39,8 +39,9 @@ pub struct Finding {
     pub level: Level,
     /// The problem and how to fix it.
     pub text: String,
-    /// Whether two holders are possible in normal operation, without a crash or failover. Such a finding is logged
-    /// as a warning whatever its level, and is one of [`Locker::warnings`](crate::Locker::warnings).
+    /// Whether it is a risk in normal operation, without a crash or failover: two holders are possible, or the server's
+    /// certificate is not verified. Such a finding is logged as a warning whatever its level, and is one of
+    /// [`Locker::warnings`](crate::Locker::warnings).
     pub is_urgent: bool,
 }
 

@@ -107,7 +107,7 @@ pub(crate) fn warn_unverified() {
 
 /// The audit finding for disabled verification, which does not lower the store's `level`.
 pub(crate) fn unverified(level: Level) -> Finding {
-    Finding::new(level, UNVERIFIED)
+    Finding::new(level, UNVERIFIED).urgent()
 }
 
 pub(crate) fn is_name_mismatch(error: &str) -> bool {

@@ -25,8 +25,10 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     if !check_version(connection).await? {
         notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
     }
+    let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();
     if connection.config.accept_invalid_certs {
-        notes.push("TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig");
+        let text = "TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig";
+        findings.push(Finding::new(Level::P2, text).urgent());
     }
-    Ok(Audit::new(Level::P2, notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect()))
+    Ok(Audit::new(Level::P2, findings))
 }

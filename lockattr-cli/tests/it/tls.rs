@@ -1,0 +1,29 @@
+//! TLS settings in the URL.
+#![cfg(feature = "redis")]
+
+use crate::certificate::Authority;
+use crate::servers::{self, Server, free_port};
+use crate::support::{User, code, text};
+
+fn run(url: &str) -> (i32, String) {
+    let output = User::of(url).lockattr("run -k k --wait 30 -- true").output().unwrap();
+    (code(output.status), text(&output))
+}
+
+#[test]
+fn redis_is_verified_unless_the_url_opts_out() {
+    let (authority, port) = (Authority::new(), free_port().unwrap());
+    let identity = authority.issue(&["127.0.0.1"]);
+    let (ca, both) = (authority.ca.display(), identity.both.display());
+    let options =
+        format!("--tls-port {port} --tls-cert-file {both} --tls-key-file {both} --tls-auth-clients no");
+    let _server =
+        Server::start(servers::redis::Redis::with(&options.split(' ').collect::<Vec<_>>())).unwrap();
+
+    let url = format!("rediss://127.0.0.1:{port}");
+    assert_eq!(run(&format!("{url}?ca={ca}")), (0, String::new()));
+    let (status, output) = run(&url);
+    assert!(status == 69 && output.contains("not trusted") && output.contains("`ca="), "{output}");
+    let (status, output) = run(&format!("{url}?ssl_cert_reqs=none"));
+    assert!(status == 0 && output.contains("warning: TLS certificate verification is disabled"), "{output}");
+}
