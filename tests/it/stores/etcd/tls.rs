@@ -58,3 +58,13 @@ async fn works_across_a_slow_link() {
     let (hosts, ca, both) = (hosts.join(","), authority.ca.display(), identity.both.display());
     locks_work(&format!("etcds://ann:hunter2@{hosts}?ca={ca}&cert={both}")).await;
 }
+
+#[tokio::test]
+async fn a_distant_cluster_connects_although_its_first_member_is_silent() {
+    let (server, authority, identity) = secured();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let distant = proxy::distant(server.place.address(), ROUND_TRIP).await.unwrap();
+    let (ca, both) = (authority.ca.display(), identity.both.display());
+    let url = format!("etcds://{},{distant}?ca={ca}&cert={both}", silent.local_addr().unwrap());
+    take(&EtcdStore::connect(&url).await.unwrap(), &lease("k")).await;
+}

@@ -182,7 +182,7 @@ impl Connection {
                 match timeout(patience, answer).await {
                     Ok(Ok(answer)) => {
                         let latency = u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX);
-                        this.latency_ms.store(latency, Ordering::Relaxed);
+                        this.latency_ms.store(latency.max(1), Ordering::Relaxed);
                         return Ok(answer);
                     }
                     Ok(Err(error)) if meaning(&error) == Meaning::Refused => {
@@ -197,7 +197,9 @@ impl Connection {
                     }
                 }
                 this.leave(member);
-                if round >= members && asked.elapsed() >= MAX_SLOW / 2 {
+                // Until the latency is known, the first pass may have been too short for every member.
+                let knows_latency = this.latency_ms.load(Ordering::Relaxed) > 0;
+                if knows_latency && round >= members && asked.elapsed() >= MAX_SLOW / 2 {
                     break;
                 }
             }
