@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{may_be_password, plain, tell_ignored};
+use super::{plain, tell_ignored};
 
 /// The URL without the parameters whose plain names `is_idle` knows. A warning names them.
 pub(crate) fn leave_out(url: &str, is_idle: impl Fn(&str) -> bool) -> Cow<'_, str> {
@@ -10,7 +10,8 @@ pub(crate) fn leave_out(url: &str, is_idle: impl Fn(&str) -> bool) -> Cow<'_, st
     let (query, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
     let is_left_out = |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_idle(&plain(name)));
     let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_left_out);
-    if ignored.is_empty() || may_be_password(rest) {
+    // With an `@` after it, the `?` is probably part of an unencoded password.
+    if ignored.is_empty() || rest.contains('@') {
         return url.into();
     }
     tell_ignored(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
@@ -31,7 +32,7 @@ mod tests {
             ("x://y?a=b&poolSize=3&c=d", "x://y?a=b&c=d"),
             ("x://y?poolsize", "x://y?poolsize"),
             ("x://u:p?poolsize=3#a@y", "x://u:p?poolsize=3#a@y"),
-            ("x://y?pass=a&poolsize=3", "x://y?pass=a&poolsize=3"),
+            ("x://y?pass=a&poolsize=3", "x://y?pass=a"),
         ] {
             assert_eq!(leave_out(url, |name| name == "poolsize"), left);
         }
