@@ -92,3 +92,12 @@ async fn works_across_a_slow_link() {
     let address = proxy::distant(address().parse().unwrap(), ROUND_TRIP).await.unwrap();
     locks_work(&format!("zookeeper://ann:hunter2@{address}/far/away")).await;
 }
+
+#[tokio::test]
+async fn a_stopped_member_does_not_hide_that_the_others_have_no_leader() {
+    let member = Server::start(ZooKeeper::ensemble(3).unwrap().remove(0)).unwrap();
+    let url =
+        format!("zookeeper://127.0.0.1:{},{}", crate::servers::free_port().unwrap(), member.place.address());
+    let text = outage(ZooKeeperStore::connect(&url).await);
+    assert!(text.contains("has a leader"), "{text}");
+}

@@ -114,22 +114,24 @@ async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<
     }
     let connection = match Connection::new(connector, hosts.join(",")).await {
         Ok(connection) => connection,
-        Err(error) => return Err(unreachable(hosts).await.unwrap_or(error)),
+        Err(error) if error.is_retryable() => return Err(unreachable(hosts).await.unwrap_or(error)),
+        Err(error) => return Err(error),
     };
     Records::new(connection, codec).await
 }
 
-/// The driver says that it has reached nobody, and not why.
+/// Returns why the first host is unreachable, if all are. The driver does not report it.
 async fn unreachable(hosts: Vec<String>) -> Option<StoreError> {
     let first_reason = move || {
-        hosts.iter().find_map(|host| {
+        let reasons = hosts.iter().map(|host| {
             let name = host.trim_start_matches(TLS);
             let reached = name
                 .to_socket_addrs()
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| std::io::ErrorKind::NotFound.into()))
                 .and_then(|address| TcpStream::connect_timeout(&address, REASON));
             reached.err().map(|error| StoreError::refused(format!("{name}: {error}")))
-        })
+        });
+        reasons.collect::<Option<Vec<_>>>()?.into_iter().next()
     };
     tokio::task::spawn_blocking(first_reason).await.ok()?
 }
