@@ -66,6 +66,25 @@ fn a_wrong_url_or_password_is_not_retried() {
     }
 }
 
+#[test]
+fn a_rejected_url_parameter_is_named() {
+    for (is_enabled, url) in [
+        (true, "sqlite:locks.db"),
+        (cfg!(feature = "etcd"), "etcd://127.0.0.1:1"),
+        (cfg!(feature = "kubernetes"), "kubernetes://locks"),
+        (cfg!(feature = "mongodb"), "mongodb://127.0.0.1:1/app"),
+        (cfg!(feature = "mysql"), "mysql://127.0.0.1:1/app"),
+        (cfg!(feature = "postgres"), "postgres://127.0.0.1:1/app"),
+        (cfg!(feature = "redis"), "redis://127.0.0.1:1"),
+        (cfg!(feature = "zookeeper"), "zookeeper://127.0.0.1:1"),
+    ] {
+        let user = User::of(&format!("{url}?lockattr_tabel=hunter2"));
+        let output = user.lockattr("run -k k -- true").output().unwrap();
+        let (said, expected) = (text(&output), if is_enabled { "`lockattr_tabel=`" } else { "feature" });
+        assert!(code(output.status) == 64 && said.contains(expected) && !said.contains("hunter2"), "{said}");
+    }
+}
+
 fn failing_release() -> (Server, User, Child) {
     let mut server = Server::start(Redis::durable()).unwrap();
     let user = User::of(&server.url());

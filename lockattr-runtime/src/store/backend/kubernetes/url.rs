@@ -32,7 +32,7 @@ impl Url {
             match (name, value.and_then(decoded).filter(|value| !value.is_empty())) {
                 ("kubeconfig", Some(path)) if kubeconfig.is_none() => kubeconfig = Some(path),
                 ("context", Some(name)) if context.is_none() => context = Some(name),
-                _ => return Err(unknown("`kubeconfig` and `context`, once each")),
+                _ => return Err(unknown(url, name, "`kubeconfig` and `context`, once each")),
             }
         }
         Ok(Self { namespace: namespace.to_owned(), set: set.to_owned(), kubeconfig, context })

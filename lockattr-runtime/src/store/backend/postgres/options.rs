@@ -181,7 +181,7 @@ impl PostgresOptions {
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn read(&mut self, url: &str) -> Result<Target<PgConnectOptions>, String> {
-        let (url, ours) = parameters(&normalize(url))?;
+        let (for_driver, ours) = parameters(&normalize(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
                 ("lockattr_migrate", "true") => self.migrate = true,
@@ -191,13 +191,15 @@ impl PostgresOptions {
                 ("lockattr_table", name) => self.table = Table::new(name, QUOTE)?,
                 _ => {
                     return Err(unknown(
+                        url,
+                        &name,
                         "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and \
                          the driver's own, such as `sslmode=`",
                     ));
                 }
             }
         }
-        url::read(&url, &self.table)
+        url::read(&for_driver, &self.table)
     }
 }
 

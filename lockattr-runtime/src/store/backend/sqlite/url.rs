@@ -10,7 +10,7 @@ use crate::store::support::url::{decoded, split, unknown};
 /// Parameters of drivers and other languages, for databases of applications.
 const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 
-/// The options and the path in what follows the URL's scheme. An error may show the path, and no other part.
+/// The options and the path in what follows the URL's scheme. An error may show the path and a parameter's name.
 pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
     let (path, query) = split::at_query(rest);
     if path.contains('#') {
@@ -49,6 +49,8 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
             }
             _ => {
                 return Err(unknown(
+                    rest,
+                    name,
                     "`allow_network_file_system=true` or `=false`, and `busy_timeout=` in seconds",
                 ));
             }

@@ -95,10 +95,11 @@ pub(crate) fn ignored<'a>(
     })
 }
 
-/// The error for a parameter that is neither the store's nor the driver's, or for a value that it cannot have.
+/// The error for the parameter `name` of `url`, if the store does not know it or its value is invalid.
 #[allow(dead_code, reason = "not every store uses it")]
-pub(crate) fn unknown(takes: &str) -> String {
-    format!("unknown parameter or invalid value after the URL's `?`; the store takes {takes}")
+pub(crate) fn unknown(url: &str, name: &str, takes: &str) -> String {
+    let parameter = split::describe(split::at_query(url).1, name);
+    format!("{parameter} is unknown or has an invalid value; the store takes {takes}")
 }
 
 /// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`

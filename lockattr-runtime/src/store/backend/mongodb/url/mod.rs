@@ -14,7 +14,7 @@ use crate::store::support::url::{parameters, split, unknown};
 impl MongoDbOptions {
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn read(&mut self, url: &str) -> Result<ConnectionString, String> {
-        let (url, ours) = parameters(url)?;
+        let (for_driver, ours) = parameters(url)?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
                 ("lockattr_collection", name) if is_plain(name) => name.clone_into(&mut self.collection),
@@ -22,12 +22,15 @@ impl MongoDbOptions {
                 ("lockattr_notify", "false") => self.notify = false,
                 _ => {
                     return Err(unknown(
+                        url,
+                        &name,
                         "`lockattr_collection=` with a name of letters, digits and underscores, `lockattr_notify=true` \
                          or `=false`, and the driver's own, such as `replicaSet=`",
                     ));
                 }
             }
         }
+        let url = for_driver;
         // The application may have enabled the driver's `dns-resolver` itself. Parsing does not query DNS.
         if url.starts_with("mongodb+srv:") && ConnectionString::parse("mongodb+srv://db.example.net").is_err()
         {
