@@ -158,6 +158,8 @@ step "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a
 step "container" 600 waiting --ignored of_a_container
 step "CLI, distant and starting stores" 1800 \
     nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'
+step "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli --no-default-features \
+    --features postgres,redis,zookeeper,zookeeper-client/tls --test it -- --ignored tls::zookeeper
 step "distant Redis" 600 waiting --ignored redis::tls::every_topology
 step "Redis 8 and Valkey 9" 1800 newer_redis
 step "distant SQL servers" 600 waiting --ignored a_distant_sql_server

@@ -68,6 +68,10 @@ pub(crate) fn place_of(locker: &Locker) -> String {
 /// Connects to the store at `url`, retrying transient failures for up to `wait`.
 pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
     normalized(url)?;
+    // With TLS, the ZooKeeper driver compiles in a second provider, and panics unless one is installed.
+    #[cfg(feature = "zookeeper")]
+    #[allow(deprecated, reason = "the other stores use ring")]
+    rustls::crypto::ring::default_provider().install_default().ok();
     let limit = match wait {
         Wait::AtMost(limit) => limit.saturating_add(CONNECT_TIMEOUT),
         _ => Duration::MAX,

@@ -1,5 +1,5 @@
 //! TLS settings in the URL.
-#![cfg(feature = "redis")]
+#![cfg(any(feature = "redis", feature = "zookeeper"))]
 
 use crate::certificate::Authority;
 use crate::servers::{self, Server, free_port};
@@ -10,6 +10,7 @@ fn run(url: &str) -> (i32, String) {
     (code(output.status), text(&output))
 }
 
+#[cfg(feature = "redis")]
 #[test]
 fn redis_is_verified_unless_the_url_opts_out() {
     let (authority, port) = (Authority::new(), free_port().unwrap());
@@ -26,4 +27,21 @@ fn redis_is_verified_unless_the_url_opts_out() {
     assert!(status == 69 && output.contains("not trusted") && output.contains("`ca="), "{output}");
     let (status, output) = run(&format!("{url}?ssl_cert_reqs=none"));
     assert!(status == 0 && output.contains("warning: TLS certificate verification is disabled"), "{output}");
+}
+
+#[cfg(feature = "zookeeper")]
+#[test]
+#[ignore = "needs the feature zookeeper-client/tls; run by ci/full.sh"]
+fn zookeeper_accepts_a_private_ca_and_a_client_certificate() {
+    let (authority, port) = (Authority::new(), free_port().unwrap());
+    let identity = authority.issue(&["127.0.0.1"]);
+    let (ca, both) = (authority.ca.display(), identity.both.display());
+    let _server = Server::start(servers::zookeeper::ZooKeeper::alone().and(&format!(
+        "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n\
+         serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
+         ssl.keyStore.location={both}\nssl.keyStore.type=PEM\n\
+         ssl.trustStore.location={ca}\nssl.trustStore.type=PEM\nssl.hostnameVerification=false"
+    )))
+    .unwrap();
+    assert_eq!(run(&format!("zookeepers://127.0.0.1:{port}?ca={ca}&cert={both}")), (0, String::new()));
 }

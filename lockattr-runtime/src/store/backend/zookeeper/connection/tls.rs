@@ -38,7 +38,7 @@ pub(crate) fn configure(connector: Connector, tls: &Tls) -> Result<Connector, St
 #[allow(dead_code, clippy::unused_self, reason = "mirrors the driver's API")]
 mod fallback {
     const MISSING: &str = "the driver was built without it; run `cargo add zookeeper-client --features tls` in your \
-                           application, or connect the CLI through a local TLS proxy";
+                           application, or install the CLI with `--features zookeeper,zookeeper-client/tls`";
 
     pub(super) struct TlsOptions;
 
