@@ -144,10 +144,10 @@ async fn give_back(
     signals: &mut Signals,
     say: Say,
 ) -> Option<String> {
-    let expiry = Moment::now() + guard.remaining();
+    let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     match guard.release().await {
         Ok(()) => say.detail(&format!("released {}", names(options))),
-        Err(LockError::Lost { cause, .. }) => return Some(cause.to_string()),
+        Err(LockError::Lost { cause, .. }) => return Some(supervise::why_lost(cause.to_string(), &held)),
         Err(error) => {
             let limit =
                 Moment::now().until(expiry).min(if error.is_retryable() { RELEASE_RETRY } else { UNDO });

@@ -181,10 +181,7 @@ impl Running<'_> {
             Err(LockError::Lost { cause, .. }) => (cause.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), Duration::ZERO),
         };
-        let why = match self.held.renewal_error() {
-            Some(error) => format!("{why} ({error})"),
-            None => why,
-        };
+        let why = why_lost(why, self.held);
         // First, since nobody may read what is said, and then this waits.
         if kills {
             self.ask_to_end(time_left);
@@ -331,5 +328,13 @@ impl Running<'_> {
                 let _ = kill_current_process_group(Signal::INT);
             }
         }
+    }
+}
+
+/// Adds the last renewal error to the `cause` of a loss.
+pub(super) fn why_lost(cause: String, held: &Held) -> String {
+    match held.renewal_error() {
+        Some(error) => format!("{cause} ({error})"),
+        None => cause,
     }
 }
