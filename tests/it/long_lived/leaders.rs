@@ -1,14 +1,17 @@
 //! Leader election in simulated time.
 
 use std::future::pending;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use lockattr::store::Verb;
-use lockattr::{Leader, LockError, OnLost};
+use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed};
+use lockattr::store::{Audit, Feature, MemoryStore, Store, StoreError, TtlRange, Verb};
+use lockattr::{Leader, LockError, Locker, OnLost, SimMachine};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, lockers};
+use super::{SECOND, lockers, store};
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_cancels_the_body_and_the_campaign_resumes_with_backoff() {
@@ -102,5 +105,60 @@ async fn candidates_in_one_process_lead_under_their_own_labels() {
     });
     for campaign in campaigns {
         assert_eq!(campaign.await.unwrap().unwrap(), Some(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_established_campaign_outlasts_a_brief_denial() {
+    let (store, is_denied) = (store(), Arc::new(AtomicBool::new(true)));
+    let locker = Locker::simulated(Guarded(store.clone(), Arc::clone(&is_denied)), &SimMachine::new(1));
+    let _leader = Locker::simulated(store, &SimMachine::new(2)).lock("k").acquire().await.unwrap();
+    let started = Instant::now();
+    locker.lock("k").lead(async |_| ()).await.unwrap_err();
+    assert!(started.elapsed() < SECOND, "a new campaign should fail immediately");
+
+    is_denied.store(false, Ordering::Relaxed);
+    let follower = tokio::spawn(locker.lock("k").lead(async |_| ()));
+    for (seconds, survives) in [(50, true), (50, true), (65, false)] {
+        sleep(SECOND * 100).await;
+        is_denied.store(true, Ordering::Relaxed);
+        sleep(SECOND * seconds).await;
+        is_denied.store(false, Ordering::Relaxed);
+        assert_eq!(follower.is_finished(), !survives);
+    }
+    assert!(!follower.await.unwrap().unwrap_err().is_retryable());
+}
+
+/// Denies acquisitions while its flag is set.
+struct Guarded(MemoryStore, Arc<AtomicBool>);
+
+impl Store for Guarded {
+    fn name(&self) -> &'static str {
+        "guarded"
+    }
+
+    fn supports(&self, _: Feature) -> bool {
+        false
+    }
+
+    fn ttl_range(&self) -> TtlRange {
+        self.0.ttl_range()
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        if self.1.load(Ordering::Relaxed) {
+            return Err(StoreError::refused("permission denied").lasting());
+        }
+        self.0.acquire(lease).await
+    }
+
+    forward! {
+        renew(lease: &Lease) -> Renewed;
+        release(lease: &Lease, keep: Option<Duration>) -> Released;
+        inspect(key: &str) -> Option<Record>;
+        list(prefix: &str, after: Option<&str>, limit: usize) -> Vec<Record>;
+        force_release(key: &str, token: FencingToken) -> Forced;
+        collect(retention: Duration, limit: usize) -> usize;
+        audit() -> Audit;
     }
 }

@@ -194,14 +194,6 @@ fn version_1_stays_readable() {
 /// Keeps leases for at most a minute, and withholds notifications for the first 40 seconds.
 struct Sluggish(MemoryStore);
 
-macro_rules! forward {
-    ($($name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
-        async fn $name(&self, $($argument: $type),*) -> Result<$output, StoreError> {
-            self.0.$name($($argument),*).await
-        }
-    )*};
-}
-
 impl Store for Sluggish {
     fn name(&self) -> &'static str {
         "sluggish"

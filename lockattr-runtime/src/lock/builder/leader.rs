@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::LockBuilder;
 use crate::error::LockError;
@@ -17,6 +18,13 @@ use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
 use crate::lock::state::retry::full_jitter;
 use crate::options::{LockOptions, OnLost, Wait};
+use crate::time::Moment;
+
+/// The longest that a campaign retries errors that look permanent. A password may be in the middle of a rotation, and a
+/// Kubernetes API server denies every request while it starts.
+const REJECTION_GRACE: Duration = Duration::from_secs(60);
+/// An acquisition that took this long to fail was working at first, so its error is not part of an earlier series.
+const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 
 /// One term of leadership, passed to the body of [`LockBuilder::lead`].
 ///
@@ -80,7 +88,9 @@ impl LockBuilder {
     /// # Errors
     ///
     /// Returns any error of [`acquire`](Self::acquire) that is not [retryable](LockError::is_retryable), such as
-    /// a wrong password. Options that would allow two leaders or delay a successor are
+    /// a wrong password. A store error is first retried for as long as the campaign had run, up to a minute.
+    ///
+    /// Options that would allow two leaders or delay a successor are
     /// [invalid](LockError::InvalidOptions): `read`, `permits`, `reentrant`, `on_lost`, `min_hold` and `once_per`.
     ///
     /// # Cancel safety
@@ -98,10 +108,13 @@ impl LockBuilder {
         }
         (self.options.wait, self.options.is_campaign) = (Wait::Forever, true);
         let shared = &self.locker.shared;
-        let mut failures = 0_u32;
+        let (started, mut failures) = (shared.env.now(), 0_u32);
+        let mut give_up_at: Option<Moment> = None;
         loop {
+            let attempted = shared.env.now();
             match self.clone().acquire().await {
                 Ok(guard) => {
+                    give_up_at = None;
                     let elected = shared.env.now();
                     if let Some(output) = run_term(shared, guard, body.clone()).await {
                         return Ok(Some(output));
@@ -112,6 +125,13 @@ impl LockBuilder {
                 }
                 Err(LockError::ShuttingDown { .. }) => return Ok(None),
                 Err(error) if error.is_retryable() => {}
+                Err(error @ LockError::Store { .. }) => {
+                    let now = shared.env.now();
+                    give_up_at.take_if(|_| now.since(attempted) > RECOVERED_AFTER);
+                    if now >= *give_up_at.get_or_insert(now + now.since(started).min(REJECTION_GRACE)) {
+                        return Err(error);
+                    }
+                }
                 Err(error) => return Err(error),
             }
             if shared.env.is_forked() {
