@@ -81,6 +81,7 @@ mod expiry;
 mod fencing;
 mod fresh_clients;
 mod keys;
+mod leaders;
 mod locker;
 mod many;
 mod minimum_hold;
@@ -231,6 +232,9 @@ suite! {
         a_minimum_hold_keeps_a_place needs permits;
         another_number_of_permits_is_refused needs permits;
         permits_are_never_exceeded needs permits;
+    }
+    leaders {
+        a_successor_leads_after_a_shutdown;
     }
     tickets {
         other_clients_renew_and_release_a_ticket;
