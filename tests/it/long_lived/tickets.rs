@@ -123,6 +123,8 @@ async fn a_store_failure_is_not_a_loss() {
     let ticket = detach(other.lock("k")).await.unwrap();
     faults.cut();
     assert!(locker.renew(&ticket).await.unwrap_err().is_retryable());
+    let error = locker.release(&ticket).await.unwrap_err();
+    assert!(matches!(error, LockError::Store { step: lockattr::Step::Release, .. }), "{error}");
     faults.heal();
     let brief = detach(other.lock("brief").expires(SECOND)).await.unwrap();
     faults.once(Verb::Renew, Fault::LateAnswer(SECOND * 2));

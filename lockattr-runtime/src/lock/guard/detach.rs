@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Guard;
-use crate::error::{LockError, LossCause};
+use crate::error::{LockError, LossCause, Step};
 use crate::held::validity::Standing;
 use crate::lock::engine::handoff;
 use crate::lock::ticket::Ticket;
@@ -38,7 +38,7 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// On any error the guard is dropped, which releases its lock.
+    /// On any error the guard is dropped, which releases its lock once any `min_hold` has passed.
     ///
     /// - [`LockError::InvalidOptions`] if the lock has multiple keys, `min_hold` or `max_hold`, is reentered, or has
     ///   a longer `expires` than the store can keep without renewal.
@@ -59,7 +59,7 @@ impl Guard {
         self.check()?;
         let ticket = Ticket::of(hold);
         // After a handoff or a long hold, only part of the lease is left.
-        if ticket.renew(shared).await?.is_none() {
+        if ticket.renew(shared, Step::Renew).await?.is_none() {
             hold.lose(LossCause::NotOurs);
         }
         self.done = true;

@@ -74,13 +74,13 @@ impl Ticket {
         Lease { mode: self.mode, ..Lease::new([&*self.prefix, &*self.key].concat(), self.owner, self.ttl) }
     }
 
-    /// Returns how long the lease lasts now, or `None` if it is lost.
-    pub(super) async fn renew(&self, shared: &Shared) -> Result<Option<Duration>, LockError> {
+    /// Returns how long the lease lasts now, or `None` if it is lost. An error names `step`.
+    pub(super) async fn renew(&self, shared: &Shared, step: Step) -> Result<Option<Duration>, LockError> {
         let (lease, sent) = (self.lease(), shared.env.now());
-        let response = self.send(shared, Step::Renew, || shared.store.renew(&lease)).await?;
+        let response = self.send(shared, step, || shared.store.renew(&lease)).await?;
         let Renewed::Renewed { remaining } = response else { return Ok(None) };
         if let Some(ceiling) = self.ceiling {
-            let record = self.send(shared, Step::Renew, || shared.store.inspect(&lease.key)).await?;
+            let record = self.send(shared, step, || shared.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
                 // Nobody uses this second lease. If the release fails, it expires.
                 let _ = self.release(shared).await;
@@ -91,7 +91,7 @@ impl Ticket {
         if remaining.is_zero() {
             let error =
                 StoreError::unknown("the response took longer than the lease; use a longer `expires`");
-            return Err(LockError::of_store(&self.key, Step::Renew, shared.store.name(), error));
+            return Err(LockError::of_store(&self.key, step, shared.store.name(), error));
         }
         Ok(Some(remaining))
     }
@@ -153,26 +153,7 @@ impl Locker {
     /// If the future is dropped, the lease may or may not have been extended.
     #[doc(alias = "extend", alias = "heartbeat")]
     pub async fn renew(&self, ticket: &Ticket) -> Result<Duration, LockError> {
-        let (shared, locked) = (&self.shared, Locked::plain(&ticket.key));
-        if shared.env.is_forked() {
-            return Err(LockError::Forked { locked });
-        }
-        if *ticket.prefix != *self.prefix {
-            let reason = "was issued for another key prefix; use the store and prefix that issued it";
-            return Err(LockError::InvalidTicket { reason });
-        }
-        if ticket.ttl > shared.store.ttl_range().max {
-            let reason = "is for a longer lease than this store can keep; use the store that issued it";
-            return Err(LockError::InvalidTicket { reason });
-        }
-        // Timeouts need the keeper.
-        renewal::start(shared)?;
-        ticket.renew(shared).await?.ok_or(LockError::Lost {
-            locked,
-            cause: LossCause::NotOurs,
-            held_for: Duration::ZERO,
-            renewal_error: None,
-        })
+        self.renew_ticket(ticket, Step::Renew).await
     }
 
     /// Releases a [detached](crate::Guard::detach) lease. Success means that it was held without interruption.
@@ -187,7 +168,30 @@ impl Locker {
     /// but returns [`LockError::Lost`] if the first call took effect.
     pub async fn release(&self, ticket: &Ticket) -> Result<(), LockError> {
         // Stores confirm the release of an expired lease too, so only a renewal detects the loss.
-        self.renew(ticket).await?;
+        self.renew_ticket(ticket, Step::Release).await?;
         ticket.release(&self.shared).await
+    }
+
+    async fn renew_ticket(&self, ticket: &Ticket, step: Step) -> Result<Duration, LockError> {
+        let (shared, locked) = (&self.shared, Locked::plain(&ticket.key));
+        if shared.env.is_forked() {
+            return Err(LockError::Forked { locked });
+        }
+        if *ticket.prefix != *self.prefix {
+            let reason = "was issued for another key prefix; use the store and prefix that issued it";
+            return Err(LockError::InvalidTicket { reason });
+        }
+        if ticket.ttl > shared.store.ttl_range().max {
+            let reason = "is for a longer lease than this store can keep; use the store that issued it";
+            return Err(LockError::InvalidTicket { reason });
+        }
+        // Timeouts need the keeper.
+        renewal::start(shared)?;
+        ticket.renew(shared, step).await?.ok_or(LockError::Lost {
+            locked,
+            cause: LossCause::NotOurs,
+            held_for: Duration::ZERO,
+            renewal_error: None,
+        })
     }
 }
