@@ -50,6 +50,8 @@ waits_for! {
     #[ignore = "slow; run by ci/full.sh"]
     waits_for_etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
     #[ignore = "slow; run by ci/full.sh"]
+    waits_for_kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
+    #[ignore = "slow; run by ci/full.sh"]
     waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
 }
 

@@ -39,6 +39,7 @@ passes_on! {
     mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
     mongodb, "mongodb": servers::mongodb::MongoDb::default();
     etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
     zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
 }
 

@@ -11,6 +11,7 @@ mod distant;
 mod doctor;
 mod exits;
 mod groups;
+mod kubernetes;
 mod loss;
 mod operators;
 mod secrets;

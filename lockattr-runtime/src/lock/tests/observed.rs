@@ -346,3 +346,23 @@ async fn a_subscriber_that_panics_leaves_no_lock() {
     tokio::time::sleep(SECOND).await;
     assert!(!is_taken(&locker, "k").await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_ticket_and_its_owner_stay_out_of_the_log() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let (locker, store) = faulty();
+    let guard = locker.lock("k").acquire().await.expect("it is free");
+    let owner = *guard.hold().leases[0].owner.as_uuid();
+    let ticket = guard.detach().await.expect("it is held");
+    store.faults().cut();
+    locker.renew(&ticket).await.expect_err("the store fails");
+    store.faults().heal();
+    locker.release(&ticket).await.expect("it is held");
+    locker.release(&ticket).await.expect_err("it was released");
+    let text = log.text();
+    assert!(text.contains("lock detached"), "{text}");
+    for secret in [ticket.expose_secret(), owner.to_string(), owner.simple().to_string()] {
+        assert!(!text.contains(&secret), "{text}");
+    }
+}
