@@ -12,8 +12,8 @@ use crate::nemesis::Nemesis;
 use crate::rows::{Row, Rule};
 
 const HEAD: [&str; 13] = [
-    "store", "disturbed by", "seconds", "grants", "overlaps", "stale attempted", "stale applied",
-    "lost updates", "lost locks", "longest orphan", "takeover p50/p99/max", "CONT to stopped, max", "result",
+    "store", "fault", "seconds", "grants", "overlaps", "stale attempted", "stale applied", "lost updates",
+    "lost locks", "longest orphan", "takeover p50/p99/max", "CONT to stopped, max", "result",
 ];
 
 const ABOUT: &str = "# Fault tests
@@ -22,9 +22,9 @@ Written by `cargo test --all-features --test torture -- --write docs/measurement
 
 ";
 
-const BY_DISTURBANCE: &str = "## By disturbance
+const BY_DISTURBANCE: &str = "## By fault
 
-How many locks were taken. In bold: how often two callers held one lock at once (\"twice\"), and how many updates were lost
+The number of locks acquired. In bold: how often two callers held one lock at once (\"twice\"), and how many updates were lost
 in the register that checks no fencing tokens (\"lost\").
 
 ";

@@ -289,7 +289,7 @@ async fn two_urls_with_one_database_exclude_each_other_and_no_other_is_ignored()
     for other in [format!("{url}?db=1"), format!("quorum:{url}/1 {url}/2 {url}?db=3")] {
         let error = Locker::connect(&other).await.unwrap_err();
         assert!(matches!(error, lockattr::LockError::Setup { .. }), "{error}");
-        assert!(error.to_string().contains("until they have stopped"), "{error}");
+        assert!(error.to_string().contains("stop all processes"), "{error}");
     }
 }
 

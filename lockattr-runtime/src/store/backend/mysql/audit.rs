@@ -20,7 +20,7 @@ pub(super) struct Server<'a> {
 
 /// The audit of a server that refuses those statements.
 pub(super) fn forbidden() -> Audit {
-    let text = "the server refuses to show its settings, so it is unknown whether grants survive a crash or a failover; \
+    let text = "the server denies access to its settings, so it is unknown whether grants survive a crash or a failover; \
                 allow `SHOW GLOBAL VARIABLES`, `SHOW GLOBAL STATUS` and reading `information_schema`";
     Audit::new(Level::None, vec![Finding::new(Level::None, text)])
 }

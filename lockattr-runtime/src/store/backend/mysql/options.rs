@@ -114,7 +114,7 @@ impl MySqlOptions {
 
     /// Creates a store with a pool's connection settings. It connects lazily.
     ///
-    /// The store opens up to four connections of its own, so that an exhausted pool or a blocked runtime cannot delay
+    /// The store opens up to four dedicated connections, so that an exhausted pool or a blocked runtime cannot delay
     /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
     ///
     /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
@@ -215,7 +215,7 @@ mod tests {
             ["host=b", "port=3306", "database=b", "schema=b", "unix_socket=/x", "Socket=/x", "table=b"]
         {
             let why = read(other).unwrap_err();
-            assert!(why.contains("once no older process runs") && !why.contains("hunter2"), "{other}: {why}");
+            assert!(why.contains("stop all processes") && !why.contains("hunter2"), "{other}: {why}");
         }
     }
 

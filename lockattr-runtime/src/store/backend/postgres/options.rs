@@ -138,7 +138,7 @@ impl PostgresOptions {
 
     /// Creates a store with a pool's connection settings. It connects lazily.
     ///
-    /// The store opens up to four connections of its own, so that an exhausted pool or a blocked runtime cannot delay
+    /// The store opens up to four dedicated connections, so that an exhausted pool or a blocked runtime cannot delay
     /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
     ///
     /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
@@ -274,7 +274,7 @@ mod tests {
             ["db=b", "database=b", "Host=b", "service=b", "unix_sock=/x", "table=b", "host=b&server=host"]
         {
             let why = read(other).unwrap_err();
-            assert!(why.contains("once no older process runs") && !why.contains("hunter2"), "{other}: {why}");
+            assert!(why.contains("stop all processes") && !why.contains("hunter2"), "{other}: {why}");
         }
     }
 

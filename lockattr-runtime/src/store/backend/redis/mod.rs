@@ -70,9 +70,8 @@ use crate::store::rules::ops::Reopen;
 ///
 /// # Fairness
 ///
-/// A release hands the lock to the waiting processes in arrival order. A waiter is not queued if it requests several
-/// keys, uses `once_per`, or lacks channel permissions. While such a waiter exists, the first request after each
-/// release wins. There is no queue on Redis Cluster or with [`RedisOptions::replicas`].
+/// A release hands the lock to the waiting processes in arrival order. The manual's
+/// [concepts page](https://docs.rs/lockattr/latest/lockattr/guide/concepts/index.html#fairness) lists the exceptions.
 #[derive(Clone, Debug)]
 pub struct RedisStore(Arc<Connection>);
 

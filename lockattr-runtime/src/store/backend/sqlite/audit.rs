@@ -67,14 +67,14 @@ impl File {
         if records::has_other_boots(sqlite, here).await? {
             findings.push(Finding::new(
                 Level::P1,
-                "processes with another boot id use the file: containers that have one of their own, whose leases end by \
+                "processes with another boot id use the file: containers with a separate one, whose leases end by \
                  the wall clock, or another machine, where SQLite's locks do not hold; use a store with a server",
             ));
         }
         if !is_inspectable(&self.path) {
             findings.push(Finding::new(
                 Level::P2,
-                "not checked how the file is mounted, because this system does not tell; keep it on a local file system, and \
+                "the file's mount was not checked, because this system does not report it; keep it on a local file system, and \
                  mount its whole directory into containers",
             ));
         }

@@ -71,8 +71,8 @@ pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: 
     for (what, value, names) in used {
         if ignored(url, reads, names).any(|named| named != *value) {
             return Err(format!(
-                "an unsupported URL parameter names another {what}; remove it to keep the locks where they are or, once no \
-                 older process runs, move them by setting the {what} as in {form}"
+                "an unsupported URL parameter names another {what}; remove it to keep the locks where they are, or stop \
+                 all processes and move them by setting the {what} as in {form}"
             ));
         }
     }

@@ -51,7 +51,8 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     if has_tls && !cfg!(feature = "redis-tls-no-provider") {
         let what = if others.wants_tls.is_some() { "TLS".to_owned() } else { format!("`{scheme}:`") };
         return Err(format!(
-            "{what} needs the Cargo feature `redis-tls`; enable it on the lockattr dependency"
+            "{what} needs the Cargo feature `redis-tls`; enable it on the lockattr dependency, or \
+             `redis-tls-no-provider` if your application uses aws-lc-rs"
         ));
     }
     let server = if has_tls { "rediss" } else { server };
@@ -116,9 +117,8 @@ fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
         None => Ok(()),
         Some(Ok(number)) if i64::from(number) == used => Ok(()),
         Some(Ok(number)) => Err(format!(
-            "`db=` only applies to Unix sockets; use `redis://host:6379/{number}`. Processes that are already \
-             running with `db={number}` lock in database {used}, so use `redis://host:6379/{used}` until they \
-             have stopped"
+            "`db=` only applies to Unix sockets; use `redis://host:6379/{used}` to keep the locks in database \
+             {used}, or stop all processes and use `redis://host:6379/{number}` to move them"
         )),
         Some(Err(_)) => {
             Err("invalid `db=`; put the database number in the path, as in `redis://host:6379/0`".to_owned())

@@ -49,7 +49,7 @@ impl Eviction {
         let objection = self.objection(server);
         let was_known = self.refuses_grants.swap(objection.is_some(), Ordering::Relaxed);
         if let Some(why) = objection.filter(|_| !was_known) {
-            tracing::warn!(store = "redis", "new locks are refused: {why}");
+            tracing::warn!(store = "redis", "new locks are rejected: {why}");
         }
     }
 
