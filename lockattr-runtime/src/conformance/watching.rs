@@ -94,9 +94,16 @@ async fn patient<S: Store>(bench: &Bench<S>) -> (Locker, Faults) {
     (Locker::simulated(store, &machine).prefix(&bench.prefix).unwrap(), faults)
 }
 
+/// Acquires the key without joining its waitlist. A place that is removed late would keep a [`patient`] locker waiting.
+async fn hold(locker: &Locker) -> Guard {
+    eventually("the key", async || locker.lock("k").expires(LONG).acquire().await.ok()).await
+}
+
 /// Waits for the key, which `free` gives back once it was asked for. Also returns whether the wait took more
 /// than one request. It does, unless the store has a queue and hands the key on; then this is always true.
 async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>) -> (Guard, bool) {
+    // No notification announces that the previous round's place has been removed.
+    locker.shared.places_left().await;
     // A waiter that expects contention starts with the waitlist, whose requests count as `Inspect`.
     let requests = || faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect);
     let before = requests();
@@ -125,7 +132,7 @@ pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(bench: &Be
     let (waiter, faults) = patient(bench).await;
     let mut rounds = 0;
     while rounds < ROUNDS {
-        let held = holder.lock("k").expires(LONG).wait(PATIENCE).acquire().await.unwrap();
+        let held = hold(&holder).await;
         let (guard, was_woken) = woken(&waiter, &faults, async { held.release().await.unwrap() }).await;
         guard.release().await.unwrap();
         rounds += usize::from(was_woken);
@@ -142,7 +149,7 @@ pub(super) async fn a_waiter_is_woken_by_another_process<S: Store>(bench: &Bench
     };
     if child::prefix().is_some() {
         loop {
-            let guard = locker.lock("k").expires(LONG).wait(PATIENCE).acquire().await.unwrap();
+            let guard = hold(&locker).await;
             until("go", true).await;
             guard.release().await.unwrap();
             until("go", false).await;
