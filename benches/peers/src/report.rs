@@ -12,13 +12,13 @@ use crate::measure::{Measure, Unit};
 use crate::results::{Measured, Results, Row};
 use crate::workload::{self, Workload};
 
-const HEAD: &str = "# lockattr beside other lock libraries
+const HEAD: &str = "# Comparison with other lock libraries
 
 `cargo run --release --manifest-path benches/peers/Cargo.toml` measures everything again and writes this file.
 
-Every library does the same work on one Redis server, with the same expiry. It runs in processes of its own, and is used
-as its own documentation shows. The libraries take turns, round after round, and the figures are medians of the rounds.
-If the machine has more than one core, the server has one for itself. Ratios are to the first line. Workloads run on
+Every library does the same work on one Redis server, with the same expiry. It runs in separate processes, and is used
+as its documentation recommends. The libraries alternate, and the figures are medians of the rounds.
+If the machine has more than one core, the server gets a dedicated one. Ratios are to the first line. Workloads run on
 loopback unless their title names a round trip. The best lock library of each column is in bold.
 
 ";
@@ -88,7 +88,7 @@ pub(crate) fn table(workload: &Workload, measured: &Measured) -> String {
     for row in &measured.rows {
         write!(text, "\n| {} |", format!("{} {}", row.library, row.version).trim_end()).ok();
         if let Some(reason) = &row.left_out {
-            write!(text, " left out: {reason} |").ok();
+            write!(text, " skipped: {reason} |").ok();
             continue;
         }
         for (number, measure) in workload.measures.iter().enumerate() {

@@ -163,14 +163,14 @@ pub(crate) const ALL: [Workload; 14] = [
         title: "Lock and unlock without contention",
         text: "One task. The lines of `redis-rs` use no lock library, but `SET NX PX` and a script that deletes the key \
             if the caller still owns it. In the second line the connection has lockattr's settings and, as in \
-            lockattr, a thread of its own.",
+            lockattr, a dedicated thread.",
         measures: &[Measure::Cycle],
         crews: &[Crew { own_keys: true, ..CREW }],
         ..ALONE
     },
     Workload {
         name: "keys",
-        title: "64 tasks, each with a key of its own",
+        title: "64 tasks with a key each",
         text: "One process.",
         measures: &[Measure::Rate],
         crews: &[Crew { tasks: 64, own_keys: true, ..CREW }],
@@ -179,7 +179,7 @@ pub(crate) const ALL: [Workload; 14] = [
     Workload {
         name: "processes",
         title: "One key, 8 processes",
-        text: "Each process has one task. It takes the lock again as soon as it has released it, and does \
+        text: "Each process has one task. It acquires the lock again as soon as it has released it, and does \
             nothing inside.",
         crews: &[Crew { processes: 8, ..CREW }],
         ..CONTENDED
@@ -266,7 +266,7 @@ pub(crate) const ALL: [Workload; 14] = [
     },
     Workload {
         name: "stopped-holder",
-        title: "The holder is stopped for longer than its lock lasts, then continues",
+        title: "The holder is paused for longer than its lease",
         text: "Another caller has the lock by then. No library can prevent that, but it can report the loss.",
         measures: &[Measure::Lost, Measure::Untold],
         crews: &[

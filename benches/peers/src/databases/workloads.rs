@@ -84,6 +84,7 @@ pub(super) const ALL: [Case; 9] = [
             measures: &[Measure::Overtaken, Measure::Rate],
             crews: &[Crew { processes: 8, section: ms(5), ..CREW }],
             lasts: ms(1500),
+            rounds: 3,
             ..BASE
         },
         stores: WAITING,
@@ -109,7 +110,7 @@ pub(super) const ALL: [Case; 9] = [
             title: "One task on a free key",
             text: "The task acquires and releases the lock, with no work in between.",
             crews: &[Crew { own_keys: true, ..CREW }],
-            lasts: ms(300),
+            lasts: ms(1050),
             warm_up: ms(50),
             rounds: 3,
             ..BASE
@@ -125,6 +126,7 @@ pub(super) const ALL: [Case; 9] = [
             crews: &[Crew { tasks: 64, own_keys: true, ..CREW }],
             lasts: ms(1700),
             warm_up: ms(700),
+            rounds: 3,
             ..BASE
         },
         stores: THROUGHPUT,
@@ -138,6 +140,7 @@ pub(super) const ALL: [Case; 9] = [
             crews: &[Crew { tasks: 640, own_keys: true, ..CREW }],
             lasts: ms(3000),
             warm_up: ms(1500),
+            rounds: 3,
             ..BASE
         },
         stores: THROUGHPUT,
