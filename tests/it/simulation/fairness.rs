@@ -51,6 +51,17 @@ impl Database {
         tasks: u64,
         section: Duration,
     ) -> Arc<AtomicU64> {
+        self.contend_with(move |locker| locker.lock(key), processes, tasks, section).0
+    }
+
+    /// Also returns how many sections have begun in all.
+    fn contend_with(
+        &mut self,
+        request: impl Fn(&Locker) -> LockBuilder + Copy + Send + 'static,
+        processes: u64,
+        tasks: u64,
+        section: Duration,
+    ) -> (Arc<AtomicU64>, Arc<AtomicU64>) {
         let [begun, most]: [Arc<AtomicU64>; 2] = Default::default();
         for _ in 0..processes {
             let (locker, _) = self.process();
@@ -59,7 +70,7 @@ impl Database {
                 tokio::spawn(async move {
                     loop {
                         let before = begun.load(Relaxed);
-                        let guard = locker.lock(key).wait(SECOND * 5).acquire().await;
+                        let guard = request(&locker).wait(SECOND * 5).acquire().await;
                         most.fetch_max(begun.fetch_add(1, Relaxed) - before, Relaxed);
                         sleep(section).await;
                         guard.unwrap().release().await.unwrap();
@@ -67,7 +78,7 @@ impl Database {
                 });
             }
         }
-        most
+        (most, begun)
     }
 }
 
@@ -83,6 +94,20 @@ async fn a_caller_waits_for_about_one_section_of_each_other_caller() {
         sleep(SECOND * 6).await;
         let (most, callers) = (most.load(Relaxed), processes * tasks);
         assert!((callers / 2..=callers + 2).contains(&most), "{most} sections with {callers} callers");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_semaphore_serves_every_caller_and_stays_busy() {
+    for (processes, tasks, permits, millis) in [(2, 6, 3, 200), (2, 3, 3, 200), (8, 1, 2, 50), (3, 4, 8, 300)]
+    {
+        let request = move |locker: &Locker| locker.lock("k").permits(permits);
+        let (most, begun) = Database::new().contend_with(request, processes, tasks, MS * millis);
+        sleep(SECOND * 4).await;
+        let (most, begun, callers) = (most.load(Relaxed), begun.load(Relaxed), processes * tasks);
+        assert!(most <= callers * 3, "{most} sections with {callers} callers");
+        let capacity = u64::from(4_000 * permits / millis);
+        assert!(begun > capacity * 3 / 4, "{begun} sections of {capacity}");
     }
 }
 

@@ -77,6 +77,8 @@ impl Locker {
             if let Some(at) = acquisition.first_at() {
                 acquisition.pause(at, true).await?;
             }
+        }
+        if acquisition.waits() && acquisition.request.mode != Mode::Shared {
             acquisition.yield_to_waiters().await?;
         }
         let (lease, grant) = loop {

@@ -38,9 +38,14 @@ impl Acquisition<'_> {
         let now = shared.env.now();
         let is_wanted = shared.others.is_wanted(key, now);
         let probe = if is_wanted { None } else { shared.polling.lock().reserve_probe(key, now) };
-        if (is_wanted || probe.is_some()) && self.take_place(0) {
+        if is_wanted || probe.is_some() {
             // Boxed, so that the futures of tasks in the local queue stay small.
-            Box::pin(self.wait_for_turn()).await?;
+            if self.ticket.is_none() {
+                self.ticket = Some(Box::pin(self.wait_in_line()).await?);
+            }
+            if self.take_place(0) {
+                Box::pin(self.wait_for_turn()).await?;
+            }
         }
         if let Some(class) = probe {
             shared.polling.lock().probed(class, now, shared.env.now());

@@ -20,7 +20,7 @@ use crate::store::contract::waitlist::{KeyState, WaitlistRequest, WaitlistStatus
 use crate::time::Moment;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest interval for sharers, which all poll as if they were first, and behind a local holder, which wakes us.
+/// The shortest interval for readers, which all poll as if they were first, and behind a local holder, which wakes us.
 const RELAXED: Duration = Duration::from_millis(20);
 
 /// Dropping it gives up the place.
@@ -207,7 +207,7 @@ impl Poller {
         };
         let per_turn = waited / (self.most_ahead - status.ahead + 1);
         let mut pause = interval(status.ahead, age, per_turn).max(backoff(waited));
-        if self.waiter.lease.mode != Mode::Exclusive || self.waiter.line.is_held_here() {
+        if self.waiter.lease.mode == Mode::Shared || self.waiter.line.is_held_here() {
             pause = pause.max(RELAXED);
         }
         pause.min(expiry).min(self.suspect.map_or(Duration::MAX, |(_, at)| self.polled.until(at)))

@@ -80,14 +80,14 @@ pub(crate) fn step(
         is_shared: lease.mode != Mode::Exclusive,
     });
 
-    // Sharers do not wait for each other. After a group it is a writer's turn, because its reservation keeps sharers out.
-    let passes_sharers = own.is_shared || group::is_group(&lock.holder);
-    let is_ahead = |place: &Place| *place < own && !(place.is_shared && passes_sharers);
-    let first = |places: &[Place]| places.iter().copied().find(is_ahead).map(|place| place.waiter);
-    if request.evict == first(&places) {
-        places.retain(|place| !is_ahead(place));
+    let mut going_first: Vec<_> = places.iter().copied().filter(|place| *place < own).collect();
+    let mut passable = 0..passable_sharers(lock, lease, at);
+    going_first.retain(|place| !(place.is_shared && passable.next().is_some()));
+    if request.evict == going_first.first().map(|place| place.waiter) {
+        places.retain(|place| !going_first.contains(place));
+        going_first.clear();
     }
-    let ahead = u32::try_from(places.iter().copied().filter(is_ahead).count()).unwrap_or(u32::MAX);
+    let ahead = u32::try_from(going_first.len()).unwrap_or(u32::MAX);
     let (key, must_write) = dry_run(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
     let is_next = ahead == 0 && (is_available || request.is_releasing);
@@ -103,9 +103,22 @@ pub(crate) fn step(
     WaitlistStatus {
         arrival: needs_place.then_some(own.arrival),
         ahead,
-        first: first(&places),
+        first: going_first.first().map(|place| place.waiter),
         should_attempt: must_write || is_available && ahead == 0,
         key,
+    }
+}
+
+/// How many of the earlier readers and permit waiters `lease` need not wait for.
+fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
+    match lease.mode {
+        // After a group it is a writer's turn, because its reservation keeps sharers out.
+        Mode::Exclusive if !group::is_group(&lock.holder) => 0,
+        // As many as there are free permits besides its own.
+        Mode::Permits(permits) => usize::try_from(permits.get() - 1)
+            .unwrap_or(usize::MAX)
+            .saturating_sub(group::permits_in_use(lock, lease, at.now)),
+        _ => usize::MAX,
     }
 }
 

@@ -219,6 +219,12 @@ pub(crate) fn is_group(holder: &Holder) -> bool {
     text::is_group(&holder.label)
 }
 
+/// How many permits are unavailable to `lease`.
+pub(crate) fn permits_in_use(entry: &Entry, lease: &Lease, now: Moment) -> usize {
+    let members = Group::of(entry, now).map(|group| group.members).unwrap_or_default();
+    members.iter().filter(|member| !member.keeps_out(lease, now).is_zero()).count()
+}
+
 /// Whether only minimum holds keep its places.
 pub(crate) fn is_kept(entry: &Entry) -> bool {
     text::read(&entry.holder.label)
