@@ -55,7 +55,7 @@ pub(crate) async fn renew(
     json: bool,
 ) -> Result<Answer, Failure> {
     let (ticket, locker) = (read(arguments)?, open_existing(store).await?);
-    let remaining = locker.renew(&ticket).await.map_err(|error| explain(error, &ticket, &locker))?;
+    let remaining = locker.renew(&ticket).await.map_err(|error| explain(error, &ticket, &locker, store))?;
     let token = ticket.token().get();
     let object = json!({ "key": ticket.key(), "token": token, "expires_in_ms": milliseconds(remaining) });
     Ok(if json { object.to_string() } else { token.to_string() }.into())
@@ -67,7 +67,7 @@ pub(crate) async fn release(
     json: bool,
 ) -> Result<Answer, Failure> {
     let (ticket, locker) = (read(arguments)?, open_existing(store).await?);
-    locker.release(&ticket).await.map_err(|error| explain(error, &ticket, &locker))?;
+    locker.release(&ticket).await.map_err(|error| explain(error, &ticket, &locker, store))?;
     let object = json!({ "key": ticket.key(), "token": ticket.token().get() });
     Ok(if json { object.to_string() } else { String::new() }.into())
 }
@@ -85,13 +85,16 @@ fn read(arguments: &TicketArguments) -> Result<Ticket, Failure> {
 }
 
 /// The wrong store looks like a lost lock, so the message names it.
-fn explain(error: LockError, ticket: &Ticket, locker: &Locker) -> Failure {
+fn explain(error: LockError, ticket: &Ticket, locker: &Locker, store: &StoreArguments) -> Failure {
     if !error.is_lost() {
         return error.into();
     }
     let (key, place) = (quoted(ticket.key()), place_of(locker));
+    let hint =
+        if store.url.is_none() { "; if it was acquired in another store, set LOCKATTR_URL" } else { "" };
     let text = format!(
-        "the ticket no longer holds {key} in {place}: it expired or was released, so another holder may have run"
+        "the ticket no longer holds {key} in {place}: it expired or was released, so another holder may have \
+         run{hint}"
     );
     Failure { code: LOST, text }
 }

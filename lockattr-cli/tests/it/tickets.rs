@@ -62,6 +62,13 @@ fn errors_do_not_quote_the_ticket() {
 }
 
 #[test]
+fn a_step_without_the_url_is_told_to_set_it() {
+    let (_, ticket) = run(&User::of("sqlite:locks.db"), "", "acquire -k k");
+    let (status, output) = run(&User::new(), &ticket, "renew");
+    assert!(status == 75 && output.contains("set LOCKATTR_URL"), "{output}");
+}
+
+#[test]
 fn a_ticket_that_cannot_be_printed_is_released() {
     let user = User::new();
     let (_, closed) = std::io::pipe().unwrap();
