@@ -151,7 +151,7 @@ pub enum LockError {
     #[error(
         "{locked} cannot be locked: no locker is installed; add \
          `lockattr::install(lockattr::Locker::connect(\"memory:\").await?);` with your store's URL to the \
-         start of `main`, or pass `locker = ..` to the attribute"
+         start of `main` (`connect_blocking` needs no runtime), or pass `locker = ..` to the attribute"
     )]
     #[non_exhaustive]
     NotInstalled {
