@@ -132,6 +132,44 @@ async fn a_dead_waiter_delays_the_next_by_under_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_dead_waiter_does_not_keep_a_permit_unused() {
+    let mut database = Database::new();
+    let guard = database.lock("k").acquire().await.unwrap();
+    let (dead, wire) = database.process();
+    tokio::spawn(dead.lock("k").permits(2).wait(Wait::Forever).acquire());
+    sleep(MS * 100).await;
+    wire.cut(true);
+    let (_, begun) = database.contend_with(|locker| locker.lock("k").permits(2), 4, 1, MS * 50);
+    guard.release().await.unwrap();
+    sleep(SECOND).await;
+    let before = begun.load(Relaxed);
+    sleep(SECOND).await;
+    let sections = begun.load(Relaxed) - before;
+    assert!(sections > 25, "{sections} sections, and one permit allows 20");
+}
+
+#[tokio::test(start_paused = true)]
+async fn past_contention_does_not_serialize_a_semaphore() {
+    let (locker, _) = Database::new().process();
+    let request = |permits| locker.lock("k").permits(permits).wait(SECOND * 5).acquire();
+    let mut guards = Vec::new();
+    for _ in 0..20 {
+        guards.push(request(20).await.unwrap());
+    }
+    let waiter = tokio::spawn(request(20));
+    sleep(MS * 100).await;
+    assert!(matches!(request(4).await, Err(lockattr::LockError::InvalidOptions { .. })));
+    drop(guards);
+    drop(waiter.await.unwrap().unwrap());
+    sleep(MS * 100).await;
+
+    let started = Instant::now();
+    let calls: tokio::task::JoinSet<_> = (0..20).map(|_| request(20)).collect();
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
+    assert!(started.elapsed() < MS * 20, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
     for behind_reader in [false, true] {
         let mut database = Database::new();

@@ -71,7 +71,7 @@ impl Locker {
         acquisition.start_upkeep()?;
         acquisition.refuse_deadlock()?;
         // A request that may share the key with its holders asks the store before it stands in line. In line
-        // it might wait for a key that it could have at once.
+        // it might wait for a key that it could have at once. For a permit, it may ask the waitlist instead.
         if acquisition.waits() && acquisition.request.mode == Mode::Exclusive {
             acquisition.ticket = Some(acquisition.wait_in_line().await?);
             if let Some(at) = acquisition.first_at() {

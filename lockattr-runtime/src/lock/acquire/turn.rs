@@ -1,6 +1,6 @@
 //! Waiting for a turn among processes, on a store with a waitlist.
 //!
-//! Invariant: the waitlist only delays attempts, and never the last one. It neither grants a lock nor fails a request.
+//! Invariant: the waitlist only delays attempts, and never the last one. It never grants a lock, and its errors fail no request.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Acquisition;
+use super::line::Ticket;
 use crate::error::LockError;
 use crate::lease::Lease;
 use crate::lock::engine::shared::{either, until};
-use crate::lock::engine::waitlist::{Place, Waiter};
+use crate::lock::engine::waitlist::{Place, Waiter, has_room};
 use crate::lock::state::retry::{Answer, News};
 use crate::lock::state::waiters::{Obstacle, Seen};
 use crate::time::Moment;
@@ -41,7 +42,7 @@ impl Acquisition<'_> {
         if is_wanted || probe.is_some() {
             // Boxed, so that the futures of tasks in the local queue stay small.
             if self.ticket.is_none() {
-                self.ticket = Some(Box::pin(self.wait_in_line()).await?);
+                self.ticket = Box::pin(self.queue_for_permit()).await?;
             }
             if self.take_place(0) {
                 Box::pin(self.wait_for_turn()).await?;
@@ -51,6 +52,18 @@ impl Acquisition<'_> {
             shared.polling.lock().probed(class, now, shared.env.now());
         }
         Ok(())
+    }
+
+    /// Joins the local queue, unless a permit is free and nobody waits. The queue admits one caller at a time, which would leave a large
+    /// semaphore underused.
+    async fn queue_for_permit(&self) -> Result<Option<Ticket>, LockError> {
+        let shared = &self.locker.shared;
+        let leases = self.request.leases(shared.env.owner(), 1);
+        let left = shared.env.now().until(self.retry.deadline());
+        if shared.within(left, pin!(has_room(shared, &leases[0]))).await != Some(false) {
+            return Ok(None);
+        }
+        self.wait_in_line().await.map(Some)
     }
 
     /// Returns whether the waitlist schedules the attempt that follows `answer`.

@@ -102,6 +102,20 @@ impl Drop for Place {
     }
 }
 
+/// Whether a new caller can attempt without overtaking a waiter. Takes no place.
+pub(crate) async fn has_room(shared: &Shared, lease: &Lease) -> bool {
+    let request = WaitlistRequest::new(shared.env.random(), Duration::ZERO);
+    send(shared, lease, request).await.is_none_or(|status| status.should_attempt)
+}
+
+async fn send(shared: &Shared, lease: &Lease, request: WaitlistRequest) -> Option<WaitlistStatus> {
+    let request = shared.store.waitlist(lease, request);
+    let limit = shared.timeout(TIMEOUT, std::slice::from_ref(lease));
+    let response = shared.within(limit, shared.throttle.apply(&shared.env, limit, request)).await;
+    let response = response.unwrap_or_else(|| Err(StoreError::unknown("the request timed out")));
+    response.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()
+}
+
 struct Poller {
     link: Arc<Link>,
     id: u64,
@@ -152,17 +166,8 @@ impl Poller {
         }
         if self.may_have_place {
             // If this fails, the place expires or is evicted.
-            self.send(WaitlistRequest::new(self.id, Duration::ZERO)).await;
+            send(&link.shared, &self.waiter.lease, WaitlistRequest::new(self.id, Duration::ZERO)).await;
         }
-    }
-
-    async fn send(&self, request: WaitlistRequest) -> Option<WaitlistStatus> {
-        let shared = &self.link.shared;
-        let request = shared.store.waitlist(&self.waiter.lease, request);
-        let limit = shared.timeout(TIMEOUT, std::slice::from_ref(&self.waiter.lease));
-        let response = shared.within(limit, shared.throttle.apply(&shared.env, limit, request)).await;
-        let response = response.unwrap_or_else(|| Err(StoreError::unknown("the request timed out")));
-        response.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()
     }
 
     async fn poll(&mut self) -> Option<WaitlistStatus> {
@@ -176,7 +181,7 @@ impl Poller {
             ..WaitlistRequest::new(self.id, sent.until(self.waiter.deadline))
         };
         let is_held_here = self.waiter.line.is_held_here();
-        let status = self.send(request).await;
+        let status = send(shared, &self.waiter.lease, request).await;
         self.may_have_place |= status.as_ref().is_none_or(|status| status.arrival.is_some());
         let (status, now) = (status?, shared.env.now());
         self.waiter.arrival = status.arrival.or(self.waiter.arrival);

@@ -23,6 +23,8 @@ use crate::store::rules::ops::{self, Acquire};
 const MAX_PLACES: usize = 128;
 /// A place expires after this long unless its waiter refreshes it.
 const PLACE_TTL: Duration = Duration::from_secs(60);
+/// What is left of a place once a later waiter has passed it. A dead waiter would otherwise keep a permit unused.
+const PASSED_TTL: Duration = Duration::from_millis(700);
 
 /// The key of the waitlist's record. Lock keys have no control characters, and the longest leaves no room for a prefix.
 pub(crate) fn key_of(key: &str) -> String {
@@ -81,15 +83,21 @@ pub(crate) fn step(
     });
 
     let mut going_first: Vec<_> = places.iter().copied().filter(|place| *place < own).collect();
-    let mut passable = 0..passable_sharers(lock, lease, at);
+    // Callers without a place check concurrently, and would all count on the same spare permits.
+    let mut passable = 0..if ttl.is_zero() { 0 } else { passable_sharers(lock, lease, at) };
     going_first.retain(|place| !(place.is_shared && passable.next().is_some()));
     if request.evict == going_first.first().map(|place| place.waiter) {
         places.retain(|place| !going_first.contains(place));
         going_first.clear();
     }
     let ahead = u32::try_from(going_first.len()).unwrap_or(u32::MAX);
-    let (key, must_write) = dry_run(lock, lease, at);
+    let (key, must_attempt) = dry_run(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
+    if is_available && ahead == 0 && matches!(lease.mode, Mode::Permits(_)) {
+        for passed in places.iter_mut().filter(|place| **place < own) {
+            passed.expires = passed.expires.min(after(PASSED_TTL));
+        }
+    }
     let is_next = ahead == 0 && (is_available || request.is_releasing);
     let needs_place = !ttl.is_zero() && (known.is_some() || !is_next);
     if needs_place {
@@ -104,7 +112,7 @@ pub(crate) fn step(
         arrival: needs_place.then_some(own.arrival),
         ahead,
         first: going_first.first().map(|place| place.waiter),
-        should_attempt: must_write || is_available && ahead == 0,
+        should_attempt: must_attempt || is_available && ahead == 0,
         key,
     }
 }
@@ -122,18 +130,20 @@ fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
     }
 }
 
-/// What an attempt would find, and whether it is needed even though it will fail: to keep new readers out, or to shorten a
-/// lease after the clock went back.
+/// What an attempt would find, and whether it is needed even though it will fail: to keep new readers out, to shorten a
+/// lease after the clock went back, or to report a conflicting mode.
 fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     let mut trial = lock.clone();
-    if let Ok((Acquired::Taken { remaining, holder, .. }, _)) = ops::step(&mut trial, Acquire(lease), at) {
+    let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
+    let conflicts = matches!(outcome, Ok(Acquired::OtherMode { .. }));
+    if let Ok(Acquired::Taken { remaining, holder, .. }) = outcome {
         return (KeyState::Held { age: at.now.since(lock.granted), remaining, holder }, trial != *lock);
     }
     let idle = match lock.expires {
         Some(expires) => at.now.since(expires + lease.lock_delay),
         None => at.wall.saturating_sub(lock.idle_since),
     };
-    (KeyState::Available { idle }, false)
+    (KeyState::Available { idle }, conflicts)
 }
 
 /// Runs [`step`] by compare-and-swap. `seen` has the records of the key and of its waitlist, read in one request.
