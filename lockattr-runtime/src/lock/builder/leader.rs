@@ -17,6 +17,7 @@ use crate::lock::engine::shared::{Shared, until};
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
 use crate::lock::state::retry::full_jitter;
+use crate::observe;
 use crate::options::{LockOptions, OnLost, Wait};
 use crate::time::Moment;
 
@@ -125,12 +126,13 @@ impl LockBuilder {
                 }
                 Err(LockError::ShuttingDown { .. }) => return Ok(None),
                 Err(error) if error.is_retryable() => {}
-                Err(error @ LockError::Store { .. }) => {
+                Err(ref error @ LockError::Store { ref locked, ref source, .. }) => {
                     let now = shared.env.now();
                     give_up_at.take_if(|_| now.since(attempted) > RECOVERED_AFTER);
                     if now >= *give_up_at.get_or_insert(now + now.since(started).min(REJECTION_GRACE)) {
-                        return Err(error);
+                        return Err(error.clone());
                     }
+                    observe::acquisition_failed(locked, &*shared.store, source, failures);
                 }
                 Err(error) => return Err(error),
             }
