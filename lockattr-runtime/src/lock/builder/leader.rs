@@ -21,8 +21,8 @@ use crate::observe;
 use crate::options::{LockOptions, OnLost, Wait};
 use crate::time::Moment;
 
-/// The longest that a campaign retries errors that look permanent. A password may be in the middle of a rotation, and a
-/// Kubernetes API server denies every request while it starts.
+/// The longest that a campaign retries errors that look permanent. A password may be in the middle of a rotation, or a
+/// deployment may be recreating a role.
 const REJECTION_GRACE: Duration = Duration::from_secs(60);
 /// An acquisition that took this long to fail was working at first, so its error is not part of an earlier series.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);

@@ -9,6 +9,10 @@ use crate::stores::common::{lease, refusal, why};
 
 /// Connects to a server that has nothing but `/version`.
 async fn connect(status: StatusCode, version: &'static str) -> Result<KubernetesStore, LockError> {
+    serve(axum::Router::new().route("/version", get(move || async move { (status, version) }))).await
+}
+
+async fn serve(routes: axum::Router) -> Result<KubernetesStore, LockError> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (file, ca) = (tempfile::NamedTempFile::new().unwrap(), crate::stores::certificate::certificate());
     let config = format!(
@@ -18,7 +22,6 @@ async fn connect(status: StatusCode, version: &'static str) -> Result<Kubernetes
         ca.display()
     );
     std::fs::write(&file, config).unwrap();
-    let routes = axum::Router::new().route("/version", get(move || async move { (status, version) }));
     tokio::spawn(axum::serve(listener, routes).into_future());
     KubernetesStore::connect(&format!("kubernetes://locks?context=mock&kubeconfig={}", file.path().display()))
         .await
@@ -41,4 +44,14 @@ async fn a_forbidden_version_is_only_a_finding() {
 async fn a_404_from_a_proxy_is_not_a_lost_lease() {
     let store = connect(StatusCode::OK, r#"{"minor": "25"}"#).await.unwrap();
     assert!(why(&store.renew(&lease("k")).await.unwrap_err()).contains("404"));
+}
+
+#[tokio::test]
+async fn a_403_is_permanent_only_once_the_server_is_ready() {
+    for readiness in [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR, StatusCode::OK] {
+        let routes = axum::Router::new().route("/readyz", get(move || async move { readiness }));
+        let store = serve(routes.fallback(async || StatusCode::FORBIDDEN)).await.unwrap();
+        let error = store.acquire(&lease("k")).await.unwrap_err();
+        assert_eq!(error.is_lasting(), readiness == StatusCode::OK, "{readiness}: {}", why(&error));
+    }
 }

@@ -1,6 +1,6 @@
 //! Raw requests to the API server, because `kube::Api` hides the `Date` header.
 //!
-//! Invariant: the client lives on the keeper, and a write is repeated only after a 401, which has no effect.
+//! Invariant: the client lives on the keeper, and a write is repeated only after a 401 or 403, which has no effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use k8s_openapi::serde_json::{self, Value};
 use kube_client::{Client, Config, client::Body};
 use tokio::{sync::Mutex, task::spawn_blocking};
 
-use super::error::{of_driver, of_status};
+use super::error::{of_driver, of_status, of_unready};
 use crate::error::StoreError;
 use crate::rt::fork::Process;
 use crate::store::support::task::queues::{self, Queues};
@@ -36,8 +36,12 @@ impl Response {
     pub(super) fn ok(&self) -> Result<&Value, StoreError> {
         match self.status {
             200..=202 if self.body.is_object() => Ok(&self.body),
-            status => Err(of_status(status, self.body["message"].as_str().unwrap_or("unexpected response"))),
+            status => Err(of_status(status, self.message())),
         }
+    }
+
+    fn message(&self) -> &str {
+        self.body["message"].as_str().unwrap_or("unexpected response")
     }
 
     /// A 404 for the namespace or from a proxy says nothing about the Lease.
@@ -75,6 +79,14 @@ impl Connection {
         let request = async move {
             match this.attempt(&method, &path, &body).await {
                 Ok(response) if response.status == 401 => this.attempt(&method, &path, &body).await,
+                Ok(response) if response.status == 403 && path != "/version" => {
+                    // A starting server denies everything until it has loaded the Roles, even this check.
+                    let readiness = this.attempt(&Method::GET, "/readyz", "").await;
+                    if readiness.ok().is_none_or(|readiness| matches!(readiness.status, 403 | 500..)) {
+                        return Err(of_unready(response.message()));
+                    }
+                    this.attempt(&method, &path, &body).await
+                }
                 response => response,
             }
         };

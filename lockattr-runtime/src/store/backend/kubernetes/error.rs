@@ -19,6 +19,13 @@ pub(super) fn of_status(status: u16, message: &str) -> StoreError {
     }
 }
 
+/// A 403 from a server that does not report itself as ready.
+pub(super) fn of_unready(message: &str) -> StoreError {
+    StoreError::refused(format!(
+        "the API server returned 403 and may still be starting: {message}; if this persists, check the namespace's Role"
+    ))
+}
+
 pub(super) fn of_kubeconfig(error: KubeconfigError) -> String {
     match error {
         KubeconfigError::Parse(_) => "the kubeconfig is malformed; run `kubectl config view`".to_owned(),
