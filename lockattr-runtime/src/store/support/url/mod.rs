@@ -190,6 +190,12 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_a_password_is_not_shown_as_a_parameter() {
+        let why = unknown("x://ann:a?lockattr_hunter2@host=1", "lockattr_hunter2@host", "nothing");
+        assert!(!why.contains("hunter2"), "{why}");
+    }
+
+    #[test]
     fn a_parameter_of_ours_is_known_however_it_is_written() {
         let (url, ours) = parameters("x://y?a=b&LOCKATTR_table=c&lockattr_table=d").unwrap();
         assert_eq!((&*url, ours.len()), ("x://y?a=b", 2));

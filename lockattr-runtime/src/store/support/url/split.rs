@@ -16,7 +16,7 @@ pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, 
 /// Names a parameter of `query` for an error, unless it may be part of a password that was not percent-encoded.
 pub(crate) fn describe(query: &str, name: &str) -> String {
     let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
-    let is_safe = query.split_once(name).is_some_and(|(_, rest)| !rest.contains('@'))
+    let is_safe = query.find(name).is_some_and(|at| !query[at..].contains('@'))
         && !earlier.any(|other| other.to_ascii_lowercase().contains("pass"));
     if is_safe {
         format!("the URL parameter `{}=`", name.escape_debug())
