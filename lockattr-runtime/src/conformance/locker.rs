@@ -147,8 +147,9 @@ pub(super) async fn a_request_that_arrives_after_later_owners_is_undone<S: Store
     loop {
         let (locker, faults) = faulty(bench).await;
         faults.once(Verb::Acquire, Fault::LateRequest(late));
-        // With so short a wait, the first attempt is given up after a second.
-        let request = locker.lock("k").expires(LONG).wait(PAUSE);
+        // With a wait below a second, the first attempt is given up after a second. It is retried only if it was sent
+        // before the deadline.
+        let request = locker.lock("k").expires(LONG).wait(PAUSE * 45);
         request.acquire().await.unwrap().release().await.unwrap();
         for _ in 0..2 {
             observer.lock("k").wait(PATIENCE).acquire().await.unwrap().release().await.unwrap();
