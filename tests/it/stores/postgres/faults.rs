@@ -303,3 +303,29 @@ async fn the_loser_of_a_race_for_a_new_key_finds_it_held() {
     assert!(responses.iter().any(|response| matches!(response, Acquired::Granted { .. })), "{responses:?}");
     assert!(responses.iter().any(|response| matches!(response, Acquired::Taken { .. })), "{responses:?}");
 }
+
+/// After a crash, the server reuses the ids of transactions that it has lost. The view makes all of them equal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reused_transaction_id_does_not_hide_a_new_lease() {
+    let server = Server::start(&["fsync=off"]);
+    server.store().await;
+    server
+        .tell(
+            "alter table lockattr_lock rename to records; \
+             create view lockattr_lock as select *, '7'::xid as xmin from records",
+        )
+        .await;
+    let store = PostgresStore::from_pool(&server.pool().await);
+    for round in 0..30 {
+        let mut expired = lease(&format!("job:{round}"));
+        expired.ttl = Duration::from_millis(1);
+        common::take(&store, &expired).await;
+        tokio::time::sleep(expired.ttl * 2).await;
+        let rivals = (0..3).map(|_| {
+            let (store, lease) = (store.clone(), lease(&expired.key));
+            async move { matches!(store.acquire(&lease).await.unwrap(), Acquired::Granted { .. }) }
+        });
+        let granted = rivals.collect::<tokio::task::JoinSet<_>>().join_all().await;
+        assert_eq!(granted.iter().filter(|granted| **granted).count(), 1, "round {round}");
+    }
+}

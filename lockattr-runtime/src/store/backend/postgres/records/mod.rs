@@ -1,6 +1,7 @@
 //! Reads and replaces rows, for the steps of `rules::ops`.
 //!
-//! Invariant: a row is recognised by its `xmin`, which every write changes, whatever program made it.
+//! Invariant: a row is recognised by its `xmin`, which every write changes, whatever program made it, and by its lease,
+//! because the server reuses the id of a transaction that it lost in a crash.
 
 mod batch;
 
@@ -245,7 +246,13 @@ fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry, tells:
     };
     let values = values.map(|(name, value)| format!("{name} = {value}")).join(", ");
     format!(
-        "update {table} l set {values} where l.lock_key = {key} and l.xmin = '{version}'::xid returning 1 as done{}",
+        "update {table} l set {values} where l.lock_key = {key} and l.xmin = '{version}'::xid and l.token = {token} \
+         and l.owner is not distinct from {owner} \
+         and (extract(epoch from l.expires_at) * 1000000)::bigint is not distinct from {expires} \
+         returning 1 as done{}",
         queries::told(tells),
+        token = seen.record.token,
+        owner = owner(seen.record.owner),
+        expires = seen.record.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),
     )
 }
