@@ -44,6 +44,11 @@ again() {
     done
 }
 
+galera() {
+    if [ ! -f /usr/lib/galera/libgalera_smm.so ] || ! has rsync || ! has lsof; then install galera-4 rsync lsof; fi
+    waiting --ignored mysql::galera
+}
+
 # Redis's store on the newest servers with its protocol.
 newer_redis() {
     ci/server.sh redis-server valkey-server
@@ -163,6 +168,7 @@ step "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli -
 step "distant Redis" 600 waiting --ignored redis::tls::every_topology
 step "Redis 8 and Valkey 9" 1800 newer_redis
 step "distant SQL servers" 600 waiting --ignored a_distant_sql_server
+step "Galera" 1800 galera
 step "MySQL 9" 1800 newer_mysql
 step "newest etcd" 1800 newer_etcd
 step "newest PostgreSQL" 1800 newer_postgres

@@ -2,7 +2,9 @@
 
 mod access;
 mod faults;
+mod galera;
 mod hosted;
+mod replication;
 pub(crate) mod server;
 mod sessions;
 #[cfg(feature = "mysql-tls")]

@@ -55,6 +55,20 @@ async fn hostile_settings_change_nothing() {
 }
 
 #[tokio::test]
+async fn a_batch_leaves_no_transaction_open() {
+    let server = Server::start(&["completion-type=CHAIN", "innodb-flush-log-at-trx-commit=0"]);
+    let store = server.store().await;
+    let burst = (0..200).map(|n| {
+        let store = store.clone();
+        async move { take(&store, &lease(&format!("burst:{n}"))).await }
+    });
+    burst.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    take(&store, &lease("alone")).await;
+    assert_eq!(server.tell("select 1 from lockattr_lock where owner is not null").await.len(), 201);
+    assert!(server.tell("select 1 from information_schema.innodb_trx").await.is_empty());
+}
+
+#[tokio::test]
 async fn every_isolation_works_with_many_on_one_key() {
     let server = Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;

@@ -11,6 +11,9 @@ use super::{done, unexpected, unreadable};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
+/// Long enough for a failover to finish before the former primary gives up on its replicas.
+const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
+
 /// The response to `queries::AUDIT`.
 pub(super) struct Server<'a> {
     settings: HashMap<&'a str, &'a str>,
@@ -35,11 +38,73 @@ impl<'a> Server<'a> {
         Ok(Self { settings, replicas: is_known.then_some(replicas) })
     }
 
+    /// A variable of the semi-synchronous primary, which MySQL 8.0.26 renamed from `master` to `source`.
+    fn semi_sync(&self, pattern: &str) -> Option<&str> {
+        let named = |role| self.settings.get(&*pattern.replace('*', role)).copied();
+        named("source").or_else(|| named("master"))
+    }
+
+    fn semi_sync_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if self.semi_sync("Rpl_semi_sync_*_status") != Some("ON") {
+            findings.push(Finding::new(
+                Level::None,
+                "semi-synchronous replication has fallen back to asynchronous, so a failover can lose locks; \
+                 restore the replicas",
+            ));
+        }
+        let timeout = self.semi_sync("rpl_semi_sync_*_timeout").and_then(|millis| millis.parse().ok());
+        let waits = ["rpl_semi_sync_*_wait_no_slave", "rpl_semi_sync_*_wait_no_replica"];
+        if timeout < Some(MIN_SEMI_SYNC_TIMEOUT_MS)
+            || waits.iter().any(|name| self.semi_sync(name) == Some("OFF"))
+        {
+            findings.push(Finding::new(
+                Level::None,
+                format!(
+                    "a primary that loses its replicas soon grants locks without them, so a failover can lose locks; \
+                     set `rpl_semi_sync_master_timeout` to at least {MIN_SEMI_SYNC_TIMEOUT_MS}, and keep \
+                     `rpl_semi_sync_master_wait_no_slave` on (`source` and `replica` in newer names)"
+                ),
+            ));
+        }
+        if self.semi_sync("rpl_semi_sync_*_wait_point") != Some("AFTER_SYNC") {
+            findings.push(Finding::new(
+                Level::P2,
+                "the semi-synchronous wait point exposes commits before a replica has them, which lockattr 0.1.2 and \
+                 earlier can mistake for a grant; upgrade every client, or set the wait point to `AFTER_SYNC`",
+            ));
+        }
+        findings
+    }
+
+    fn cluster_findings(&self) -> Vec<Finding> {
+        let is_set = |name| self.settings.get(name).is_some_and(|value| !matches!(*value, "" | "none"));
+        let mut findings = Vec::new();
+        if is_set("wsrep_provider") {
+            findings.push(Finding::new(
+                Level::P2,
+                "this is a Galera cluster; with writes on several nodes, every client needs lockattr 0.1.3 or later, \
+                 `lock_delay` must cover the skew between the nodes' clocks, and `pin` does not fence",
+            ));
+            let sync_wait = self.settings.get("wsrep_sync_wait").and_then(|mask| mask.parse::<u8>().ok());
+            if sync_wait.is_none_or(|mask| mask & 1 == 0) {
+                let text = "this Galera variant is unverified, and its reads may miss another node's locks; set \
+                            `wsrep_sync_wait = 1`, or connect every client to one node";
+                findings.push(Finding::new(Level::P2, text).urgent());
+            }
+        }
+        if is_set("group_replication_group_name") {
+            let text = "lockattr is unverified on Group Replication; use single-primary mode, with \
+                        `group_replication_consistency` at `BEFORE_ON_PRIMARY_FAILOVER` or higher";
+            findings.push(Finding::new(Level::P2, text).urgent());
+        }
+        findings
+    }
+
     pub(super) fn audit(&self) -> Audit {
         let is = |name: &str, value: &str| self.settings.get(name) == Some(&value);
-        let is_on = |master, source| is(master, "ON") || is(source, "ON");
         let may_log = !is("log_bin", "OFF");
-        let is_semi_synchronous = is_on("rpl_semi_sync_master_enabled", "rpl_semi_sync_source_enabled");
+        let is_semi_synchronous = self.semi_sync("rpl_semi_sync_*_enabled") == Some("ON");
         let mut findings = Vec::new();
         let mut find =
             |found: bool, level, text: &str| findings.extend(found.then(|| Finding::new(level, text)));
@@ -59,12 +124,6 @@ impl<'a> Server<'a> {
             "asynchronous replicas or other clients read the binary log, so a failover can lose locks; \
              enable semi-synchronous replication",
         );
-        find(
-            is_semi_synchronous && !is_on("Rpl_semi_sync_master_status", "Rpl_semi_sync_source_status"),
-            Level::None,
-            "semi-synchronous replication has fallen back to asynchronous, so a failover can lose locks; \
-             restore the replicas",
-        );
         // The documented minimum permissions do not include `PROCESS`, so this leaves the level as it is.
         find(
             self.replicas.is_none() && may_log && !is_semi_synchronous,
@@ -72,6 +131,10 @@ impl<'a> Server<'a> {
             "cannot check for asynchronous replicas, with which a failover may lose the last grants; run the \
              audit as a user with the `PROCESS` privilege",
         );
+        if is_semi_synchronous {
+            findings.extend(self.semi_sync_findings());
+        }
+        findings.extend(self.cluster_findings());
         let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
         Audit::new(level, findings)
     }
@@ -80,6 +143,24 @@ impl<'a> Server<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unverified_topology_is_urgent_and_keeps_the_level() {
+        let galera = ("wsrep_provider", "libgalera_smm.so");
+        for (cluster, expected) in [
+            (&[("wsrep_provider", "none"), ("group_replication_group_name", "")][..], None),
+            (&[galera, ("wsrep_sync_wait", "7")], None),
+            (&[galera, ("wsrep_sync_wait", "0")], Some("Galera")),
+            (&[("group_replication_group_name", "a")], Some("Group Replication")),
+        ] {
+            let durable = [("innodb_flush_log_at_trx_commit", "1"), ("log_bin", "OFF")];
+            let audit =
+                Server { settings: durable.iter().chain(cluster).copied().collect(), replicas: None }.audit();
+            let urgent = audit.findings.iter().find(|finding| finding.is_urgent);
+            assert_eq!((audit.level, urgent.is_some()), (Level::P2, expected.is_some()), "{cluster:?}");
+            assert!(urgent.zip(expected).is_none_or(|(finding, name)| finding.text.contains(name)));
+        }
+    }
 
     #[test]
     fn a_missing_or_unknown_setting_is_not_safe() {

@@ -16,11 +16,14 @@ use crate::store::support::sql::{Table, hexadecimal, micros};
 /// value that is too long would be cut without an error; nothing could be written; and requests that wait for a locked
 /// record or table would use up the connections.
 ///
-/// The time comes last, because some servers let nobody set it.
+/// On Galera, a read must see what other nodes have committed.
+///
+/// The last two statements may fail: some builds lack Galera, and some servers let nobody set the time.
 pub(super) const GREETING: &str = "\
 set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
-session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1; \
-set session transaction read write; set session timestamp = default";
+session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024; \
+set session transaction read write; \
+set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, */ @lockattr_free = null; set session timestamp = default";
 
 pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
@@ -102,6 +105,8 @@ fn after(micros: i64) -> String {
 /// It reads first. If the record is not free, the statements write nothing and wait for no lock of another
 /// transaction. `@lockattr_free` is null if there is no record, and the server checks a condition on it before it
 /// looks for a row.
+///
+/// `last_insert_id` survives a rollback, as when Galera retries the `update`, so it counts only if the row changed.
 pub(super) fn take(table: &Table, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid(lease.owner));
     let is_plain = format!(
@@ -117,7 +122,7 @@ pub(super) fn take(table: &Table, lease: &Lease) -> String {
          ttl_us = {ttl}, granted_at = {CLOCK}, idle_since = {moved}, host = {host}, pid = {pid}, \
          label = {label}, expires_at = {moved}, owner = {owner} \
          where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_plain}; \
-         select cast(last_insert_id() as signed) as granted",
+         select cast(if(row_count() > 0, last_insert_id(), 0) as signed) as granted",
         columns = columns(),
         making = make(table, &lease.key, " where @lockattr_free is null"),
         table = table.quoted(),
@@ -261,8 +266,8 @@ pub(super) fn collect(table: &Table, retention: Duration, keys: &[String]) -> St
 /// Some settings and states of the server by name, of which the server may lack some, and a row with the number of
 /// replicas that the user may see. Backups and processes that capture changes read the same log, and count as replicas.
 pub(super) const AUDIT: &str = "\
-show global variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', \
-'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled'); \
+show variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_provider', \
+'wsrep_sync_wait', 'group_replication_group_name') or variable_name like 'rpl_semi_sync_%'; \
 show global status where variable_name in ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status'); \
 select count(*) as replicas, (select count(*) from information_schema.user_privileges where privilege_type = 'PROCESS' \
 and cast(replace(grantee, '''', '') as binary) = cast(current_user() as binary)) as sees_replicas \

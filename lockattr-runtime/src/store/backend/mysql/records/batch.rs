@@ -42,6 +42,10 @@ impl Backend for MySqlStore {
         };
         let Some(row) = rows.last() else { return Ok(Vec::new()) };
         let log: &str = row.try_get("applied").map_err(unreadable)?;
+        // Variables survive a rollback, so the log of an `update` that the server has retried proves nothing.
+        if usize::try_from(done(&rows, "changed")?) != Ok(log.matches(',').count()) {
+            return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
+        }
         let not_held: Option<&str> = row.try_get("not_held").map_err(unreadable)?;
         let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
         entries.map(|entry| applied(entry, batch.leases()).ok_or_else(unexpected)).collect()
@@ -134,7 +138,9 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
          where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
-         commit; select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held",
+         set @lockattr_changed = row_count(); commit and no chain no release; \
+         select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held, \
+           cast(@lockattr_changed as signed) as changed",
         ready = each_key(",", &|n, key| format!(
             "if(@lockattr_all or find_in_set('{n}',@lockattr_ready),{key},null)"
         )),

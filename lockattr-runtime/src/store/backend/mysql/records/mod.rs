@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::News;
+use crate::store::rules::ops::{News, Relies};
 use crate::store::support::batch::{Route, Verb, release, route};
 use crate::store::support::sql::{Row, Table, Urgency, clock_us, micros};
 
@@ -22,6 +22,11 @@ impl Records for (&MySqlStore, Urgency) {
 
     fn lines(&self) -> &Lines {
         &self.0.0.connections.groups
+    }
+
+    /// A semi-synchronous primary can expose a commit that no replica has yet. Another write waits for both.
+    fn must_write(&self, _key: &str, _seen: &Seen<bool>, relies: Relies) -> bool {
+        relies == Relies::Time
     }
 
     async fn read(&self, key: &str) -> Result<Seen<bool>, StoreError> {
@@ -114,6 +119,12 @@ fn replace(table: &Table, key: &str, seen: &Seen<bool>, after: &Entry) -> String
     let before = &seen.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");
+    // An `update` that changes nothing is not replicated, and so waits for no acknowledgement.
+    let idle = if after == before {
+        "idle_since + interval 1 microsecond".to_owned()
+    } else {
+        time(micros(after.idle_since))
+    };
     let making = if seen.version { String::new() } else { make(table, key, "") };
     format!(
         "{making}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
@@ -128,7 +139,6 @@ fn replace(table: &Table, key: &str, seen: &Seen<bool>, after: &Entry) -> String
         ttl = micros(after.ttl),
         granted = time(clock_us(after.granted)),
         window = if after.window_end.is_zero() { "null".to_owned() } else { time(micros(after.window_end)) },
-        idle = time(micros(after.idle_since)),
         host = bytes(&after.holder.host),
         pid = after.holder.pid,
         new_label = bytes(&after.holder.label),

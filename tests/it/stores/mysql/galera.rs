@@ -1,0 +1,129 @@
+//! A Galera cluster with default settings and writes on both nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::store::{Level, MySqlStore, Store};
+use lockattr::{LockBuilder, Locker};
+use tokio::task::JoinSet;
+
+use super::server::Server;
+use crate::servers::free_port;
+use crate::stores::common::{lease, take};
+
+/// Starts a node, and returns it with its group port. Without a `peer`, it bootstraps the cluster.
+fn node(peer: Option<u16>) -> (Server, u16) {
+    let [group, state, increments] = [(); 3].map(|()| free_port().unwrap());
+    let peer = peer.map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
+    let server = Server::start(&[
+        "binlog-format=ROW",
+        "innodb-autoinc-lock-mode=2",
+        "wsrep-on=ON",
+        "wsrep-provider=/usr/lib/galera/libgalera_smm.so",
+        &format!("wsrep-cluster-address=gcomm://{peer}"),
+        &format!("wsrep-node-address=127.0.0.1:{group}"),
+        &format!("wsrep-sst-receive-address=127.0.0.1:{state}"),
+        &format!(
+            "wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:{group};\
+             ist.recv_addr=127.0.0.1:{increments};gcache.size=16M"
+        ),
+    ]);
+    (server, group)
+}
+
+async fn cluster() -> ([Server; 2], [MySqlStore; 2]) {
+    let (first, port) = node(None);
+    let store = first.store().await;
+    let (second, _) = node(Some(port));
+    // A joining node accepts connections before it serves queries.
+    Locker::connect_with_retry(&second.url(), Duration::from_secs(30)).await.unwrap();
+    let stores = [store, second.store().await];
+    ([first, second], stores)
+}
+
+/// Races for `count` keys at once, which makes the stores batch their requests.
+async fn race(stores: &[MySqlStore; 2], count: usize, once_per: Option<Duration>, name: &str) {
+    let mut tasks = JoinSet::new();
+    for key in 0..count {
+        for store in stores.clone() {
+            let mut lease = lease(&format!("{name}:{key}"));
+            lease.once_per = once_per;
+            tasks.spawn(async move {
+                let response = store.acquire(&lease).await.unwrap();
+                matches!(response, Acquired::Granted { .. }).then_some((store, lease))
+            });
+        }
+    }
+    let winners: Vec<(MySqlStore, Lease)> = tasks.join_all().await.into_iter().flatten().collect();
+    assert_eq!(winners.len(), count, "{name}");
+    for (store, lease) in winners {
+        assert_eq!(store.release(&lease, None).await.unwrap(), Released::Released, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera; ci/full.sh runs it"]
+async fn a_race_across_nodes_has_one_winner() {
+    let (_servers, stores) = cluster().await;
+    for round in 0..200 {
+        race(&stores, 1, None, &format!("alone:{}", round / 2)).await;
+        race(&stores, 1, Some(Duration::from_secs(366 * 86_400)), &format!("window:{round}")).await;
+    }
+    for round in 0..20 {
+        race(&stores, 80, None, &format!("batched:{}", round / 2)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera; ci/full.sh runs it"]
+async fn every_kind_of_lock_excludes_across_nodes() {
+    const PERMITS: u32 = 6;
+    /// A request, and its share of `PERMITS` while it holds the key.
+    type Kind = fn(&Locker, u32) -> (LockBuilder, u32);
+    let kinds: [Kind; 4] = [
+        |locker, _| (locker.lock("one"), PERMITS),
+        |locker, task| (locker.lock_many(["shared".to_owned(), format!("own:{task}")]), PERMITS),
+        |locker, task| (locker.lock("data").read(task > 1), if task > 1 { 1 } else { PERMITS }),
+        |locker, _| (locker.lock("pool").permits(2), PERMITS / 2),
+    ];
+    let (_servers, stores) = cluster().await;
+    for kind in kinds {
+        let (inside, last_token) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU64::new(0)));
+        let mut tasks = JoinSet::new();
+        for (task, store) in (0..8).zip(stores.iter().cycle()) {
+            let locker = Locker::new(store.clone());
+            let (inside, last_token) = (Arc::clone(&inside), Arc::clone(&last_token));
+            tasks.spawn(async move {
+                for _ in 0..25 {
+                    let (request, share) = kind(&locker, task);
+                    let guard = request.wait(Duration::from_secs(60)).acquire().await.unwrap();
+                    assert!(inside.fetch_add(share, SeqCst) + share <= PERMITS, "too many holders");
+                    let token = guard.held().token_of("shared").unwrap_or(guard.token()).get();
+                    assert!(last_token.fetch_max(token, SeqCst) < token || share < PERMITS);
+                    tokio::time::sleep(Duration::from_millis(2)).await;
+                    inside.fetch_sub(share, SeqCst);
+                    guard.release().await.unwrap();
+                }
+            });
+        }
+        tasks.join_all().await;
+    }
+}
+
+/// A load balancer spreads the connections of one store over the nodes.
+#[tokio::test]
+#[ignore = "needs Galera; ci/full.sh runs it"]
+async fn each_node_sees_what_the_other_has_committed() {
+    let (_servers, [one, other]) = cluster().await;
+    for _ in 0..300 {
+        let job = lease("job");
+        take(&one, &job).await;
+        assert!(matches!(other.renew(&job).await.unwrap(), Renewed::Renewed { .. }));
+        assert_eq!(other.release(&job, None).await.unwrap(), Released::Released);
+    }
+    let audit = one.audit().await.unwrap();
+    assert_eq!(audit.level, Level::P2);
+    assert!(audit.findings.iter().any(|finding| finding.text.contains("Galera")), "{audit:?}");
+}
