@@ -12,6 +12,7 @@ mod doctor;
 mod exits;
 mod groups;
 mod kubernetes;
+mod libpq;
 mod loss;
 mod operators;
 mod secrets;

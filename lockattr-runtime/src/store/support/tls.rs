@@ -2,7 +2,7 @@
 
 use crate::store::contract::{Finding, Level};
 
-const UNVERIFIED: &str = "TLS certificate verification is disabled, so anyone on the network path can impersonate the \
+pub(crate) const UNVERIFIED: &str = "TLS certificate verification is disabled, so anyone on the network path can impersonate the \
                           server; if possible, enable it and pass the server's CA certificate as `ca=/path/to/ca.pem`";
 
 /// The TLS parameters of a URL. The files are paths to PEM files.
@@ -110,6 +110,10 @@ pub(crate) fn unverified(level: Level) -> Finding {
     Finding::new(level, UNVERIFIED).urgent()
 }
 
+pub(crate) fn is_invalid_certificate(error: &str) -> bool {
+    error.contains("invalid peer certificate") || error.contains("InvalidCertificate")
+}
+
 pub(crate) fn is_name_mismatch(error: &str) -> bool {
     error.contains("NotValidForName") || error.contains("not valid for name")
 }
@@ -122,7 +126,7 @@ pub(crate) fn explain(error: &str) -> Option<&'static str> {
             "the server requires a client certificate that it trusts; pass one with `cert=` and `key=` in the URL",
         );
     }
-    if !has(&["invalid peer certificate", "InvalidCertificate"]) {
+    if !is_invalid_certificate(error) {
         return None;
     }
     Some(if has(&["CaUsedAsEndEntity"]) {

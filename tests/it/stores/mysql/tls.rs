@@ -35,7 +35,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         ("tls=skip-verify".to_owned(), true),
         ("useSSL=true&verifyServerCertificate=false".to_owned(), true),
         (format!("sslaccept=strict&sslcert={ca}"), false),
-        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), false),
+        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), true),
         (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
         (format!("sslca={ca}"), true),
         ("ssl=true&insecure=true".to_owned(), true),
@@ -43,11 +43,13 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         let store = MySqlStore::connect(&format!("{url}&{query}")).await.expect(&query);
         use_all(&store).await.unwrap();
         let findings = store.audit().await.unwrap().findings;
-        assert_eq!(findings.iter().any(|finding| finding.text.contains("TLS")), is_unverified, "{query}");
+        let warns = findings.iter().any(|finding| finding.is_urgent && finding.text.contains("TLS"));
+        assert_eq!(warns, is_unverified, "{query}");
     }
     for (url, words) in [
         (format!("{url}&sslaccept=strict"), "not trusted"),
         (format!("{url}&ssl=true"), "not trusted"),
+        (format!("{url}&comment=worker#1&sslmode=verify-full"), "not trusted"),
         (format!("{url}&ca={ca}").replace("127.0.0.1", "localhost"), "hostname"),
         (format!("{url}&ca={ca}.missing"), "PEM files"),
         (format!("{url}&ca={ca}&cert={cert}"), "PEM files"),

@@ -42,9 +42,11 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let url = format!("jdbc:postgresql://{}/postgres?user=ann&password=hunter2", server.0.place.address());
     for (query, is_unverified) in [
         (format!("sslmode=require&channel_binding=require&sslrootcert={ca}"), false),
+        ("sslmode=require&channel_binding=require".to_owned(), true),
+        (format!("sslmode=require&sslrootcert={ca}"), true),
         ("sslmode=no-verify".to_owned(), true),
         (format!("sslaccept=strict&sslcert={ca}"), false),
-        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), false),
+        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), true),
         (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
         (format!("sslca={ca}"), true),
         ("ssl=true&insecure=true".to_owned(), true),
@@ -52,11 +54,13 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         let store = PostgresStore::connect(&format!("{url}&{query}")).await.expect(&query);
         use_all(&store).await.unwrap();
         let findings = store.audit().await.unwrap().findings;
-        assert_eq!(findings.iter().any(|finding| finding.text.contains("TLS")), is_unverified, "{query}");
+        let warns = findings.iter().any(|finding| finding.is_urgent && finding.text.contains("TLS"));
+        assert_eq!(warns, is_unverified, "{query}");
     }
     for (url, words) in [
-        (format!("{url}&sslmode=require&channel_binding=require"), "not trusted"),
+        (format!("{url}&sslmode=verify-full&channel_binding=require"), "not trusted"),
         (format!("{url}&ssl=true"), "not trusted"),
+        (format!("{url}&comment=worker#1&sslmode=verify-full"), "not trusted"),
         (format!("{url}&ca={ca}").replace("127.0.0.1", "localhost"), "hostname"),
         (format!("{url}&ca={ca}.missing"), "PEM files"),
         (format!("{url}&ca={ca}&cert={cert}"), "PEM files"),

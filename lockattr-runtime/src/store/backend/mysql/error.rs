@@ -4,7 +4,7 @@
 //! for errors that do not repeat a value or a part of the statement.
 
 use sqlx::error::DatabaseError;
-use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlDatabaseError};
+use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlDatabaseError, MySqlSslMode};
 
 use super::queries;
 use crate::error::StoreError;
@@ -21,6 +21,7 @@ const LOCKED: u16 = 3572;
 const NO_TABLE: u16 = 1146;
 const NO_DATABASE: u16 = 1046;
 const SNAPSHOT: u16 = 1020;
+const UNKNOWN_VARIABLE: u16 = 1193;
 
 /// The server was started with an option that forbids the statement, usually `read_only`.
 const NOT_WITH_THIS_OPTION: u16 = 1290;
@@ -61,8 +62,11 @@ impl Server for MySql {
     }
 
     fn is_greeted(refusal: &dyn DatabaseError) -> bool {
-        // With `secure_timestamp`, MariaDB lets nobody set the time.
-        number(refusal) == NOT_WITH_THIS_OPTION
+        matches!(number(refusal), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
+    }
+
+    fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
+        matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
     }
 
     fn adapt(options: MySqlConnectOptions) -> MySqlConnectOptions {
@@ -194,6 +198,7 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
              after `pin`, and check that semi-synchronous replicas are up"
                 .to_owned()
         }
+        1047 => "the Galera node is joining or has lost its cluster; retry, or connect to another node".to_owned(),
         1021 | 1114 => "the MySQL server's disk or table is full".to_owned(),
         1053 | 1077 | 1927 | 4031 => "the MySQL server ended the connection".to_owned(),
         1064 => {

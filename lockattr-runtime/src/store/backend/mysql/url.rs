@@ -83,9 +83,10 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
     ];
     let form = "`mysql://user:password@host:3306/database?socket=/path&lockattr_table=name`";
     check_places(url, &["socket"], &used, form)?;
-    let is_unverified = (rewritten.opts_out || rewritten.has_ca)
+    let has_ca = rewritten.tls.files.ca.is_some();
+    let is_unverified = (rewritten.tls.opts_out || has_ca)
         && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);
-    Ok(Target { hosts: vec![options], is_unverified, warning: None })
+    Ok(Target { hosts: vec![options], is_unverified, has_ca, relax: None, warnings: Vec::new() })
 }
 
 #[cfg(test)]

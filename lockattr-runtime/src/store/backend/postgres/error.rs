@@ -4,7 +4,7 @@
 //! which names tables and roles; the values of a row are in its detail.
 
 use sqlx::error::DatabaseError;
-use sqlx::postgres::{PgConnectOptions, Postgres};
+use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
 
 use super::queries;
 use crate::error::StoreError;
@@ -106,6 +106,10 @@ impl Server for Postgres {
 
     fn is_greeted(_: &dyn DatabaseError) -> bool {
         false
+    }
+
+    fn skips_hostname_check(options: &PgConnectOptions) -> bool {
+        matches!(options.get_ssl_mode(), PgSslMode::VerifyCa)
     }
 
     fn adapt(options: PgConnectOptions) -> PgConnectOptions {

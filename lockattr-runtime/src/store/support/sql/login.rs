@@ -1,5 +1,6 @@
 //! Opens connections: their settings, which may change while the program runs, and the choice among several hosts.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -7,12 +8,19 @@ use sqlx::{ConnectOptions as _, Connection as _, Database, Executor, Pool};
 use tokio::time::timeout;
 
 use super::server::{Failed, Options, Server};
-use crate::store::contract::{Audit, Finding};
+use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::Giver;
 use crate::store::support::tls;
 
 /// For each host. A login over TLS takes up to nine round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+const ANY_PUBLIC_CERTIFICATE: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
+    system's CAs, so it accepts any host's public certificate; use `sslmode=verify-full`";
+const NO_CHANNEL_BINDING: &str = "the driver lacks TLS channel binding and cannot verify the server's certificate instead, \
+    so anyone on the network path can impersonate the server; use `sslmode=verify-full` with the server's CA as \
+    `sslrootcert=`";
+const SYSTEM_CAS: &str = "the system's CAs are trusted in addition to the configured one";
 
 /// Where the settings come from.
 pub(crate) enum Settings<DB: Database> {
@@ -29,7 +37,10 @@ pub(crate) struct Target<O> {
     pub(crate) hosts: Vec<O>,
     /// Whether it opts out of certificate verification, or names a CA that is not used.
     pub(crate) is_unverified: bool,
-    pub(crate) warning: Option<&'static str>,
+    pub(crate) has_ca: bool,
+    /// `hosts` verify the certificate in place of channel binding. This restores the mode that was requested.
+    pub(crate) relax: Option<fn(O) -> O>,
+    pub(crate) warnings: Vec<String>,
 }
 
 pub(crate) struct Login<DB: Database> {
@@ -37,6 +48,8 @@ pub(crate) struct Login<DB: Database> {
     giver: Option<Giver>,
     /// The index of the host that was the primary last.
     primary: AtomicUsize,
+    /// Whether [`Target::relax`] is in effect. The first connection decides, so a verified server stays verified.
+    is_relaxed: OnceLock<bool>,
 }
 
 pub(super) struct NotConnected {
@@ -53,17 +66,42 @@ impl From<String> for NotConnected {
 
 impl<DB: Server> Login<DB> {
     pub(crate) fn new(settings: Settings<DB>, giver: Option<Giver>) -> Self {
-        if matches!(&settings, Settings::Url(target) if target.is_unverified) {
-            tls::warn_unverified();
+        let login = Self { settings, giver, primary: AtomicUsize::new(0), is_relaxed: OnceLock::new() };
+        for warning in login.warnings() {
+            tracing::warn!("{warning}");
         }
-        Self { settings, giver, primary: AtomicUsize::new(0) }
+        login
+    }
+
+    fn target(&self) -> Option<&Target<Options<DB>>> {
+        match &self.settings {
+            Settings::Url(target) => Some(target),
+            Settings::Own(_) | Settings::Pool(_) => None,
+        }
+    }
+
+    fn warnings(&self) -> Vec<&str> {
+        let mut warnings = Vec::new();
+        if let Some(target) = self.target() {
+            warnings.extend(target.is_unverified.then_some(tls::UNVERIFIED));
+            warnings.extend(target.warnings.iter().map(String::as_str));
+        }
+        if self.is_relaxed.get() == Some(&true) {
+            warnings.push(NO_CHANNEL_BINDING);
+        } else if self.hosts().iter().any(DB::skips_hostname_check) {
+            warnings.push(ANY_PUBLIC_CERTIFICATE);
+        }
+        warnings
     }
 
     /// The settings for each host, without the credentials callback's.
     pub(crate) fn hosts(&self) -> Vec<Options<DB>> {
         let hosts = match &self.settings {
             Settings::Own(options) => vec![options.clone()],
-            Settings::Url(target) => target.hosts.clone(),
+            Settings::Url(target) => {
+                let relax = target.relax.filter(|_| self.is_relaxed.get() == Some(&true));
+                target.hosts.iter().cloned().map(relax.unwrap_or(std::convert::identity)).collect()
+            }
             Settings::Pool(pool) => vec![(*pool.connect_options()).clone()],
         };
         // The driver would log the statements, and they contain owners.
@@ -74,12 +112,13 @@ impl<DB: Server> Login<DB> {
         self.hosts().iter().map(DB::address).collect::<Vec<_>>().join(",")
     }
 
-    /// Adds the findings about the URL.
+    /// Adds the findings about the connection settings.
     pub(crate) fn audit(&self, mut audit: Audit) -> Audit {
-        if let Settings::Url(target) = &self.settings {
-            audit.findings.extend(target.is_unverified.then(|| tls::unverified(audit.level)));
-            audit.findings.extend(target.warning.map(|text| Finding::new(audit.level, text).urgent()));
+        let warnings = self.warnings();
+        if warnings.is_empty() && self.target().is_some_and(|target| target.has_ca) {
+            audit.findings.push(Finding::new(Level::P2, SYSTEM_CAS));
         }
+        audit.findings.extend(warnings.into_iter().map(|text| Finding::new(audit.level, text).urgent()));
         audit
     }
 
@@ -117,7 +156,9 @@ where
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
         for index in (first..hosts.len()).chain(0..first) {
             let address = DB::address(&hosts[index]);
-            let reason = match timeout(CONNECT_TIMEOUT, Self::open(&hosts[index], hosts.len() > 1)).await {
+            let reason = match timeout(CONNECT_TIMEOUT, self.open_or_relax(&hosts[index], hosts.len() > 1))
+                .await
+            {
                 Ok(Ok(Some(connection))) => {
                     if self.primary.swap(index, Ordering::Relaxed) != index {
                         on_failover();
@@ -148,6 +189,26 @@ where
         let why =
             if is_rejected && !has_logged_in { Failed::Misconfigured(why) } else { Failed::Before(why) };
         Err(NotConnected { why, is_from_server })
+    }
+
+    /// With channel binding, psql needs no trusted certificate, so an untrusted one is only a warning.
+    async fn open_or_relax(
+        &self,
+        options: &Options<DB>,
+        must_be_writable: bool,
+    ) -> Result<Option<DB::Connection>, sqlx::Error> {
+        let relax =
+            self.target().and_then(|target| target.relax).filter(|_| self.is_relaxed.get() != Some(&false));
+        match (Self::open(options, must_be_writable).await, relax) {
+            (Err(error), Some(relax)) if tls::is_invalid_certificate(&error.to_string()) => {
+                let connection = Self::open(&relax(options.clone()), must_be_writable).await?;
+                if self.is_relaxed.set(true).is_ok() {
+                    tracing::warn!("{NO_CHANNEL_BINDING}");
+                }
+                Ok(connection)
+            }
+            (opened, _) => opened.inspect(|_| _ = self.is_relaxed.set(false)),
+        }
     }
 
     /// Returns `None` if the host must be writable and is not.

@@ -22,7 +22,7 @@ pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::server::{Failed, Server};
 pub(crate) use self::table::Table;
 #[cfg(feature = "postgres")]
-pub(crate) use self::tls::Mode;
+pub(crate) use self::tls::{Mode, Resolved};
 pub(crate) use super::priority::Urgency;
 #[cfg(feature = "postgres")]
 pub(crate) use super::url::ignored;

@@ -27,6 +27,9 @@ pub(crate) trait Server: Database + Sized {
     /// Whether the connection can be used although the server refused the last part of the greeting.
     fn is_greeted(refusal: &dyn DatabaseError) -> bool;
 
+    /// Whether the mode is `verify-ca`.
+    fn skips_hostname_check(options: &Options<Self>) -> bool;
+
     /// Changes settings that the store does not want.
     fn adapt(options: Options<Self>) -> Options<Self>;
 

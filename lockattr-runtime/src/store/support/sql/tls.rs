@@ -16,6 +16,7 @@ pub(crate) enum Mode {
 
 /// The TLS parameters of a URL. Paths stay percent-encoded.
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Parameters {
     files: Tls,
     mode: Option<Mode>,
@@ -28,13 +29,38 @@ pub(super) struct Parameters {
     ca_verifies: bool,
     /// Without a key, `sslcert` is Prisma's name for the CA.
     cert_may_be_ca: bool,
+    uses_system_ca: bool,
+    channel_binding: Option<bool>,
 }
 
-pub(super) struct Resolved {
-    /// `None` leaves it to the driver.
-    pub(super) mode: Option<Mode>,
-    pub(super) files: Tls,
-    pub(super) opts_out: bool,
+#[cfg_attr(
+    not(feature = "postgres"),
+    allow(dead_code, reason = "only libpq has defaults in the environment")
+)]
+pub(crate) struct Resolved {
+    /// Without the effect of `channel_binding`. `None` leaves it to the driver.
+    pub(crate) mode: Option<Mode>,
+    /// Whether the URL has `sslmode` itself.
+    pub(crate) is_mode_explicit: bool,
+    pub(crate) files: Tls,
+    /// Whether the URL explicitly disables certificate verification.
+    pub(crate) opts_out: bool,
+    pub(crate) uses_system_ca: bool,
+    pub(crate) channel_binding: Option<bool>,
+}
+
+impl Mode {
+    pub(crate) fn parse(value: &str) -> Option<Self> {
+        Some(match &*value.to_ascii_lowercase().replace(['-', '_', ' '], "") {
+            "disable" | "disabled" => Self::Disable,
+            "allow" => Self::Allow,
+            "prefer" | "preferred" => Self::Prefer,
+            "require" | "required" => Self::Require,
+            "verifyca" => Self::VerifyCa,
+            "verifyfull" | "verifyidentity" | r#"{"rejectunauthorized":true}"# => Self::VerifyFull,
+            _ => return None,
+        })
+    }
 }
 
 impl Parameters {
@@ -58,12 +84,12 @@ impl Parameters {
                 None if is_on() => self.enabled_by = Some(name.to_owned()),
                 _ => {}
             },
-            ("channelbinding", "disable" | "prefer") => {}
+            ("channelbinding", _) => self.channel_binding = Some(!matches!(value, "disable" | "prefer")),
             ("sslaccept", "accept_invalid_certs")
             | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.opts_out = true,
-            // sqlx has no channel binding, so the certificate has to authenticate the server.
-            ("channelbinding" | "sslaccept", _)
-            | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => self.verify(true, name),
+            ("sslaccept", _) | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => {
+                self.verify(true, name);
+            }
             (
                 "verifyservercertificate"
                 | "sslverify"
@@ -74,7 +100,10 @@ impl Parameters {
             ) => {
                 self.verify(is_on(), name);
             }
-            ("sslrootcert" | "sslca", "system") => self.verify(true, "sslrootcert"),
+            ("sslrootcert" | "sslca", "system") => {
+                self.uses_system_ca = true;
+                self.verify(true, "sslrootcert");
+            }
             ("trustservercertificate", _) => self.opts_out |= flag(name, value)?,
             _ => return self.take_common(name, plain, raw),
         }
@@ -98,19 +127,12 @@ impl Parameters {
     }
 
     fn parse_mode(&mut self, value: &str) -> Option<Mode> {
-        Some(match &*value.replace(['-', '_', ' '], "") {
-            "disable" | "disabled" => Mode::Disable,
-            "allow" => Mode::Allow,
-            "prefer" | "preferred" => Mode::Prefer,
-            "require" | "required" => Mode::Require,
-            "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"# => {
-                self.opts_out = true;
-                Mode::Require
-            }
-            "verifyca" => Mode::VerifyCa,
-            "verifyfull" | "verifyidentity" | r#"{"rejectunauthorized":true}"# => Mode::VerifyFull,
-            _ => return None,
-        })
+        let opts_out = matches!(
+            &*value.replace(['-', '_', ' '], ""),
+            "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"#
+        );
+        self.opts_out |= opts_out;
+        if opts_out { Some(Mode::Require) } else { Mode::parse(value) }
     }
 
     fn verify(&mut self, verify: bool, name: &str) {
@@ -131,7 +153,7 @@ impl Parameters {
             if self.cert_may_be_ca && self.files.ca.is_none() {
                 (self.files.ca, self.ca_verifies) = (self.files.cert.take(), true);
             } else {
-                self.files.key = self.files.cert.clone();
+                self.files.key.clone_from(&self.files.cert);
             }
         }
         let is_disabled = self.mode == Some(Mode::Disable);
@@ -141,6 +163,9 @@ impl Parameters {
         }
         if self.ca_verifies && !is_disabled && self.mode < Some(Mode::VerifyCa) {
             self.require(implied, "ca");
+        }
+        if self.channel_binding == Some(true) {
+            self.require(Mode::Require, "channel_binding");
         }
         // `sslrootcert=system` overrides every mode, and existing URLs depend on that.
         if let Some((_, name)) =
@@ -155,6 +180,14 @@ impl Parameters {
         if self.ca_verifies && self.opts_out && mode == Some(Mode::Require) {
             self.files.ca = None;
         }
-        Ok(Resolved { mode, files: self.files, opts_out: self.opts_out })
+        let Self { files, opts_out, uses_system_ca, channel_binding, .. } = self;
+        Ok(Resolved {
+            mode,
+            is_mode_explicit: self.mode.is_some(),
+            files,
+            opts_out,
+            uses_system_ca,
+            channel_binding,
+        })
     }
 }

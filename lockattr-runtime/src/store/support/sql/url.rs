@@ -1,6 +1,8 @@
 //! Rewrites other clients' URL parameters into those that sqlx reads.
 
-use super::tls::{self, Mode};
+use std::iter::repeat;
+
+use super::tls::{self, Mode, Resolved};
 use crate::store::support::url::{decoded, may_be_password, name_of, plain, split, tell_ignored};
 
 /// A driver and its parameters.
@@ -36,17 +38,19 @@ const KEY_STORES: Other = Other {
 /// A URL with only the parameters that sqlx reads.
 pub(crate) struct Rewritten {
     pub(crate) url: String,
-    pub(crate) has_ca: bool,
-    /// Whether it explicitly disables certificate verification.
-    pub(crate) opts_out: bool,
+    pub(crate) tls: Resolved,
 }
 
 /// A parameter that protects the connection is applied or rejected. Other unknown ones are dropped with a warning.
 pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
-    let (place, rest) = split::at_query(url);
+    // sqlx drops what follows a `#`, and psql does not. Obeying a `host=` there would move existing locks, so only
+    // the parameters that protect the connection are applied.
+    let (visible, fragment) = url.split_once('#').unwrap_or((url, ""));
+    let hidden = split::pairs(fragment.split_once(['?', '&']).unwrap_or_default().1);
+    let (place, rest) = (split::at_query(visible).0, split::at_query(url).1);
     let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     let mut tls = tls::Parameters::default();
-    for (name, raw) in pairs(url) {
+    for ((name, raw), is_visible) in pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
         let (name, plain) = (name_of(name), plain(name));
         let value = decoded(raw).unwrap_or_default().to_ascii_lowercase();
         if tls.take((&name, raw), &plain, &value)? {
@@ -55,7 +59,11 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
         let mut others = driver.others.iter().chain([&KEY_STORES]);
         if driver.reads.iter().any(|known| *known == name || known.ends_with('[') && name.starts_with(known))
         {
-            read.push(format!("{name}={raw}"));
+            if is_visible {
+                read.push(format!("{name}={raw}"));
+            } else {
+                ignored.push(name);
+            }
         } else if let Some(other) = others.find(|other| other.names.contains(&&*plain)) {
             if !other.harmless.contains(&&*value) {
                 unsupported.push((name, other));
@@ -76,14 +84,12 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
         }
     }
     tell_ignored(rest, ignored.iter().map(String::as_str));
-    let has_ca = tls.files.ca.is_some();
-    let mode = tls.mode.map(|mode| driver.modes[mode as usize].to_owned());
-    for (name, value) in
-        [("mode", mode), ("ca", tls.files.ca), ("cert", tls.files.cert), ("key", tls.files.key)]
-    {
-        read.extend(value.map(|value| format!("ssl-{name}={value}")));
-    }
-    Ok(Rewritten { url: format!("{place}?{}", read.join("&")), has_ca, opts_out: tls.opts_out })
+    // sqlx has no channel binding, so the certificate has to authenticate the server.
+    let mode = if tls.channel_binding == Some(true) { Some(Mode::VerifyFull) } else { tls.mode };
+    let files = [("ca", &tls.files.ca), ("cert", &tls.files.cert), ("key", &tls.files.key)];
+    read.extend(mode.map(|mode| format!("ssl-mode={}", driver.modes[mode as usize])));
+    read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));
+    Ok(Rewritten { url: format!("{place}?{}", read.join("&")), tls })
 }
 
 /// The parameters of `url`, undecoded.
@@ -133,6 +139,8 @@ mod tests {
             ("sslmode=verify-full&insecure=true&tls=skip-verify", "ssl-mode=full"),
             ("sslmode=no-verify&channel_binding=require", "ssl-mode=full"),
             ("ssl=off", ""),
+            ("host=a#1&sslmode=verify-full&host=b", "host=a&ssl-mode=full"),
+            ("sslmode=require#comment", "ssl-mode=on"),
             ("sslmode=disable&ssl-ca=system", "ssl-mode=full"),
             ("ca=a&insecure=true", "ssl-mode=on"),
             ("sslca=a", "ssl-ca=a"),

@@ -1,6 +1,8 @@
 //! What a `postgres:` URL says to the driver.
 
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+mod tls;
+
+use sqlx::postgres::PgConnectOptions;
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
@@ -71,21 +73,18 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<PgConnectOptions>,
         _ => url,
     };
     let rewritten = rewrite(&DRIVER, url)?;
-    let (mut hosts, mut is_unverified) = (Vec::new(), false);
+    let mut hosts = Vec::new();
     for single in split_hosts(&rewritten.url)? {
-        let mut options: PgConnectOptions = unlogged(|| single.parse()).map_err(|_| INVALID)?;
+        let options: PgConnectOptions = unlogged(|| single.parse()).map_err(|_| INVALID)?;
         check_location(url, &options, table)?;
-        match options.get_ssl_mode() {
-            // As in libpq. sqlx would ignore the CA.
-            PgSslMode::Require if rewritten.has_ca => options = options.ssl_mode(PgSslMode::VerifyCa),
-            PgSslMode::Prefer | PgSslMode::Require => is_unverified = rewritten.opts_out || rewritten.has_ca,
-            _ => {}
-        }
         hosts.push(options);
     }
+    let mut target = tls::apply(&rewritten.tls, hosts)?;
     // Treating these as a list would move the locks of existing URLs.
-    let repeats_host = pairs(url).filter(|(name, _)| *name == "host").count() > 1;
-    Ok(Target { hosts, is_unverified, warning: repeats_host.then_some(REPEATED_HOST) })
+    if pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
+        target.warnings.push(REPEATED_HOST.to_owned());
+    }
+    Ok(target)
 }
 
 /// Returns a URL for each entry of libpq's comma-separated lists. A list with one entry applies to all hosts.
@@ -177,7 +176,13 @@ mod tests {
         ] {
             let target = read(rest).unwrap();
             let hosts = target.hosts.iter().map(|host| format!("{}:{}", host.get_host(), host.get_port()));
-            assert_eq!((&*hosts.collect::<Vec<_>>().join(" "), target.warning.is_some()), (expected, warns));
+            assert_eq!(
+                (
+                    &*hosts.collect::<Vec<_>>().join(" "),
+                    target.warnings.iter().any(|text| text == REPEATED_HOST)
+                ),
+                (expected, warns)
+            );
         }
         for rest in ["a,/d", "/d?host=a,b&port=1,2,3"] {
             assert!(read(rest).unwrap_err().contains("lists of hosts"), "{rest}");

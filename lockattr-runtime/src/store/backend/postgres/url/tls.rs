@@ -1,0 +1,116 @@
+//! Completes a URL's TLS settings from the environment, as libpq does. sqlx reads only some variables, and ignores
+//! invalid values.
+
+use std::env;
+use std::path::PathBuf;
+
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+
+use crate::store::support::sql::{Mode, Resolved, Target};
+
+/// Variables for checks that the driver lacks, each with the values that request no check.
+const UNSUPPORTED: [(&str, &[&str]); 7] = [
+    ("PGSSLCRL", &[]),
+    ("PGSSLCRLDIR", &[]),
+    ("PGREQUIREPEER", &[]),
+    ("PGREQUIREAUTH", &[]),
+    ("PGSERVICE", &[]),
+    ("PGGSSENCMODE", &["disable", "prefer"]),
+    ("PGSSLMINPROTOCOLVERSION", &["tlsv1", "tlsv1.1", "tlsv1.2"]),
+];
+
+fn variable(name: &str) -> Option<String> {
+    env::var_os(name).map(|value| value.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
+}
+
+fn is_set_except(name: &str, harmless: &[&str]) -> bool {
+    variable(name).is_some_and(|value| !harmless.contains(&&*value.to_ascii_lowercase()))
+}
+
+fn default_file(name: &str) -> Option<PathBuf> {
+    let directory = if cfg!(windows) {
+        PathBuf::from(env::var_os("APPDATA")?).join("postgresql")
+    } else {
+        env::home_dir()?.join(".postgresql")
+    };
+    Some(directory.join(name)).filter(|path| path.exists())
+}
+
+fn default_mode() -> Result<Option<Mode>, String> {
+    let Some(value) = variable("PGSSLMODE") else {
+        return Ok(variable("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| Mode::Require));
+    };
+    let invalid = "invalid `PGSSLMODE`; use `disable`, `prefer`, `require`, `verify-ca` or `verify-full`";
+    Ok(Some(Mode::parse(&value).ok_or(invalid)?))
+}
+
+fn ignored_checks(mode: Mode) -> Vec<String> {
+    let variables = UNSUPPORTED.into_iter().filter(|(name, harmless)| is_set_except(name, harmless));
+    let revocations = default_file("root.crl").filter(|_| mode >= Mode::VerifyCa).map(|_| "root.crl");
+    let warning = |name| {
+        format!(
+            "the driver ignores `{name}`, so it may accept a server or certificate that psql would reject"
+        )
+    };
+    variables.map(|(name, _)| name).chain(revocations).map(warning).collect()
+}
+
+pub(super) fn apply(
+    url: &Resolved,
+    hosts: Vec<PgConnectOptions>,
+) -> Result<Target<PgConnectOptions>, String> {
+    let default = if url.is_mode_explicit { None } else { default_mode()? };
+    let mut mode = url.mode.max(default).unwrap_or(Mode::Prefer);
+    let names_ca = url.files.ca.is_some() || url.uses_system_ca || url.opts_out;
+    let (uses_system_ca, default_ca) = match variable("PGSSLROOTCERT") {
+        _ if names_ca || mode == Mode::Disable => (false, None),
+        Some(name) if name == "system" => (true, None),
+        Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
+        None => (false, default_file("root.crt")),
+    };
+    let binds =
+        url.channel_binding.unwrap_or_else(|| is_set_except("PGCHANNELBINDING", &["disable", "prefer"]));
+    if binds && mode == Mode::Disable {
+        return Err(
+            "`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them".to_owned()
+        );
+    }
+    if uses_system_ca {
+        mode = Mode::VerifyFull;
+    } else if binds {
+        mode = mode.max(Mode::Require);
+    }
+    // With `prefer`, libpq falls back to plain text, so a default CA guarantees nothing.
+    let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= Mode::Require;
+    if has_ca && mode == Mode::Require {
+        mode = Mode::VerifyCa;
+    }
+    let relax: Option<fn(PgConnectOptions) -> PgConnectOptions> = match mode {
+        Mode::Require if binds => Some(|options| options.ssl_mode(PgSslMode::Require)),
+        Mode::VerifyCa if binds => Some(|options| options.ssl_mode(PgSslMode::VerifyCa)),
+        _ => None,
+    };
+    let configure = |options: PgConnectOptions| {
+        // libpq never uses TLS on a Unix socket.
+        if options.get_socket().is_some() || options.get_host().starts_with('/') {
+            return options;
+        }
+        let options = match &default_ca {
+            Some(path) => options.ssl_root_cert(path),
+            // The driver would take `system` for a path.
+            None if uses_system_ca => options.ssl_root_cert_from_pem(Vec::new()),
+            None => options,
+        };
+        options.ssl_mode(match mode {
+            Mode::Disable => PgSslMode::Disable,
+            Mode::Allow => PgSslMode::Allow,
+            Mode::Prefer => PgSslMode::Prefer,
+            Mode::Require if !binds => PgSslMode::Require,
+            Mode::VerifyCa if !binds => PgSslMode::VerifyCa,
+            _ => PgSslMode::VerifyFull,
+        })
+    };
+    let is_unverified = (url.opts_out || has_ca) && matches!(mode, Mode::Prefer | Mode::Require) && !binds;
+    let hosts = hosts.into_iter().map(configure).collect();
+    Ok(Target { hosts, is_unverified, has_ca, relax, warnings: ignored_checks(mode) })
+}
