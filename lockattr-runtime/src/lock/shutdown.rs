@@ -10,7 +10,7 @@ use super::engine::shared::{RELEASE_TIMEOUT, Shared, either};
 use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;
-use crate::held::Held;
+use crate::held::{Held, HeldState};
 use crate::time::Moment;
 
 /// Gracefully shuts down every locker in the process, and returns the locks that are still held. See
@@ -45,6 +45,9 @@ impl Locker {
     ///
     /// Returns the locks that are still held after `grace`. They are not released, but their renewal stops,
     /// so their bodies are cancelled before the leases expire, as for any lost lock.
+    /// Locks whose release the store has not confirmed are returned too, and logged. They may block others
+    /// until they expire, but their [`is_held`](Held::is_held) is `false`.
+    ///
     /// [Leaders](crate::LockBuilder::lead) are stopped and released, and [tickets](crate::Ticket) stay valid.
     ///
     /// # Cancel safety
@@ -79,7 +82,9 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
     for (shared, end) in releases.iter().filter(|(shared, _)| !shared.grace_ended.is_closed()) {
         either(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
     }
-    let still_held: Vec<_> = lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::of).collect();
+    let mut still_held: Vec<_> =
+        lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::of).collect();
+    let not_released = still_held.len();
     for held in &still_held {
         held.holds().for_each(|hold| hold.step(|term| term.stop_renewing(LossCause::ShutDown)));
     }
@@ -90,6 +95,20 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
         shared.within(limit, pin!(shared.places_left())).await;
+    }
+    for shared in lockers {
+        for (locked, hold) in shared.leases.unconfirmed_releases() {
+            tracing::warn!(
+                template = locked.template(),
+                store = shared.store.name(),
+                "the store did not confirm a release before the shutdown; the key may stay locked until it expires"
+            );
+            let is_listed = |hold: &Arc<HeldState>| {
+                still_held[..not_released].iter().flat_map(Held::holds).any(|other| Arc::ptr_eq(other, hold))
+            };
+            let unlisted = hold.filter(|hold| !is_listed(hold));
+            still_held.extend(unlisted.map(Held::of));
+        }
     }
     still_held
 }

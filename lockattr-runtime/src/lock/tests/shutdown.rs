@@ -52,7 +52,8 @@ async fn releases_under_way_are_waited_for_but_not_for_ever() {
     store.faults().once(Verb::Release, Fault::Hang);
     drop(guards);
     let started = tokio::time::Instant::now();
-    assert!(locker.shutdown(Duration::ZERO).await.is_empty());
+    let unconfirmed = locker.shutdown(Duration::ZERO).await;
+    assert!(matches!(&unconfirmed[..], [held] if !held.is_held()), "{unconfirmed:?}");
     assert!(started.elapsed() >= SECOND && started.elapsed() <= 6 * SECOND, "{:?}", started.elapsed());
     assert!(!is_taken(&locker, "a").await || !is_taken(&locker, "b").await);
 }

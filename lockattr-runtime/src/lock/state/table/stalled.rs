@@ -12,7 +12,7 @@ use crate::lease::{Lease, Owner};
 pub(super) enum Release {
     /// The task that held this lock is releasing it.
     Of(Arc<HeldState>),
-    Repeated,
+    Repeated(Arc<HeldState>),
     Other,
 }
 
@@ -56,14 +56,25 @@ impl LeaseTable {
                 && hold.guards.thread() == thread
             {
                 ended.push(Arc::clone(hold));
-                entry.release = Release::Repeated;
+                entry.release = Release::Repeated(Arc::clone(hold));
             }
         }
         ended
     }
 
+    /// The leases whose release the store has not confirmed, each with its lock if it was held.
+    pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
+        let table = self.table();
+        let releasing = table.of.values().filter(|entry| matches!(entry.stage, Stage::GoingBack));
+        let hold = |entry: &Entry| match &entry.release {
+            Release::Of(hold) | Release::Repeated(hold) => Some(Arc::clone(hold)),
+            Release::Other => None,
+        };
+        releasing.map(|entry| (entry.locked.clone(), hold(entry))).collect()
+    }
+
     pub(crate) fn is_release_repeated(&self, owner: Owner) -> bool {
-        matches!(self.table().of.get(&owner), Some(Entry { release: Release::Repeated, .. }))
+        matches!(self.table().of.get(&owner), Some(Entry { release: Release::Repeated(_), .. }))
     }
 
     /// The repeated release found nothing, so the response to the original one stands.
