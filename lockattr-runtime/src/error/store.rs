@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::time::Duration;
 
 /// What locks need of a store. A store that does one of these does those before it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,8 @@ pub struct StoreError {
     lasting: bool,
     retryable: bool,
     fails: Duty,
+    /// In milliseconds, which keeps the error small.
+    retry_after: Option<u16>,
     source: Box<dyn Error + Send + Sync>,
 }
 
@@ -34,13 +37,20 @@ impl StoreError {
     /// `source` is a string or an error that describes the problem and how to fix it. Its message should not
     /// repeat its own causes.
     pub fn refused(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self { unknown: false, lasting: false, retryable: true, fails: Duty::Answer, source: source.into() }
+        Self { unknown: false, ..Self::unknown(source) }
     }
 
     /// Creates an error for an operation that may have been applied, as after a timeout, a broken connection
     /// or a lost response. See [`refused`](Self::refused) for `source`.
     pub fn unknown(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self { unknown: true, lasting: false, retryable: true, fails: Duty::Answer, source: source.into() }
+        Self {
+            unknown: true,
+            lasting: false,
+            retryable: true,
+            fails: Duty::Answer,
+            retry_after: None,
+            source: source.into(),
+        }
     }
 
     /// Marks the error as permanent until an operator intervenes, for example to create a table or grant a
@@ -67,7 +77,23 @@ impl StoreError {
 
     /// Copies the retry classification of the error that this one replaces.
     pub(crate) fn retried_like(self, original: &Self) -> Self {
-        Self { lasting: original.lasting, retryable: original.retryable, ..self }
+        Self {
+            lasting: original.lasting,
+            retryable: original.retryable,
+            retry_after: original.retry_after,
+            ..self
+        }
+    }
+
+    /// Marks a rejection that may be over after `delay`, which is capped at about a minute.
+    #[cfg(any(test, feature = "etcd", feature = "kubernetes-core"))]
+    pub(crate) fn with_retry_after(self, delay: Duration) -> Self {
+        Self { retry_after: Some(u16::try_from(delay.as_millis()).unwrap_or(u16::MAX)), ..self }
+    }
+
+    /// How long the store has asked its client to wait before a retry.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.retry_after.map(|millis| Duration::from_millis(millis.into()))
     }
 
     /// Returns `false` if the error is marked [`lasting`](Self::lasting) or

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use super::locker::Locker;
-use crate::error::{LockError, Locked, REOPENING, Step};
+use super::state::retry::Backoff;
+use crate::error::{LockError, Locked, REOPENING, Step, StoreError};
 use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
+use crate::rt::future::Boxed;
 
 impl Locker {
     /// Returns the record of `key`, or `None` if there is none.
@@ -19,7 +21,7 @@ impl Locker {
     pub async fn inspect(&self, key: &str) -> Result<Option<Record>, LockError> {
         check(key)?;
         for stored in self.stored_as(key) {
-            let record = self.shared.store.inspect(&stored).await;
+            let record = self.unthrottled(|| self.shared.store.inspect(&stored)).await;
             if let Some(record) = record.map_err(|error| self.store_error(key, Step::Inspect, error))? {
                 return Ok(Some(self.without_prefix(record)));
             }
@@ -44,7 +46,7 @@ impl Locker {
     ) -> Result<Vec<Record>, LockError> {
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
-        let records = self.shared.store.list(&full, after.as_deref(), limit).await;
+        let records = self.unthrottled(|| self.shared.store.list(&full, after.as_deref(), limit)).await;
         let records = records.map_err(|error| self.store_error(prefix, Step::List, error))?;
         Ok(records.into_iter().map(|record| self.without_prefix(record)).collect())
     }
@@ -77,9 +79,7 @@ impl Locker {
         let mut forced = Forced::Changed;
         for stored in self.stored_as(key) {
             forced = self
-                .shared
-                .store
-                .force_release(&stored, token)
+                .unthrottled(|| self.shared.store.force_release(&stored, token))
                 .await
                 .map_err(|error| self.store_error(key, Step::ForceRelease, error))?;
             if forced == Forced::Released {
@@ -129,7 +129,7 @@ impl Locker {
             None => (self.store_key(key), FencingToken::new(0)),
         };
         let store = self.shared.store.name();
-        let outcome = self.shared.store.reopen(&stored, token).await;
+        let outcome = self.unthrottled(|| self.shared.store.reopen(&stored, token)).await;
         match outcome.map_err(|error| self.store_error(key, Step::Reopen, error))? {
             Reopened::Unsupported => {
                 Err(LockError::Unsupported { locked: Locked::plain(key), feature: REOPENING, store })
@@ -165,6 +165,26 @@ impl Locker {
     fn stored_as(&self, key: &str) -> impl Iterator<Item = Arc<str>> {
         let listed = key::is_short_form(key).then(|| Arc::from([&*self.prefix, key].concat()));
         std::iter::once(self.store_key(key)).chain(listed)
+    }
+
+    /// Sends `request`, and retries it only while the store briefly throttles it.
+    async fn unthrottled<'a, T>(
+        &self,
+        request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let env = &self.shared.env;
+        let started = env.now();
+        let mut backoff = Backoff::new(started, started);
+        loop {
+            let error = match request().await {
+                Err(error) if error.retry_after().is_some() && !error.is_unknown() => error,
+                response => return response,
+            };
+            match backoff.retry_at(&error, env.now(), env.random()) {
+                Some(at) if env.start().is_ok() => env.sleep_until(at).await,
+                _ => return Err(error),
+            }
+        }
     }
 
     fn without_prefix(&self, mut record: Record) -> Record {

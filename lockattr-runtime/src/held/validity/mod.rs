@@ -170,6 +170,11 @@ impl Validity {
         }
     }
 
+    /// Delays the next renewal as the store has asked, but by at most half of the time that is left for it.
+    pub(crate) fn defer_renewal(&mut self, now: Moment, delay: Duration) {
+        self.renew_at = self.renew_at.max(now + delay.min(now.until(self.stop_at()) / 2));
+    }
+
     /// Marks the lease as lost at `now` for this reason, unless it was lost or closed before.
     pub(crate) fn lose(&mut self, cause: LossCause, now: Moment) {
         if self.standing == Standing::Held {

@@ -257,6 +257,11 @@ impl<'a> Acquisition<'a> {
             {
                 Ok(Next::GiveUp(Reason::Store))
             }
+            (Answer::Failed { undone }, Some(failure))
+                if failure.is_retryable() && failure.retry_after().is_some() =>
+            {
+                Ok(self.retry.throttled(now, failure, undone, self.locker.shared.env.random()))
+            }
             _ => Ok(self.retry.answered(sent, now, answer, self.locker.shared.env.random())),
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Locker;
 use crate::error::{LockError, Step, StoreError};
 use crate::lock::engine::shared::until;
-use crate::lock::state::retry::full_jitter;
+use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
 use crate::rt::env::{Env, Machine};
 use crate::rt::future::Boxed;
@@ -49,6 +49,10 @@ impl Locker {
     ///
     /// Error messages never contain the password.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
+        Self::connect_with_retry(url, Duration::ZERO).await
+    }
+
+    async fn connect_once(url: &str) -> Result<Self, LockError> {
         let started = Moment::now();
         let locker = Self::on(connect(url).await?, Arc::new(Machine::new())).audited().await?;
         locker.shared.connected_in(Moment::now().since(started));
@@ -75,6 +79,7 @@ impl Locker {
     ///
     /// Returns the last attempt's error. One that is not [retryable](LockError::is_retryable), such as an
     /// invalid URL or a wrong password, is returned immediately. A wrong host or port looks like an outage.
+    /// Kubernetes also returns 401 while its authenticator is down, so that is retried for up to 30 seconds.
     ///
     /// # Cancel safety
     ///
@@ -85,19 +90,19 @@ impl Locker {
             Wait::AtMost(limit) => env.now() + limit,
             Wait::Forever => Moment::NEVER,
         };
-        let mut failures = 0_u32;
+        let (mut backoff, mut is_logged) = (Backoff::new(env.now(), deadline), false);
         loop {
-            match Self::connect(url).await {
-                // Without the keeper, the sleep below would never end.
-                Err(error) if error.is_retryable() && env.now() < deadline && env.start().is_ok() => {
-                    if failures == 0 {
-                        tracing::warn!(%error, "failed to connect, retrying");
-                    }
-                }
-                result => return result,
+            let result = Self::connect_once(url).await;
+            let Err(error @ LockError::Store { source, .. }) = &result else { return result };
+            // Without the keeper, the sleep below would never end.
+            let Some(at) = backoff.retry_at(source, env.now(), env.random()).filter(|_| env.start().is_ok())
+            else {
+                return result;
+            };
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(%error, "failed to connect, retrying");
             }
-            failures = failures.saturating_add(1);
-            env.sleep_until(deadline.min(env.now() + full_jitter(failures, env.random()))).await;
+            env.sleep_until(at).await;
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::engine::renewal;
 use super::engine::shared::{RELEASE_TIMEOUT, Shared};
 use super::locker::Locker;
-use super::state::retry::full_jitter;
+use super::state::retry::Backoff;
 use crate::error::{LockError, Locked, LossCause, Step, StoreError, causes};
 use crate::held::HeldState;
 use crate::key;
@@ -112,7 +112,7 @@ impl Ticket {
         request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
     ) -> Result<T, LockError> {
         let (env, limit) = (&shared.env, shared.timeout(RELEASE_TIMEOUT, &[self.lease()]));
-        let (deadline, mut failures, mut is_in_doubt) = (env.now() + limit, 0, false);
+        let (mut backoff, mut is_in_doubt) = (Backoff::new(env.now(), env.now() + limit), false);
         loop {
             let error = match shared.within(limit, pin!(shared.throttle.apply(env, limit, request()))).await {
                 Some(Ok(response)) => return Ok(response),
@@ -120,11 +120,10 @@ impl Ticket {
                 Some(Err(error)) => error,
                 None => StoreError::unknown(format!("no response within {limit:.0?}")),
             };
-            let retry_at = env.now() + full_jitter(failures, env.random());
-            if !error.is_retryable() || retry_at >= deadline {
+            let Some(retry_at) = backoff.retry_at(&error, env.now(), env.random()) else {
                 return Err(LockError::of_store(&self.key, step, shared.store.name(), error));
-            }
-            (failures, is_in_doubt) = (failures + 1, error.is_unknown());
+            };
+            is_in_doubt = error.is_unknown();
             env.sleep_until(retry_at).await;
         }
     }

@@ -127,7 +127,9 @@ impl Claim {
         let mut reopen_until = window.map(|window| since + window.min(REOPEN_FOR));
         for attempt in 1.. {
             // A failure was logged.
-            let was_found = self.release().await.is_ok_and(|answer| answer != Released::NotHeld);
+            let response = self.release().await;
+            let retry_after = response.as_ref().err().and_then(StoreError::retry_after).unwrap_or_default();
+            let was_found = response.is_ok_and(|answer| answer != Released::NotHeld);
             let now = shared.env.now();
             reopen_until = reopen_until.filter(|until| !was_found && self.may_waste_window() && now < *until);
             // A long outage must not accumulate these loops.
@@ -140,7 +142,7 @@ impl Claim {
                 let crowd = u32::try_from(Arc::strong_count(&releasing) / MANY).unwrap_or(u32::MAX);
                 pause = pause.saturating_mul(1 + crowd).max(now.since(since) / 60);
             }
-            shared.env.sleep_until((now + pause).min(until)).await;
+            shared.env.sleep_until((now + pause.max(retry_after)).min(until)).await;
         }
     }
 }

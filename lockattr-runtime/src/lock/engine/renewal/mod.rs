@@ -147,7 +147,10 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
             if error.is_unknown() {
                 slot.timed_out();
             }
-            hold.step(|term| term.renewal_failed(now, random));
+            hold.step(|term| {
+                term.renewal_failed(now, random);
+                term.defer_renewal(now, error.retry_after().unwrap_or_default());
+            });
             observe::renewal_failed(hold.locked(), shared.store.name(), now, Some(&error));
         }
         None if hold.last_standing() != Standing::Held => {}

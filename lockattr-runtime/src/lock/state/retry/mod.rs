@@ -4,11 +4,14 @@
 //! reported as busy. The last pause ends at the deadline, and one last attempt follows it, but none after two failures in
 //! a row.
 
+mod backoff;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
+pub(crate) use self::backoff::Backoff;
+use crate::error::StoreError;
 use crate::held::validity::{Terms, Validity};
 use crate::options::Wait;
 use crate::time::Moment;
@@ -242,6 +245,15 @@ impl Retry {
         };
         self.attempts += 1;
         step
+    }
+
+    /// Like [`answered`](Self::answered), for an attempt that the store has throttled with `error`.
+    pub(crate) fn throttled(&mut self, now: Moment, error: &StoreError, undone: bool, random: u64) -> Next {
+        self.answered(now, now, Answer::Failed { undone }, random);
+        match Backoff::new(self.started, self.deadline).retry_at(error, now, random) {
+            Some(at) => Next::Again { at, fresh: undone },
+            None => Next::GiveUp(Reason::Store),
+        }
     }
 
     /// Whether the key, which is taken for `remaining` from `now`, is held by another lease than at the last

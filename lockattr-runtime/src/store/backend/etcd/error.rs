@@ -28,6 +28,7 @@ const DENIED: i32 = 7;
 const UNIMPLEMENTED: i32 = 12;
 /// etcd looks at its quota before a change, and again while it makes the change. Then it says this though it is done.
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
+const THROTTLED: &str = "etcdserver: too many requests";
 
 pub(super) fn meaning(error: &Error) -> Meaning {
     match error {
@@ -123,6 +124,12 @@ pub(super) fn of_request(error: &Error) -> StoreError {
     match meaning(error) {
         Meaning::Unknown => StoreError::unknown(text(error)),
         Meaning::Refused if is_denied(error) => StoreError::refused(text(error)).lasting(),
+        Meaning::Refused if matches!(error, Error::GRpcStatus(status) if status.message() == THROTTLED) => {
+            StoreError::refused(format!(
+                "etcd is throttling requests ({THROTTLED}); check its load and disks"
+            ))
+            .with_retry_after(std::time::Duration::from_millis(250))
+        }
         Meaning::NotSent | Meaning::Refused => StoreError::refused(text(error)),
     }
     .not_retryable_if(is_permanent(error))

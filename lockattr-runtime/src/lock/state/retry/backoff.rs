@@ -1,0 +1,70 @@
+//! When to retry a request that has failed.
+
+use std::time::Duration;
+
+use super::full_jitter;
+use crate::error::StoreError;
+use crate::time::Moment;
+
+/// A throttled request is retried for this long, even if its caller does not wait.
+const THROTTLING_GRACE: Duration = Duration::from_secs(5);
+/// A rejection that is usually permanent, but may be brief, is retried for at most this long.
+const REJECTION_GRACE: Duration = Duration::from_secs(30);
+
+pub(crate) struct Backoff {
+    started: Moment,
+    deadline: Moment,
+    failures: u32,
+}
+
+impl Backoff {
+    pub(crate) fn new(started: Moment, deadline: Moment) -> Self {
+        Self { started, deadline, failures: 0 }
+    }
+
+    /// Returns `None` if `error` is final. A retry is never earlier than the store has asked for.
+    pub(crate) fn retry_at(&mut self, error: &StoreError, now: Moment, random: u64) -> Option<Moment> {
+        self.failures = self.failures.saturating_add(1);
+        let at = now + full_jitter(self.failures, random);
+        let Some(delay) = error.retry_after() else {
+            return (error.is_retryable() && now < self.deadline).then(|| at.min(self.deadline));
+        };
+        let deadline = if error.is_retryable() {
+            self.deadline.max(self.started + THROTTLING_GRACE)
+        } else {
+            self.deadline.min(self.started + REJECTION_GRACE)
+        };
+        (now + delay <= deadline).then(|| deadline.min(at + delay))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn each_kind_of_failure_has_its_own_deadline() {
+        let outage = || StoreError::refused("");
+        for (error, wait, last) in [
+            (outage(), 0, 0),
+            (outage(), 60, 60),
+            (outage().not_retryable(), 60, 0),
+            (outage().with_retry_after(SECOND), 0, 5),
+            (outage().with_retry_after(SECOND * 6), 0, 0),
+            (outage().with_retry_after(SECOND), 60, 60),
+            (outage().with_retry_after(SECOND).not_retryable(), 0, 0),
+            (outage().with_retry_after(SECOND).not_retryable(), 60, 30),
+        ] {
+            let started = Moment::default();
+            let (mut backoff, mut now) = (Backoff::new(started, started + SECOND * wait), started);
+            while let Some(at) = backoff.retry_at(&error, now, 0) {
+                assert!(at >= now + error.retry_after().unwrap_or_default());
+                now = at;
+            }
+            let took = now.since(started);
+            assert!(took <= SECOND * last && took + SECOND > SECOND * last, "{error:?}, {wait}: {took:?}");
+        }
+    }
+}
