@@ -21,6 +21,8 @@ pub(crate) mod priority;
 pub(crate) mod scheme;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod sql;
+#[cfg(any(feature = "kubernetes-core", feature = "mongodb-core"))]
+pub(crate) mod stall;
 #[cfg_attr(
     not(any(feature = "mysql", feature = "postgres")),
     allow(dead_code, reason = "each store uses its part")

@@ -1,7 +1,7 @@
 //! The driver's client, which keeps the password that it was made with.
 //!
 //! Invariant: a client is replaced only after the server has refused its login and the application gives another one, or
-//! after the server has forgotten it. Requests on their way end on the client that they began with.
+//! after the server has forgotten it, or after its connections have gone silent. Requests on their way end on the client that they began with.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::backend::mongodb::error::{self, BadLogin};
 use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
 /// A client stays for so long at least. Otherwise a server that refuses everybody would get ever more connections from an
@@ -26,12 +27,15 @@ pub(crate) struct ClientCache {
     settings: ClientOptions,
     giver: Option<Giver>,
     made: Mutex<Option<Arc<Made>>>,
+    /// Whether the client is the application's.
+    is_borrowed: bool,
     /// The last one. Only one request at a time asks, and makes a client.
     answer: tokio::sync::Mutex<Option<Answer>>,
 }
 
 pub(crate) struct Made {
     pub(crate) client: Client,
+    pub(crate) stalls: StallDetector,
     /// What the application gave for it.
     login: Option<Credentials>,
     at: Moment,
@@ -40,8 +44,16 @@ pub(crate) struct Made {
 impl ClientCache {
     /// Makes none yet, unless the application has given its own.
     pub(crate) fn new(settings: ClientOptions, giver: Option<Giver>, client: Option<Client>) -> Self {
-        let made = client.map(|client| Arc::new(Made { client, login: None, at: Moment::now() }));
-        Self { settings, giver, made: Mutex::new(made), answer: tokio::sync::Mutex::default() }
+        let made = client.map(|client| {
+            Arc::new(Made { client, stalls: StallDetector::default(), login: None, at: Moment::now() })
+        });
+        Self {
+            settings,
+            giver,
+            is_borrowed: made.is_some(),
+            made: Mutex::new(made),
+            answer: tokio::sync::Mutex::default(),
+        }
     }
 
     pub(crate) fn hosts(&self) -> Vec<String> {
@@ -71,6 +83,11 @@ impl ClientCache {
             Some(made) => Ok(made),
             None => self.make(self.login(&mut answer, sent).await?),
         }
+    }
+
+    /// Makes the next request create a client, unless `stalled` has been replaced already.
+    pub(crate) fn discard(&self, stalled: &Arc<Made>) {
+        self.made.lock().take_if(|made| !self.is_borrowed && Arc::ptr_eq(made, stalled));
     }
 
     /// Whether there is another client by now than the one with this bad login, as a request has found that was `sent` at
@@ -132,7 +149,7 @@ impl ClientCache {
             }
         }
         let client = Client::with_options(settings).map_err(|error| error::of_request(&error))?;
-        let made = Arc::new(Made { client, login, at: Moment::now() });
+        let made = Arc::new(Made { client, stalls: StallDetector::default(), login, at: Moment::now() });
         *self.made.lock() = Some(Arc::clone(&made));
         Ok(made)
     }

@@ -167,7 +167,8 @@ impl Connection {
         };
         let sent = Moment::now();
         let made = self.clients.get().await?;
-        let answer = in_time(work.clone()(self.collection_of(&made.client))).await;
+        let request = in_time(work.clone()(self.collection_of(&made.client)));
+        let answer = made.stalls.watch(request, || self.clients.discard(&made)).await;
         match answer.as_ref().err().and_then(error::of_login) {
             Some(why) if self.clients.replace(&made, why, sent).await? => {
                 in_time(work(self.collection().await?)).await
