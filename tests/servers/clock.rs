@@ -9,7 +9,14 @@ use std::time::Duration;
 
 use super::{Failure, Place, Program};
 
-const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/servers/clock.c");
+const SOURCE: &str = include_str!("clock.c");
+const SHIFT: &str = "clock.shift";
+const SHIM: &str = "clock.so";
+
+/// Makes `command` use the [`Clock`] in `directory`.
+pub(crate) fn preload<'a>(command: &'a mut Command, directory: &Path) -> &'a mut Command {
+    command.env("LD_PRELOAD", directory.join(SHIM)).env("LOCKATTR_CLOCK", directory.join(SHIFT))
+}
 
 /// How far a server's wall clock is ahead of the machine's.
 #[derive(Debug)]
@@ -19,6 +26,23 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
+    /// Builds a library that shifts a program's clock, in this directory, which must outlive the program.
+    pub(crate) fn new(directory: &Path) -> Result<Self, Failure> {
+        let [source, shift, shim] = ["clock.c", SHIFT, SHIM].map(|name| directory.join(name));
+        fs::write(&source, SOURCE)?;
+        let built =
+            Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&shim).arg(source).output()?;
+        if !built.status.success() {
+            return Err(String::from_utf8_lossy(&built.stderr).into());
+        }
+        fs::write(&shift, [0; 16])?;
+        // Servers may run as another user.
+        for (path, mode) in [(directory, 0o755), (&*shift, 0o644), (&*shim, 0o755)] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+        }
+        Ok(Self { shift: File::options().write(true).open(&shift)?, nanos: 0 })
+    }
+
     pub(crate) fn forward(&mut self, by: Duration) -> Result<(), Failure> {
         self.set(self.nanos + i64::try_from(by.as_nanos())?)
     }
@@ -42,33 +66,20 @@ impl Clock {
 /// A program whose clock can be set.
 pub(crate) struct Clocked<P> {
     program: P,
-    shift: PathBuf,
-    shim: PathBuf,
+    directory: PathBuf,
 }
 
 impl<P: Program> Clocked<P> {
-    /// Builds a library that shifts the program's clock, in this directory, which must outlive the program.
+    /// The directory must outlive the program.
     pub(crate) fn new(program: P, directory: &Path) -> Result<(Self, Clock), Failure> {
-        let (shift, shim) = (directory.join("clock.shift"), directory.join("clock.so"));
-        let mut compiler = Command::new("cc");
-        let built = compiler.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&shim).arg(SOURCE).output()?;
-        if !built.status.success() {
-            return Err(String::from_utf8_lossy(&built.stderr).into());
-        }
-        fs::write(&shift, [0; 16])?;
-        // Servers may run as another user.
-        for (path, mode) in [(directory, 0o755), (&*shift, 0o644), (&*shim, 0o755)] {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
-        }
-        let clock = Clock { shift: File::options().write(true).open(&shift)?, nanos: 0 };
-        Ok((Self { program, shift, shim }, clock))
+        Ok((Self { program, directory: directory.to_owned() }, Clock::new(directory)?))
     }
 }
 
 impl<P: Program> Program for Clocked<P> {
     fn command(&self, place: &Place) -> Result<Command, Failure> {
         let mut command = self.program.command(place)?;
-        command.env("LD_PRELOAD", &self.shim).env("LOCKATTR_CLOCK", &self.shift);
+        preload(&mut command, &self.directory);
         Ok(command)
     }
 

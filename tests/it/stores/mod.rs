@@ -13,6 +13,10 @@ mod clusters;
 mod common;
 #[cfg(all(unix, any(feature = "etcd", feature = "mongodb", feature = "zookeeper")))]
 mod contenders;
+#[cfg(all(unix, any(feature = "etcd", feature = "kubernetes", feature = "zookeeper")))]
+mod copies;
+#[cfg(all(unix, feature = "kubernetes", feature = "mongodb", feature = "mysql", feature = "postgres"))]
+mod dead_connections;
 mod directory;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;

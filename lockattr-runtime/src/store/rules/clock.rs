@@ -4,6 +4,8 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+#[cfg(feature = "kubernetes-core")]
+use super::server_clock::ServerClock;
 use crate::time::Moment;
 
 /// Both clocks at one instant.
@@ -25,6 +27,9 @@ pub(crate) enum Clock {
     /// The wall clock for both, where processes share no better clock.
     #[cfg(feature = "sqlite-system")]
     Wall,
+    /// The boot-time clock, and a server's wall clock.
+    #[cfg(feature = "kubernetes-core")]
+    Server(std::sync::Arc<ServerClock>),
     #[cfg(feature = "testing")]
     Given(Read),
 }
@@ -39,6 +44,8 @@ impl Clock {
                 let wall = wall();
                 Reading { now: Moment::default() + wall, wall }
             }
+            #[cfg(feature = "kubernetes-core")]
+            Self::Server(server) => Reading { now: Moment::now(), wall: server.now() },
             #[cfg(feature = "testing")]
             Self::Given(read) => {
                 let (now, wall) = read();

@@ -5,4 +5,6 @@ pub(crate) mod entry;
 pub(crate) mod group;
 pub(crate) mod ops;
 pub(crate) mod queue;
+#[cfg(feature = "kubernetes-core")]
+pub(crate) mod server_clock;
 pub(crate) mod view;

@@ -118,6 +118,15 @@ async fn move_leader(hosts: &[String]) {
     }
 }
 
+/// `etcdctl make-mirror` copies keys without their leases.
+#[tokio::test]
+async fn a_mirrored_record_expires() {
+    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let mirror = async || drop(client.put("lockattr/mark/job\0", "", None).await.unwrap());
+    super::copies::expires_for_new_processes(async || store(&server.url()).await, mirror).await;
+}
+
 #[tokio::test]
 async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
     let server = Server::start(Etcd::alone().unwrap()).unwrap();

@@ -2,6 +2,8 @@
 
 mod access;
 mod responses;
+mod restores;
+mod throttling;
 
 use lockattr::Locker;
 use lockattr::store::{KubernetesStore, Store};
@@ -10,7 +12,7 @@ use super::common::{lease, take, why};
 use crate::servers::kubernetes::{Kubernetes, kubectl, url};
 use crate::servers::{Place, Server};
 
-fn server() -> Place {
+pub(super) fn server() -> Place {
     Server::shared("kubernetes", || Box::new(Kubernetes::default())).unwrap()
 }
 

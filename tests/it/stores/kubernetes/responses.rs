@@ -13,18 +13,37 @@ async fn connect(status: StatusCode, version: &'static str) -> Result<Kubernetes
 }
 
 async fn serve(routes: axum::Router) -> Result<KubernetesStore, LockError> {
+    let (url, _kubeconfig) = listen(routes, "").await;
+    KubernetesStore::connect(&url).await
+}
+
+/// Serves `routes` over HTTP. Returns the URL for a client with these kubeconfig fields, and the files that it needs.
+pub(super) async fn listen(routes: axum::Router, user: &str) -> (String, [tempfile::TempPath; 2]) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (file, ca) = (tempfile::NamedTempFile::new().unwrap(), crate::stores::certificate::certificate());
     let config = format!(
-        "contexts: [{{ name: mock, context: {{ cluster: mock }} }}]\n\
+        "contexts: [{{ name: mock, context: {{ cluster: mock, user: mock }} }}]\n\
+         users: [{{ name: mock, user: {{ {user} }} }}]\n\
          clusters: [{{ name: mock, cluster: {{ server: 'http://{}', certificate-authority: '{}' }} }}]",
         listener.local_addr().unwrap(),
         ca.display()
     );
     std::fs::write(&file, config).unwrap();
     tokio::spawn(axum::serve(listener, routes).into_future());
-    KubernetesStore::connect(&format!("kubernetes://locks?context=mock&kubeconfig={}", file.path().display()))
-        .await
+    (
+        format!("kubernetes://locks?context=mock&kubeconfig={}", file.path().display()),
+        [file.into_temp_path(), ca],
+    )
+}
+
+#[tokio::test]
+async fn credentials_over_plain_http_are_a_warning() {
+    for (user, warnings) in [("", 0), ("token: hunter2", 1)] {
+        let (url, _kubeconfig) = listen(axum::Router::new(), user).await;
+        let locker = lockattr::Locker::connect(&url).await.unwrap();
+        let about_tls = locker.warnings().into_iter().filter(|warning| warning.text.contains("TLS"));
+        assert_eq!(about_tls.count(), warnings, "{user}");
+    }
 }
 
 #[tokio::test]

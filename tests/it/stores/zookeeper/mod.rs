@@ -155,6 +155,21 @@ async fn replace_leader(members: &[Server]) {
     members[first].resume().unwrap();
 }
 
+/// Copy tools turn ephemeral nodes into persistent ones.
+#[tokio::test]
+async fn a_copied_record_expires() {
+    let client = Client::connect(shared().trim_start_matches("zookeeper://")).await.unwrap();
+    let copy = async || {
+        let mut changes = client.new_multi_writer();
+        changes.add_delete("/copied/mark/job", None).unwrap();
+        changes
+            .add_create("/copied/mark/job", b"", &CreateMode::Persistent.with_acls(Acls::anyone_all()))
+            .unwrap();
+        changes.commit().await.unwrap();
+    };
+    super::copies::expires_for_new_processes(async || at("copied").await, copy).await;
+}
+
 #[tokio::test]
 async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
     let (store, held) = (at("marks").await, lease("a/b"));

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
 use crate::store::rules::entry::Entry;
+use crate::store::rules::group;
 use crate::store::rules::queue::Queue;
 use crate::time::Moment;
 
@@ -84,6 +85,17 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
         StoreError::refused("the key's record is corrupt; delete it once no process holds the lock")
             .not_retryable()
     })
+}
+
+/// How long the leases or the timer in `bytes` last after their write. `None` for a free key or a minimum hold.
+pub(crate) fn lease_span(bytes: &[u8]) -> Option<Duration> {
+    let Written { at, record, .. } = read(bytes).ok()?;
+    let span = match record.owner {
+        Some(_) if !group::is_kept(&record) => record.remaining(at),
+        None if record.token == 0 => record.ttl,
+        _ => Duration::ZERO,
+    };
+    Some(span).filter(|span| !span.is_zero())
 }
 
 fn words_of(text: &str) -> Option<Written> {

@@ -12,6 +12,7 @@ mod store;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod timer;
+mod untimed;
 
 use std::fmt;
 use std::future::Future;
@@ -23,6 +24,9 @@ pub use self::store::CellStore;
 use crate::error::StoreError;
 use crate::lease::{Holder, RecordState};
 use crate::store::contract::{Audit, TtlRange, Watch};
+
+/// The tracing target of warnings that explain a skipped or repeated job. The CLI prints them.
+const OPERATOR_TARGET: &str = "lockattr_runtime::store::operator";
 
 pub(crate) type Page<V> = Vec<(String, Cell<V>)>;
 
@@ -122,13 +126,14 @@ pub struct Cell<V> {
     version: V,
     age: Option<Duration>,
     is_marked: Option<bool>,
+    is_untimed: bool,
 }
 
 impl<V> Cell<V> {
     /// Creates a cell. Pass empty `bytes` for a missing key.
     #[must_use]
     pub fn new(bytes: impl Into<Vec<u8>>, version: V) -> Self {
-        Self { bytes: bytes.into(), version, age: None, is_marked: None }
+        Self { bytes: bytes.into(), version, age: None, is_marked: None, is_untimed: false }
     }
 
     /// Sets the time since the value was written. All reads and writes of the key must measure it on the same
@@ -147,6 +152,13 @@ impl<V> Cell<V> {
     pub fn marked(self, is_there: bool) -> Self {
         Self { is_marked: Some(is_there), ..self }
     }
+
+    /// Reports that the value has lost its age or its marker's lifetime, as a copy does. If it is a lease, the adapter
+    /// writes the same bytes again.
+    #[cfg(any(feature = "etcd", feature = "kubernetes-core", feature = "zookeeper"))]
+    pub(crate) fn untimed(self) -> Self {
+        Self { is_untimed: true, ..self }
+    }
 }
 
 /// A write to apply in [`Cells::replace`].
@@ -155,9 +167,20 @@ pub struct Change<'a> {
     bytes: &'a [u8],
     mark: Option<Duration>,
     frees: bool,
+    only_starts_timing: bool,
 }
 
 impl<'a> Change<'a> {
+    const fn new(bytes: &'a [u8], mark: Option<Duration>, frees: bool) -> Self {
+        Self { bytes, mark, frees, only_starts_timing: false }
+    }
+
+    /// Whether this rewrites an [untimed](Cell::untimed) value unchanged.
+    #[cfg(feature = "kubernetes-core")]
+    pub(crate) const fn only_starts_timing(&self) -> bool {
+        self.only_starts_timing
+    }
+
     /// Returns the new value. If it is empty, the key may be deleted.
     ///
     /// The value must persist until it is replaced. A TTL or eviction would allow a held lock to be granted
@@ -213,11 +236,12 @@ impl<V> fmt::Debug for Cell<V> {
 
 impl fmt::Debug for Change<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { bytes, mark, frees } = self;
+        let Self { bytes, mark, frees, only_starts_timing } = self;
         f.debug_struct("Change")
             .field("bytes", &bytes.len())
             .field("mark", mark)
             .field("frees", frees)
+            .field("only_starts_timing", only_starts_timing)
             .finish()
     }
 }

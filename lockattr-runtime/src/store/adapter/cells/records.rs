@@ -4,6 +4,7 @@
 //! So a lease ends no earlier than its owner believes, whatever the machines' times of day are. Those may end a minimum hold,
 //! and the lock delay of a lease that the server has already ended.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -11,7 +12,7 @@ use uuid::Uuid;
 use super::format::{self, Written};
 use super::memory::{Clock, Memory, Try};
 use super::purpose::Purpose;
-use super::{Cell, Cells, Change, timer};
+use super::{Cell, Cells, Change, OPERATOR_TARGET, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
@@ -23,6 +24,8 @@ use crate::time::Moment;
 
 /// How long a marker may outlast a minimum hold by the wall clock. With less clock skew than this, the server ends the hold.
 const MARKER_GRACE: Duration = Duration::from_secs(5);
+/// More skew than this between clients is logged.
+const MAX_SKEW: Duration = Duration::from_secs(5);
 /// Keeps wall clocks that are decades off from overflowing a record's time.
 const MAX_OVERDUE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
@@ -32,6 +35,7 @@ pub(super) struct Shared<C: Cells> {
     pub(super) clock: clock::Clock,
     pub(super) memory: Memory<C::Version>,
     lines: Lines,
+    pub(super) untimed_warning: Once,
 }
 
 /// By what a record is known again.
@@ -59,7 +63,13 @@ impl<V: Clone> Version<V> {
 
 impl<C: Cells> Shared<C> {
     pub(super) fn new(cells: C, clock: clock::Clock) -> Self {
-        Self { cells, clock, memory: Memory::default(), lines: Lines::default() }
+        Self {
+            cells,
+            clock,
+            memory: Memory::default(),
+            lines: Lines::default(),
+            untimed_warning: Once::new(),
+        }
     }
 
     /// Reads a record, and writes nothing.
@@ -74,10 +84,13 @@ impl<C: Cells> Shared<C> {
         key: &str,
         cell: Cell<C::Version>,
     ) -> Result<Seen<Version<C::Version>>, StoreError> {
-        let Cell { bytes, version, age, is_marked } = cell;
+        let Cell { bytes, version, age, is_marked, .. } = cell;
         let written = format::read(&bytes)?;
         let read = self.clock.read();
         let sight = self.memory.see(key, &written, read.now);
+        if sight.is_first {
+            self.warn_of_future_grant(&written.record, read.wall);
+        }
         let watched = sight.clock.read(read.now);
         let aged = written.at + age.unwrap_or_default();
         let ended = ended(&written, read.wall, age, is_marked, sight.is_first);
@@ -91,6 +104,19 @@ impl<C: Cells> Shared<C> {
         let version =
             Version { of: version, stamp, written_at, moment: read.now, is_timed: sight.is_ours, is_shorter };
         Ok(Seen { record, version, at })
+    }
+
+    fn warn_of_future_grant(&self, record: &Entry, wall: Duration) {
+        let ahead = record.granted_wall.saturating_sub(wall);
+        if ahead > MAX_SKEW && record.window_end > record.granted_wall {
+            tracing::warn!(
+                target: OPERATOR_TARGET,
+                store = self.cells.name(),
+                "the last `once_per` run is dated {}s in the future, so the job may repeat or be skipped; synchronize the \
+                 clocks of all hosts",
+                ahead.as_secs()
+            );
+        }
     }
 
     /// The same for one of many. What is free needs no clock, and is not remembered.
@@ -150,7 +176,7 @@ impl<C: Cells> Shared<C> {
         key: &str,
         seen: &Seen<Version<C::Version>>,
     ) -> Result<bool, StoreError> {
-        let change = Change { bytes: &[], mark: None, frees: false };
+        let change = Change::new(&[], None, false);
         Ok(self.cells.replace(key, &seen.version.of, change).await?.is_some())
     }
 }
@@ -197,7 +223,7 @@ impl<C: Cells> Records for &Shared<C> {
     }
 
     async fn read(&self, key: &str) -> Result<Seen<Self::Version>, StoreError> {
-        let seen = self.peek(key).await?;
+        let seen = self.seen(key, self.read_timed(key).await?)?;
         Ok(self.catch_up(key, seen).await)
     }
 
@@ -219,7 +245,7 @@ impl<C: Cells> Records for &Shared<C> {
         let written = Written { stamp, at: clock.at, record };
         let bytes = format::write(&written);
         let mark = after.expires.map(|end| seen.at.now.until(end)).filter(|left| !left.is_zero());
-        let change = Change { bytes: &bytes, mark, frees: matches!(news, Some(News::Freed(_))) };
+        let change = Change::new(&bytes, mark, matches!(news, Some(News::Freed(_))));
         self.memory.begin(key, write);
         match Purpose::Write.scope(self.cells.replace(key, &seen.version.of, change)).await {
             Ok(Some(version)) => {

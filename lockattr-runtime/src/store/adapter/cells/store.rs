@@ -37,7 +37,7 @@ const PAGE: usize = 1000;
 ///
 /// Lease expiry does not depend on wall clocks. A key's first token, minimum holds, `once_per` windows,
 /// [`collect`](Store::collect) and the `lock_delay` after an unobserved crash do, so keep clock skew between
-/// machines within a few seconds.
+/// machines within a few seconds. A `once_per` grant that lies further in the future is logged as a warning.
 ///
 /// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
@@ -65,7 +65,7 @@ impl<C: Cells> CellStore<C> {
         Self::with_clock(cells, Clock::default())
     }
 
-    pub(super) fn with_clock(cells: C, clock: Clock) -> Self {
+    pub(crate) fn with_clock(cells: C, clock: Clock) -> Self {
         Self { shared: Arc::new(Shared::new(cells, clock)), is_watched: Arc::default() }
     }
 

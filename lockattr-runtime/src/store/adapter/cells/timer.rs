@@ -119,7 +119,7 @@ impl<C: Cells> Shared<C> {
     }
 
     async fn read_timer(&self, name: &str) -> Result<Timer<C::Version>, StoreError> {
-        let Cell { bytes, version, age, is_marked } = self.cells.read(name).await?;
+        let Cell { bytes, version, age, is_marked, .. } = self.read_timed(name).await?;
         let written = format::read(&bytes)?;
         if written.record.token > 0 {
             return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock")
@@ -173,9 +173,6 @@ impl<C: Cells> Shared<C> {
         let record = Entry { ttl, idle_since: seen.at.wall.saturating_add(ttl), holder, ..Entry::default() };
         let bytes = format::write(&Written { stamp: next_in_series(seen.version.stamp), at, record });
         // If another process was first, its timer serves as well.
-        self.cells
-            .replace(name, version, Change { bytes: &bytes, mark: Some(ttl), frees: false })
-            .await
-            .map(drop)
+        self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)
     }
 }

@@ -124,6 +124,7 @@ impl Records {
             let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
             let (lease, mark) = marks.get(key).copied().unwrap_or_default();
             let cell = Cell::new(bytes, Revision { record: record.mod_revision(), is_marked, lease, mark });
+            let cell = if is_marked && lease == 0 { cell.untimed() } else { cell };
             // A truncated response says nothing about the markers after its last one.
             let is_known = !is_truncated || Some(key) <= last_marked;
             cells.push((key.to_owned(), if is_known { cell.marked(is_marked) } else { cell }));

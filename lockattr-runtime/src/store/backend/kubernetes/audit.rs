@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use kube_client::Config;
+
 use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
@@ -20,15 +22,25 @@ pub(super) async fn check_version(connection: &Arc<Connection>) -> Result<bool, 
     }
 }
 
+pub(super) fn tls_warning(config: &Config) -> Option<&'static str> {
+    if config.cluster_url.scheme_str() != Some("http") {
+        let text = "TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig";
+        return config.accept_invalid_certs.then_some(text);
+    }
+    let user = &config.auth_info;
+    let has_secret = user.token.is_some() || user.token_file.is_some() || user.password.is_some();
+    (has_secret || user.exec.is_some() || user.auth_provider.is_some()).then_some(
+        "the kubeconfig's credentials are sent without TLS, which kubectl would not do; use an `https:` server, or \
+         remove the credentials",
+    )
+}
+
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let mut notes = vec!["the API servers' clocks must agree within one second plus `lock_delay`"];
     if !check_version(connection).await? {
         notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
     }
     let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();
-    if connection.config.accept_invalid_certs {
-        let text = "TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig";
-        findings.push(Finding::new(Level::P2, text).urgent());
-    }
+    findings.extend(tls_warning(&connection.config).map(|text| Finding::new(Level::P2, text).urgent()));
     Ok(Audit::new(Level::P2, findings))
 }

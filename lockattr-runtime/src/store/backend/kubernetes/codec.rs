@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::url::{Url, label};
 use crate::error::StoreError;
-use crate::store::adapter::cells::{Cell, Change};
+use crate::store::adapter::cells::{Cell, Change, format};
 
 /// The entry of `managedFields` in which the API server records the time of our last write.
 pub(super) const MANAGER: &str = "lockattr";
@@ -20,6 +20,8 @@ pub(super) const FREED: &str = "lockattr/freed";
 const SET: &str = "lockattr/set";
 const KEY: &str = "lockattr/key";
 const RECORD: &str = "lockattr/record";
+/// `HASH SECONDS`: the record with this hash was already stored at this time, by the API server's clock.
+const SEEN: &str = "lockattr/seen";
 /// One second because timestamps are truncated, and one for clock skew between API servers.
 const AGE_MARGIN: Duration = Duration::from_secs(2);
 
@@ -51,7 +53,7 @@ impl Codec {
     fn name(&self, key: &str) -> String {
         match label(key) {
             label if label == key => format!("{}.{key}", self.set),
-            label => format!("{}.{label}.{}", self.set, HEXLOWER.encode(&Sha256::digest(key)[..16])),
+            label => format!("{}.{label}.{}", self.set, hash(key.as_bytes())),
         }
     }
 
@@ -78,6 +80,16 @@ impl Codec {
     }
 }
 
+/// A patch that notes when `record` was seen. A later record has another hash, whichever version writes it.
+pub(super) fn sighting(version: Option<&str>, record: &[u8], now: Duration) -> Value {
+    let seen = format!("{} {}", hash(record), now.as_secs());
+    json!({ "metadata": { "resourceVersion": version, "annotations": { SEEN: seen } } })
+}
+
+fn hash(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&Sha256::digest(bytes)[..16])
+}
+
 pub(super) fn key(lease: &Value) -> Option<&str> {
     lease["metadata"]["annotations"][KEY].as_str()
 }
@@ -92,11 +104,33 @@ pub(super) fn cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<Version
     let meta = &lease["metadata"];
     // Another program's holder is not a valid record, so its Lease is rejected instead of overwritten.
     let bytes = meta["annotations"][RECORD].as_str().or(lease["spec"]["holderIdentity"].as_str());
-    let cell = Cell::new(bytes.unwrap_or_default(), Some(version(lease)?));
-    let entries = meta["managedFields"].as_array().into_iter().flatten();
-    let ours = entries.filter(|entry| entry["manager"] == MANAGER);
-    let written = ours.filter_map(|entry| entry["time"].as_str()?.parse::<Timestamp>().ok()).max();
-    let Some((now, written)) = now.zip(written) else { return Ok(cell) };
+    let bytes = bytes.unwrap_or_default().as_bytes();
+    let cell = Cell::new(bytes, Some(version(lease)?));
+    let Some(now) = now else { return Ok(cell) };
+    let written = last_write(meta, |entry| entry["manager"] == MANAGER).or_else(|| {
+        // A minimum hold would restart, and ends by the wall clock instead.
+        format::lease_span(bytes)?;
+        restored_at(meta, bytes)
+    });
+    let Some(written) = written else { return Ok(cell.untimed()) };
     let age = Duration::try_from(now.duration_since(written)).unwrap_or_default();
     Ok(cell.aged(age.saturating_sub(AGE_MARGIN)))
+}
+
+fn last_write(meta: &Value, is_relevant: impl Fn(&&Value) -> bool) -> Option<Timestamp> {
+    let entries = meta["managedFields"].as_array()?.iter().filter(is_relevant);
+    entries.filter_map(|entry| entry["time"].as_str()?.parse().ok()).max()
+}
+
+/// Since when `record` has been unchanged, in a Lease that another program wrote or stripped.
+///
+/// `creationTimestamp` would expire a live holder: once `managedFields` is cleared, renewals leave no time there.
+fn restored_at(meta: &Value, record: &[u8]) -> Option<Timestamp> {
+    let field = format!("f:{RECORD}");
+    last_write(meta, |entry| entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some()).or_else(
+        || {
+            let seconds = meta["annotations"][SEEN].as_str()?.strip_prefix(&hash(record))?;
+            Timestamp::from_second(seconds.trim().parse().ok()?).ok()
+        },
+    )
 }

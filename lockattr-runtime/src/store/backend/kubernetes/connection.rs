@@ -3,17 +3,19 @@
 //! Invariant: the client lives on the keeper, and a write is repeated only after a 401 or 403, which has no effect.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::{Method, Request, header};
 use k8s_openapi::jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use k8s_openapi::serde_json::{self, Value};
-use kube_client::{Client, Config, client::Body};
+use kube_client::{Config, client::Body};
 use tokio::{sync::Mutex, task::spawn_blocking};
 
 use super::error::{of_driver, of_status, of_unready};
 use crate::error::StoreError;
 use crate::rt::fork::Process;
+use crate::store::rules::server_clock::ServerClock;
+use crate::store::support::stall::StallDetector;
 use crate::store::support::task::queues::{self, Queues};
 
 /// Longer than the locker's own five seconds.
@@ -22,21 +24,31 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Connection {
     pub(super) config: Config,
     pub(super) process: Process,
+    pub(super) clock: Arc<ServerClock>,
     client: Mutex<Option<Arc<Client>>>,
     queues: Queues,
+}
+
+pub(super) struct Client {
+    driver: kube_client::Client,
+    stalls: StallDetector,
 }
 
 pub(super) struct Response {
     pub(super) status: u16,
     pub(super) body: Value,
     pub(super) date: Option<Timestamp>,
+    retry_after: Option<Duration>,
 }
 
 impl Response {
     pub(super) fn ok(&self) -> Result<&Value, StoreError> {
         match self.status {
             200..=202 if self.body.is_object() => Ok(&self.body),
-            status => Err(of_status(status, self.message())),
+            status => Err(match (of_status(status, self.message()), self.retry_after) {
+                (error, Some(delay)) => error.with_retry_after(delay),
+                (error, None) => error,
+            }),
         }
     }
 
@@ -57,7 +69,8 @@ impl Connection {
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
         rustls::crypto::ring::default_provider().install_default().ok();
         config.default_retry = false;
-        Self { config, process: Process::this(), client: Mutex::default(), queues: Queues::default() }
+        let (clock, client) = (Arc::default(), Mutex::default());
+        Self { config, process: Process::this(), clock, client, queues: Queues::default() }
     }
 
     pub(super) fn server(&self) -> &str {
@@ -97,16 +110,31 @@ impl Connection {
         let client = self.client().await?;
         queues::check_caller()?;
         let exchange = async {
+            let sent = SystemTime::now();
             let (head, body) = send(&client, method, path, body).await?.into_parts();
+            let time = |name| DateTimeParser::new().parse_timestamp(head.headers.get(name)?).ok();
+            let date = time(header::DATE);
+            if let Some(date) = date {
+                self.clock.observe(date.into(), sent, SystemTime::now());
+            }
+            let seconds =
+                head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+            let retry_after = seconds
+                .map(Duration::from_secs)
+                .or_else(|| time(header::RETRY_AFTER)?.duration_since(date?).try_into().ok());
             let body = serde_json::from_slice(&body.collect_bytes().await.map_err(StoreError::unknown)?);
-            let date = head.headers.get(header::DATE);
-            let date = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
-            Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date })
+            Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date, retry_after })
         };
-        let response = tokio::time::timeout(TIMEOUT, exchange).await;
-        // A new client reloads rotated credentials, and has no dead connections in its pool.
+        // A new client reloads rotated credentials, and has no dead connections in its pool. The mutex is only
+        // held for long while one is being created.
+        let discard = || {
+            if let Ok(mut current) = self.client.try_lock() {
+                current.take_if(|current| Arc::ptr_eq(current, &client));
+            }
+        };
+        let response = tokio::time::timeout(TIMEOUT, client.stalls.watch(exchange, discard)).await;
         if matches!(response, Err(_) | Ok(Ok(Response { status: 401, .. }))) {
-            self.client.lock().await.take_if(|current| Arc::ptr_eq(current, &client));
+            discard();
         }
         response.map_err(|_| StoreError::unknown(format!("no response within {TIMEOUT:?}")))?
     }
@@ -120,11 +148,12 @@ impl Connection {
         queues::check_caller()?;
         let config = self.config.clone();
         // This may run a credential plugin, several times.
-        let task = spawn_blocking(|| Client::try_from(config).map_err(|error| of_driver(&error)));
+        let task =
+            spawn_blocking(|| kube_client::Client::try_from(config).map_err(|error| of_driver(&error)));
         let built = tokio::time::timeout(TIMEOUT * 3, task).await;
         let built = built.map_err(|_| StoreError::refused("the credential plugin timed out"))?;
-        let client = built.map_err(|panic| StoreError::refused(panic).lasting())??;
-        Ok(Arc::clone(current.insert(Arc::new(client))))
+        let driver = built.map_err(|panic| StoreError::refused(panic).lasting())??;
+        Ok(Arc::clone(current.insert(Arc::new(Client { driver, stalls: StallDetector::default() }))))
     }
 }
 
@@ -137,7 +166,7 @@ pub(super) async fn send(
     let format = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
     let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, format);
     let request = request.header(header::USER_AGENT, "lockattr").body(Vec::from(body).into());
-    client.send(request.map_err(StoreError::refused)?).await.map_err(|error| of_driver(&error))
+    client.driver.send(request.map_err(StoreError::refused)?).await.map_err(|error| of_driver(&error))
 }
 
 impl Drop for Connection {

@@ -1,6 +1,7 @@
 //! Classifies failures, and hides the driver's messages that may quote credentials.
 
 use std::error::Error as StdError;
+use std::time::Duration;
 
 use kube_client::Error;
 use kube_client::client::AuthError;
@@ -8,13 +9,23 @@ use kube_client::config::KubeconfigError;
 
 use crate::error::StoreError;
 
+/// For a response without `Retry-After`.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
 pub(super) fn of_status(status: u16, message: &str) -> StoreError {
     let text = format!("the API server returned {status}: {message}");
     match status {
-        401 => StoreError::refused(format!("{text}; check the token or client certificate")).not_retryable(),
+        // The server also returns this while its authenticator is unavailable.
+        401 => StoreError::refused(format!("{text}; check the token or client certificate"))
+            .not_retryable()
+            .with_retry_after(RETRY_AFTER),
         403 => StoreError::refused(format!("{text}; check the namespace's Role and quota")).lasting(),
         400 | 404 | 405 | 413 | 415 | 422 => StoreError::refused(text).lasting(),
-        410 | 429 => StoreError::refused(text),
+        410 => StoreError::refused(text),
+        429 => StoreError::refused(
+            "the API server is throttling this client (429); give it a FlowSchema with a higher priority, or wait longer",
+        )
+        .with_retry_after(RETRY_AFTER),
         _ => StoreError::unknown(text),
     }
 }

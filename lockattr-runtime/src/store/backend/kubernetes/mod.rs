@@ -19,6 +19,7 @@ use self::url::Url;
 use crate::error::{LockError, Step, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, Page};
 use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::rules::clock::Clock;
 use crate::store::support::listener::Listener;
 
 /// Stores locks as Lease objects in Kubernetes 1.25 or later.
@@ -48,11 +49,14 @@ impl KubernetesStore {
         let url = Url::parse(url).map_err(setup)?;
         let connection = Arc::new(Connection::new(url.config().map_err(setup)?));
         let location = format!("{}, namespace {}, set {}", connection.server(), url.namespace, url.set);
+        if let Some(warning) = audit::tls_warning(&connection.config) {
+            tracing::warn!("{warning}");
+        }
         if let Err(error) = audit::check_version(&connection).await {
             return Err(LockError::of_store(&location, Step::Connect, "kubernetes", error));
         }
-        let codec = Codec::new(url);
-        Ok(Self::new(Kubernetes { connection, codec, location, listener: Listener::default() }))
+        let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
+        Ok(Self::with_clock(Kubernetes { connection, codec, location, listener: Listener::default() }, clock))
     }
 }
 
@@ -108,7 +112,11 @@ impl Cells for Kubernetes {
             (Some(_), false) => (Method::PATCH, self.codec.path(key)),
             (Some(_), true) => (Method::DELETE, self.codec.path(key)),
         };
-        let body = self.codec.body(key, seen.as_deref(), change);
+        let body = if change.only_starts_timing() {
+            codec::sighting(seen.as_deref(), change.bytes(), self.connection.clock.now())
+        } else {
+            self.codec.body(key, seen.as_deref(), change)
+        };
         let path = format!("{path}?fieldManager={}", codec::MANAGER);
         let response = self.connection.request(method, path, body.to_string()).await?;
         if response.status == 409 || response.is_missing() {

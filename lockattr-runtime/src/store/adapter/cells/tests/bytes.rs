@@ -65,7 +65,7 @@ fn other_bytes_are_refused() {
 #[test]
 fn the_owner_is_in_no_debug_text() {
     let bytes = write(&written());
-    let change = Change { bytes: &bytes, mark: None, frees: false };
+    let change = Change::new(&bytes, None, false);
     let shown = format!("{change:?} {:?}", crate::store::Cell::new(bytes.clone(), 1));
     assert!(shown.contains(&bytes.len().to_string()) && !shown.contains("lockattr"), "{shown}");
 }

@@ -101,10 +101,7 @@ async fn a_renewal_by_a_version_without_timers_voids_the_timer() {
                 stamp: Uuid::new_v4(),
                 ..format::read(&cell.bytes).unwrap()
             });
-            shelf
-                .replace("k", &cell.version, Change { bytes: &bytes, mark: Some(TTL), frees: false })
-                .await
-                .unwrap();
+            shelf.replace("k", &cell.version, Change::new(&bytes, Some(TTL), false)).await.unwrap();
         }
     }
 }

@@ -79,7 +79,7 @@ pub(super) struct Records {
 pub(super) fn cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     let cell = Cell::new(bytes, revision);
     // A mark that lives by no session does not end with its time.
-    if revision.mark == Some(NO_SESSION) { cell } else { cell.marked(revision.mark.is_some()) }
+    if revision.mark == Some(NO_SESSION) { cell.untimed() } else { cell.marked(revision.mark.is_some()) }
 }
 
 impl Records {

@@ -1,0 +1,48 @@
+//! The wall clock of a server that reports its time in whole seconds, as HTTP does.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime};
+
+const SECOND: i64 = 1_000_000;
+
+/// The local wall clock, shifted as little as the server's responses allow.
+#[derive(Debug, Default)]
+pub(crate) struct ServerClock {
+    offset_micros: AtomicI64,
+}
+
+impl ServerClock {
+    /// The server's clock was within the second `date` at some instant between `sent` and `received`.
+    pub(crate) fn observe(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
+        let (min, max) = (micros(date) - micros(received), micros(date) + SECOND - micros(sent));
+        // Not `clamp`, which panics if the local clock was set back meanwhile.
+        let adjust = |offset: i64| Some(offset.min(max).max(min));
+        let _ = self.offset_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, adjust);
+    }
+
+    /// The time since 1970, which is not earlier than any `date` that was observed.
+    pub(crate) fn now(&self) -> Duration {
+        let now = micros(SystemTime::now()) + self.offset_micros.load(Ordering::Relaxed);
+        Duration::from_micros(now.try_into().unwrap_or_default())
+    }
+}
+
+fn micros(time: SystemTime) -> i64 {
+    let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    since_1970.as_micros().try_into().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_skew_that_a_response_proves_shifts_the_clock() {
+        let at = |millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
+        for (date, offset_millis) in [(10_000, 0), (70_000, 59_400), (2_000, -7_500)] {
+            let clock = ServerClock::default();
+            clock.observe(at(date), at(10_500), at(10_600));
+            assert_eq!(clock.offset_micros.into_inner(), offset_millis * 1000, "{date}");
+        }
+    }
+}
