@@ -45,6 +45,11 @@ pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<L
 /// Opens the store for a command that takes no lock, and makes no file that a URL names: one that is mistyped would look
 /// like a store without locks.
 pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Failure> {
+    check_exists(store)?;
+    open(store, NO_WAIT).await
+}
+
+pub(crate) fn check_exists(store: &StoreArguments) -> Result<(), Failure> {
     let urls = store.url.as_deref().map(|url| stores(url).1).unwrap_or_default();
     let is_missing = |url: &&str| file(url).is_some_and(|file| matches!(file.try_exists(), Ok(false)));
     if let Some(missing) = urls.into_iter().find(is_missing) {
@@ -53,7 +58,7 @@ pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Fail
             place(missing)
         )));
     }
-    open(store, NO_WAIT).await
+    Ok(())
 }
 
 /// The store's location and key prefix. Output names them, since the wrong store looks like one without locks.

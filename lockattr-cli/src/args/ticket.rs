@@ -87,6 +87,10 @@ impl From<Acquire> for Run {
 
 #[derive(Debug, Args)]
 pub(crate) struct TicketArguments {
+    /// Maximum time to retry while the store is unreachable, or `forever`
+    #[arg(short, long, value_name = "TIME", default_value = "30s", value_parser = wait)]
+    pub(crate) wait: Wait,
+
     // Catches a ticket passed as an argument, which clap's own error would quote.
     #[arg(hide = true)]
     pub(crate) misplaced: Vec<OsString>,

@@ -4,20 +4,22 @@
 
 use std::io::{Write as _, stdout};
 use std::process::ExitCode;
+use std::time::Duration;
 
-use lockattr::{LockError, Locker, Ticket};
+use lockattr::{LockError, Locker, Moment, Ticket, Wait};
 use serde_json::json;
 
 use super::report::{Ending, Facts, Say};
 use super::signals::Signals;
 use super::wait::{UNDO, is_settled};
-use super::{finish, lock};
+use super::{RELEASE_RETRY, finish, lock};
 use crate::args::{Run, StoreArguments, TicketArguments};
-use crate::exit::{Answer, Failure, LOST};
-use crate::store::{open_existing, place_of};
+use crate::exit::{Answer, Failure, LOST, UNAVAILABLE};
+use crate::store::{check_exists, open, place_of};
 use crate::text::{milliseconds, quoted};
 
 const VARIABLE: &str = "LOCKATTR_TICKET";
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     // Only stdout has JSON.
@@ -41,7 +43,7 @@ async fn issue(options: &Run, store: &StoreArguments, say: Say, json: bool) -> R
     }
     // Even a broken pipe is an error here, because nobody else could release the lock.
     if let Err(error) = writeln!(stdout(), "{text}") {
-        locker.release(&ticket).await.map_err(Failure::from)?;
+        release_held(&locker, &ticket, Moment::now() + RELEASE_RETRY).await?;
         return Err(
             Failure::broken(format!("failed to print the ticket: {error}; the lock was released")).into()
         );
@@ -54,8 +56,9 @@ pub(crate) async fn renew(
     store: &StoreArguments,
     json: bool,
 ) -> Result<Answer, Failure> {
-    let (ticket, locker) = (read(arguments)?, open_existing(store).await?);
-    let remaining = locker.renew(&ticket).await.map_err(|error| explain(error, &ticket, &locker, store))?;
+    let ticket = read(arguments)?;
+    let renewed = connect_and_renew(&ticket, store, deadline(arguments.wait)).await;
+    let (_, remaining) = renewed.map_err(|failure| still_held(failure, &ticket, "renew"))?;
     let token = ticket.token().get();
     let object = json!({ "key": ticket.key(), "token": token, "expires_in_ms": milliseconds(remaining) });
     Ok(if json { object.to_string() } else { token.to_string() }.into())
@@ -66,10 +69,64 @@ pub(crate) async fn release(
     store: &StoreArguments,
     json: bool,
 ) -> Result<Answer, Failure> {
-    let (ticket, locker) = (read(arguments)?, open_existing(store).await?);
-    locker.release(&ticket).await.map_err(|error| explain(error, &ticket, &locker, store))?;
+    let (ticket, deadline) = (read(arguments)?, deadline(arguments.wait));
+    let released = async {
+        let (locker, _) = connect_and_renew(&ticket, store, deadline).await?;
+        release_held(&locker, &ticket, deadline).await
+    };
+    released.await.map_err(|failure| still_held(failure, &ticket, "release"))?;
     let object = json!({ "key": ticket.key(), "token": ticket.token().get() });
     Ok(if json { object.to_string() } else { String::new() }.into())
+}
+
+fn deadline(wait: Wait) -> Moment {
+    match wait {
+        Wait::AtMost(limit) => Moment::now() + limit,
+        _ => Moment::NEVER,
+    }
+}
+
+async fn connect_and_renew(
+    ticket: &Ticket,
+    store: &StoreArguments,
+    deadline: Moment,
+) -> Result<(Locker, Duration), Failure> {
+    check_exists(store)?;
+    let locker = open(store, Moment::now().until(deadline).into()).await?;
+    let remaining = retry(deadline, async || locker.renew(ticket).await).await;
+    let remaining = remaining.map_err(|error| explain(error, ticket, &locker, store))?;
+    Ok((locker, remaining))
+}
+
+/// Releases a ticket that has just been renewed. It covered the caller's work, so a loss after that does not matter, and
+/// may be the effect of an earlier attempt.
+async fn release_held(locker: &Locker, ticket: &Ticket, deadline: Moment) -> Result<(), Failure> {
+    match retry(deadline, async || locker.release(ticket).await).await {
+        Err(error) if !error.is_lost() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+async fn retry<T>(deadline: Moment, request: impl AsyncFn() -> Result<T, LockError>) -> Result<T, LockError> {
+    loop {
+        match request().await {
+            Err(error) if error.is_retryable() && Moment::now() < deadline => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+fn still_held(mut failure: Failure, ticket: &Ticket, command: &str) -> Failure {
+    if failure.code == UNAVAILABLE {
+        failure.text = format!(
+            "{}\nAssume that {} is still held until its lease expires; run `lockattr {command}` again.",
+            failure.text,
+            quoted(ticket.key())
+        );
+    }
+    failure
 }
 
 fn read(arguments: &TicketArguments) -> Result<Ticket, Failure> {

@@ -103,7 +103,7 @@ pub(super) async fn acquire(
 
 /// Whether all pending releases reach the store within `limit`.
 pub(super) async fn is_settled(locker: &Locker, limit: Duration) -> bool {
-    // `shutdown` gives up silently after five seconds, so only an earlier return means success.
+    // `shutdown` gives up after five seconds, and does not return leases that were only requested.
     let settled =
         async { while tokio::time::timeout(UNDO, locker.shutdown(Duration::ZERO)).await.is_err() {} };
     tokio::time::timeout(limit, settled).await.is_ok()

@@ -77,3 +77,26 @@ fn a_ticket_that_cannot_be_printed_is_released() {
     let output = user.lockattr("acquire -k k").stdout(closed).output().unwrap();
     assert_eq!((code(output.status), &*user.state("k")), (70, "free"), "{}", text(&output));
 }
+
+#[cfg(feature = "redis")]
+#[test]
+fn renew_and_release_outlast_an_outage() {
+    use crate::servers::{Server, redis::Redis};
+
+    let mut server = Server::start(Redis::durable()).unwrap();
+    let user = User::of(&server.url());
+    let (_, ticket) = run(&user, "", "acquire -k deploy --expires 15m");
+    for command in ["renew", "release"] {
+        server.kill().unwrap();
+        let (status, output) = run(&user, &ticket, &format!("{command} --wait 200ms"));
+        assert!(status == 69 && output.contains("deploy is still held"), "{output}");
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| run(&user, &ticket, command));
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            server.start_again().unwrap();
+            let (status, output) = waiting.join().unwrap();
+            assert_eq!(status, 0, "{output}");
+        });
+    }
+    assert_eq!(user.state("deploy"), "free");
+}
