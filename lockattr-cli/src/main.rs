@@ -10,6 +10,7 @@ mod address;
 mod admin;
 mod args;
 mod exit;
+mod log;
 mod pages;
 mod run;
 mod store;
@@ -48,7 +49,11 @@ fn main() -> ExitCode {
 }
 
 async fn serve(arguments: Arguments) -> ExitCode {
-    let Arguments { store, json, command } = arguments;
+    let Arguments { store, json, command, warnings } = arguments;
+    log::install();
+    for warning in warnings {
+        exit::complain(&format!("warning: {warning}"));
+    }
     let answer = match command {
         Command::Run(options) => return run::run(&options, &store, json).await,
         Command::Acquire(options) => return run::ticket::acquire(&options.into(), &store, json).await,

@@ -3,11 +3,11 @@
 
 mod ticket;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Id, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use lockattr::Wait;
 use lockattr::lease::FencingToken;
@@ -56,6 +56,9 @@ pub(crate) struct Arguments {
 
     #[command(subcommand)]
     pub(crate) command: Command,
+
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Arguments {
@@ -69,6 +72,7 @@ impl Arguments {
         if matches.value_source("prefix") == Some(ValueSource::EnvVariable) {
             arguments.store.prefix = arguments.store.prefix.filter(|prefix| !prefix.is_empty());
         }
+        arguments.warnings = matches.subcommand().map(|(_, options)| months(options)).unwrap_or_default();
         Ok(arguments)
     }
 }
@@ -264,11 +268,24 @@ pub(crate) struct ChildArguments {
     pub(crate) command: Vec<OsString>,
 }
 
+/// Warns of each duration with the unit `M`, since most people who type it mean minutes.
+fn months(options: &ArgMatches) -> Vec<String> {
+    let has_months = |id: &&Id| {
+        let id = id.as_str();
+        let is_time = options.try_get_one::<Duration>(id).is_ok() || options.try_get_one::<Wait>(id).is_ok();
+        let mut values = options.get_raw(id).into_iter().flatten().filter_map(OsStr::to_str);
+        is_time && values.any(|text| text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M"))
+    };
+    let warning = |id: &Id| {
+        format!(
+            "in --{}, `M` means months; write `m` for minutes, or `months`",
+            id.as_str().replace('_', "-")
+        )
+    };
+    options.ids().filter(has_months).map(warning).collect()
+}
+
 fn duration(text: &str) -> Result<Duration, String> {
-    // `humantime` reads it as months, while most people who type it mean minutes.
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("the unit `M` is ambiguous; write `m` for minutes, or `months`".to_owned());
-    }
     let read = match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
         Err(_) => humantime::parse_duration(text).ok(),
@@ -295,16 +312,19 @@ mod tests {
     }
 
     #[test]
-    fn a_capital_m_is_ambiguous_in_every_duration() {
-        for option in ["wait", "expires", "lock-delay", "min-hold", "once-per", "window-offset", "kill-after"]
-        {
+    fn a_capital_m_is_a_warning_in_every_duration() {
+        let warnings = |option: &str| {
+            let words = ["lockattr", "run", "-k", "5M", "--label=5M", option, "--", "true"];
+            Arguments::read(&words.map(OsString::from)).unwrap().warnings
+        };
+        for option in ["wait", "expires", "lock-delay", "min-hold", "once-per", "kill-after"] {
+            assert_eq!(warnings(&format!("--{option}=5m")), [""; 0]);
             for time in ["5M", "5 M", "1h5M30s", "0.5M"] {
-                let words = ["lockattr", "run", "-k", "k", &format!("--{option}={time}"), "--", "true"];
-                let error = Arguments::try_parse_from(words).unwrap_err().to_string();
-                assert!(error.contains("`M` is ambiguous"), "{error}");
+                let warnings = warnings(&format!("--{option}={time}"));
+                assert!(matches!(&warnings[..], [one] if one.contains(option)), "{warnings:?}");
             }
         }
-        for (text, seconds) in [("5m", 300), ("5min", 300), ("1month", 2_630_016), ("2 months", 5_260_032)] {
+        for (text, seconds) in [("5m", 300), ("5min", 300), ("1M", 2_630_016), ("2 months", 5_260_032)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
     }

@@ -52,3 +52,43 @@ fn a_store_that_cannot_reopen_windows_says_so() {
     let (code, text) = ended(&user, "reopen k");
     assert!(code == 64 && text.contains("cannot be reopened: the quorum store"), "{text}");
 }
+
+#[test]
+fn a_capital_m_means_months_with_a_warning() {
+    let user = User::new();
+    let job = || ended(&user, "run --url sqlite:locks.db -n -k k --once-per 1M -- true");
+    let (code, text) = job();
+    assert!(code == 0 && text.matches("`M` means months").count() == 1, "{text}");
+    let (code, text) = job();
+    assert!(code == 1 && text.contains("1month window"), "{text}");
+}
+
+/// Starts a job on a host whose clock is two days fast, and then on one whose clock is right.
+#[cfg(any(feature = "etcd", feature = "kubernetes"))]
+fn after_a_fast_host(server: &Server) -> (i32, String) {
+    use crate::servers::clock::{Clock, preload};
+
+    let user = User::of(&server.url());
+    // The boundary is half a day away, so that no window ends during the test.
+    let hour = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 % 24;
+    let job = format!("run -k k -n --once-per 1d --window-offset {}h -- true", (hour + 12) % 24);
+    Clock::new(&user.file("")).unwrap().forward(std::time::Duration::from_secs(2 * 86_400)).unwrap();
+    let output = preload(&mut user.lockattr(&job), &user.file("")).output().unwrap();
+    assert_eq!((code(output.status), &*text(&output)), (0, ""));
+    ended(&user, &job)
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn a_grant_in_the_future_is_a_warning() {
+    let (_, text) = after_a_fast_host(&Server::start(crate::servers::etcd::Etcd::alone().unwrap()).unwrap());
+    assert!(text.starts_with("lockattr: warning:") && text.contains("clocks"), "{text}");
+}
+
+#[cfg(feature = "kubernetes")]
+#[test]
+fn kubernetes_windows_follow_the_api_servers_clock() {
+    let (code, text) =
+        after_a_fast_host(&Server::start(crate::servers::kubernetes::Kubernetes::default()).unwrap());
+    assert!(code == 1 && text.contains("already acquired") && !text.contains("warning"), "{text}");
+}

@@ -1,0 +1,41 @@
+//! Prints the library's warnings about a skipped or repeated job. Its other events would repeat the CLI's own messages.
+
+use std::fmt;
+
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+use crate::exit::complain;
+
+const TARGET: &str = "lockattr_runtime::store::operator";
+
+pub(crate) fn install() {
+    // This fails only if there is a subscriber already.
+    let _ = tracing::subscriber::set_global_default(Stderr);
+}
+
+struct Stderr;
+
+impl Subscriber for Stderr {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target() == TARGET
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "message" {
+                complain(&format!("warning: {value:?}"));
+            }
+        });
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}
