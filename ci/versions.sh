@@ -3,15 +3,26 @@
 # repository's history.
 #
 #   ci/versions.sh [STORE…]           the test, on all stores by default
+#   ci/versions.sh --latest …         any of these with only the latest release
 #   ci/versions.sh --check            only checks that the history is there
 #   ci/versions.sh --build [STORE…]   only builds the older workers
 #   ci/versions.sh --bench [STORE…]   compares throughput and the longest wait, with optimized builds
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-all_stores="sqlite redis postgres mysql mongodb etcd zookeeper"
-# The commit of each release (0.1.0, 0.1.1), and its stores.
-releases=("d75f702 sqlite redis postgres mysql mongodb" "c73f257 $all_stores")
+all_stores="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
+# The commit of each release (0.1.0, 0.1.1, 0.1.2), and its stores.
+releases=(
+    "d75f702 sqlite redis postgres mysql mongodb"
+    "c73f257 sqlite redis postgres mysql mongodb etcd zookeeper"
+    "1abb116 $all_stores"
+)
+# These have neither tickets nor waitlists.
+early="d75f702 c73f257"
+if [ "${1:-}" = --latest ]; then
+    releases=("${releases[-1]}")
+    shift
+fi
 
 for commit in "${releases[@]%% *}"; do
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
@@ -48,7 +59,7 @@ build() {
     mkdir -p "$old/worker/src"
     git archive "$commit" | tar -x -C "$old"
     # All releases share one target directory, where Cargo tells packages apart by name and version.
-    # The manifests of both releases say 0.1.0.
+    # The manifests of the first two releases both say 0.1.0.
     git show "$commit:Cargo.toml" | sed "s/\"\(=\{0,1\}\)0\.1\.0\"/\"\10.0.1-$commit\"/" >"$old/Cargo.toml"
     cp -p tests/versions/worker.rs "$old/worker/src/main.rs"
     cp Cargo.lock "$old/worker"
@@ -67,7 +78,9 @@ debug = false
 
 [workspace]
 TOML
-    cargo build --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target"
+    local flags=(--check-cfg 'cfg(early_release)')
+    if [[ $early == *$commit* ]]; then flags+=(--cfg early_release); fi
+    cargo rustc --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target" -- "${flags[@]}"
 }
 
 for release in "${releases[@]}"; do
@@ -80,6 +93,7 @@ for release in "${releases[@]}"; do
     build "$commit" "${stores[@]}"
     if [ "$mode" = --build ]; then continue; fi
     echo "Beside $commit:"
-    LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
+    LOCKATTR_OLD_IS_EARLY=$([[ $early == *$commit* ]] && echo true || echo false) \
+        LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
         cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "$mode" "${stores[@]}"
 done

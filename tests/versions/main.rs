@@ -11,6 +11,7 @@ mod race;
 mod records;
 #[path = "../servers/mod.rs"]
 mod servers;
+mod shared_state;
 mod sharing;
 mod worker;
 
@@ -19,6 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use servers::etcd::Etcd;
+use servers::kubernetes::Kubernetes;
 use servers::mariadb::MariaDb;
 use servers::mongodb::MongoDb;
 use servers::postgres::Postgres;
@@ -28,6 +30,8 @@ use servers::{Failure, Server};
 
 /// The program that `ci/versions.sh` has built.
 const OLD: &str = "LOCKATTR_OLD_WORKER";
+/// `true` if its release has neither tickets nor waitlists.
+const IS_EARLY: &str = "LOCKATTR_OLD_IS_EARLY";
 /// This program is the worker of this version too.
 const IS_WORKER: &str = "LOCKATTR_IS_WORKER";
 
@@ -43,6 +47,7 @@ fn open(store: &str, folder: &Path) -> Result<(Option<Server>, String), Failure>
         "mongodb" => Server::start(MongoDb::default()),
         "etcd" => Server::start(Etcd::alone()?),
         "zookeeper" => Server::start(ZooKeeper::alone()),
+        "kubernetes" => Server::start(Kubernetes::default()),
         other => return Err(format!("unknown store `{other}`").into()),
     }?;
     let url = server.url();
@@ -63,8 +68,15 @@ fn run() -> Result<(), Failure> {
             bench::run(store, &url, &old, &new)?;
             continue;
         }
+        let is_early: bool = std::env::var(IS_EARLY)?.parse()?;
         if ["sqlite", "postgres", "mysql", "mongodb"].contains(&store.as_str()) {
             records::check_waitlist(store, &url, &old, &new)?;
+            if !is_early {
+                shared_state::check_arrival_order(store, &url, &old, &new)?;
+            }
+        }
+        if !is_early {
+            shared_state::check_tickets(store, &url, &old, &new)?;
         }
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);

@@ -87,6 +87,42 @@ async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<
     Ok(())
 }
 
+/// Prints a ticket for each mode, after acquiring it.
+#[cfg(not(early_release))]
+async fn issue_tickets(locker: &Locker, prefix: &str) -> Result<(), LockError> {
+    let lock = |name| locker.lock(format!("{prefix}:{name}")).expires(Duration::from_secs(30));
+    for request in [lock("exclusive"), lock("reader").read(true), lock("permit").permits(2)] {
+        println!("{}", request.acquire().await?.detach().await?.expose_secret());
+    }
+    Ok(())
+}
+
+/// Renews and releases the tickets on stdin, and prints their keys.
+#[cfg(not(early_release))]
+async fn redeem_tickets(locker: &Locker) -> Result<(), Box<dyn Error + Send + Sync>> {
+    for line in std::io::read_to_string(std::io::stdin())?.lines() {
+        let ticket: lockattr::Ticket = line.parse()?;
+        let is_free = async || Ok::<_, LockError>(locker.lock(ticket.key()).try_acquire().await?.is_some());
+        locker.renew(&ticket).await?;
+        let was_free = is_free().await?;
+        locker.release(&ticket).await?;
+        if was_free || !is_free().await? || ticket.expose_secret() != line {
+            return Err(format!("the ticket for {} did not control its key", ticket.key()).into());
+        }
+        println!("{}", ticket.key());
+    }
+    Ok(())
+}
+
+/// Prints a line before it waits for `key`, and the token once it holds it. Releases it when stdin ends.
+async fn wait_once(locker: &Locker, key: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+    println!();
+    let guard = locker.lock(key).expires(EXPIRES).wait(PATIENCE).acquire().await?;
+    println!("{}", guard.token());
+    std::io::read_to_string(std::io::stdin())?;
+    Ok(guard.release().await?)
+}
+
 /// Prints how many records are listed under the empty prefix, and how many are then removed.
 async fn sweep(store: impl Store) -> Result<(), Box<dyn Error + Send + Sync>> {
     let listed = store.list("", None, 100).await?.len();
@@ -109,6 +145,14 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         _ => {}
     }
     let locker = Locker::connect(url).await?;
+    match way.as_str() {
+        #[cfg(not(early_release))]
+        "issue tickets" => return Ok(issue_tickets(&locker, key).await?),
+        #[cfg(not(early_release))]
+        "redeem tickets" => return redeem_tickets(&locker).await,
+        "wait once" => return wait_once(&locker, key).await,
+        _ => {}
+    }
     if way.ends_with(" records") {
         records(&locker, key, way == "write records").await?;
         // Like a crash, this closes no session.
