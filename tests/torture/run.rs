@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockattr::Moment;
+use lockattr::{Locker, Moment};
 
 use crate::Failure;
 use crate::checker::{self, Report};
@@ -11,6 +11,7 @@ use crate::disturb::Field;
 use crate::ground::Ground;
 use crate::history::{Event, History};
 use crate::monitor;
+use crate::nemesis::Nemesis;
 use crate::random::Random;
 use crate::register::Register;
 use crate::rows::Row;
@@ -21,6 +22,20 @@ const TASKS: usize = 2;
 const KEYS: usize = 3;
 /// Clients, tasks and keys of a row with batches. Only one task per key and client talks to the store.
 const BATCHED: (usize, usize, usize) = (2, 32, 96);
+
+/// Waits until the server responds promptly. One that has just reported readiness may still be busy starting.
+async fn warm_up(locker: &Locker, ttl: Duration) -> Result<(), Failure> {
+    let (deadline, mut prompt) = (Moment::now() + Duration::from_secs(60), 0);
+    while prompt < 10 {
+        let started = Moment::now();
+        if started > deadline {
+            return Err("the server is still slow a minute after its start".into());
+        }
+        locker.lock("warm-up").expires(ttl * 5).wait(ttl * 10).acquire().await?.release().await?;
+        prompt = if Moment::now().since(started) < ttl / 10 { prompt + 1 } else { 0 };
+    }
+    Ok(())
+}
 
 /// Runs `row` for `seconds`. Keeps the histories if a rule is broken that should hold.
 pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Report, Failure> {
@@ -35,13 +50,21 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     } else {
         let direct = ground.direct.clone();
         // Connect before the clients do, so that they find a store that is ready.
-        let locker = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?
-            .block_on(async { stores::lockers(&direct, 1, Duration::ZERO).await })?;
+        let locker = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            let lockers = stores::lockers(&direct, 1, Duration::ZERO).await?;
+            if !row.is_broken() {
+                warm_up(&lockers[0], row.ttl()).await?;
+            }
+            Ok::<_, Failure>(lockers)
+        })?;
         Some(monitor::start(directory.path(), row.ttl(), move || async move { Ok(locker[0].clone()) })?)
     };
-    let (clients, tasks, keys) = if row.batches { BATCHED } else { (CLIENTS, TASKS, KEYS) };
+    let (clients, tasks, keys) = match row.nemesis {
+        _ if row.batches => BATCHED,
+        // Its bodies block their thread for most of a lease, during which another task's grant would expire unseen.
+        Nemesis::ClockForwardDelay => (CLIENTS, 1, KEYS),
+        _ => (CLIENTS, TASKS, KEYS),
+    };
     let part = Part {
         directory: directory.path().to_owned(),
         name: String::new(),
