@@ -15,6 +15,7 @@ mod kubernetes;
 mod libpq;
 mod loss;
 mod operators;
+mod releases;
 mod secrets;
 mod shared;
 mod signals;

@@ -1,0 +1,129 @@
+//! The command lines, exit codes and JSON fields that each release offered. Add to these tables; never edit a row.
+
+use serde_json::Value;
+
+use crate::support::{User, code, stop, text};
+
+/// A shell command, its exit code, and the fields of the JSON on its last line as `path:type`.
+type Row = (&'static str, i32, &'static str);
+
+const RECORD: &str = "key:string state:string holders/0/host:string holders/0/pid:number holders/0/label:string \
+                      permits:null held_ms:number expires_in_ms:number token:number";
+
+/// The first release with a CLI. The key `held` is held.
+const V0_1_1: &[Row] = &[
+    ("lockattr -V && lockattr --version && lockattr -h && lockattr run --help", 0, ""),
+    ("lockattr run -k a -k b -n -E 3 -v -c 'test \"$LOCKATTR_TOKEN\" && test \"$LOCKATTR_HELD\"'", 0, ""),
+    ("lockattr run --key a --nonblock --conflict-exit-code 3 --verbose -- printenv LOCKATTR_KEY", 0, ""),
+    (
+        "lockattr run -k a -w 0.5 --expires '1m 30s' --lock-delay 500ms --label x --kill-after 2 -- true",
+        0,
+        "",
+    ),
+    (
+        "lockattr run -k a --wait forever --on-lost warn -- true && lockattr run -k a --on-lost kill -- true",
+        0,
+        "",
+    ),
+    ("lockattr run -k kept --min-hold 1h -- true && lockattr run -k kept -n -- true", 1, ""),
+    ("lockattr run -k daily --once-per 1d --window-offset 12h -- true", 0, ""),
+    ("lockattr run -k monthly --once-per 1M -- true", 0, ""),
+    ("lockattr run -k pool --permits 2 -- lockattr show pool --json", 0, "state:string permits:number"),
+    ("lockattr --url sqlite:other.db --prefix p: run -k held -n -- true", 0, ""),
+    ("LOCKATTR_URL=sqlite:other.db lockattr run -k held -n -- true", 0, ""),
+    ("LOCKATTR_PREFIX=p: lockattr run -k held -n -- true", 0, ""),
+    ("lockattr run -k a -c 'exit 7'", 7, ""),
+    ("lockattr run -k held -n -E 0 -- false", 0, ""),
+    ("lockattr run -k a", 64, ""),
+    ("lockattr run -k a -c 'lockattr break a --token $LOCKATTR_TOKEN'", 75, ""),
+    ("lockattr run -k a -- /", 126, ""),
+    ("lockattr run -k a -- ./missing", 127, ""),
+    (
+        "lockattr run -k a --json -c 'kill -9 $$'",
+        137,
+        "outcome:string code:number signal:number keys/0:string tokens/0:number waited_ms:number held_ms:number",
+    ),
+    (
+        "lockattr run -k held -n --json -- true",
+        1,
+        "holder/host:string holder/pid:number holder/label:string message:string held_ms:null signal:null",
+    ),
+    ("lockattr show held --json", 0, RECORD),
+    ("lockattr list he --json | sed 's/^.//; s/.$//'", 0, RECORD),
+    ("lockattr list && lockattr show held && lockattr watch --help && lockattr migrate --help", 0, ""),
+    (
+        "lockattr run -k b -c 'lockattr --json break b --token $LOCKATTR_TOKEN >out' 2>/dev/null; cat out",
+        0,
+        "ended:bool holders/0/pid:number may_run_ms:number",
+    ),
+    (
+        "lockattr doctor --json",
+        0,
+        "store:string place:string connect_ms:number round_trip_ms:number lock_ms:number level:string findings:array",
+    ),
+    #[cfg(feature = "postgres")]
+    ("lockattr --url postgres://127.0.0.1:1/app migrate --print", 0, ""),
+    ("lockattr completions bash && lockattr completions zsh && lockattr man && lockattr man run", 0, ""),
+];
+
+const V0_1_2: &[Row] = &[
+    (
+        "lockattr acquire -k a -w 1 -E 3 -v --expires 1m --lock-delay 1 --permits 2 --label x --json",
+        0,
+        "ticket:string key:string token:number",
+    ),
+    ("lockattr acquire --key held --nonblock --verbose --conflict-exit-code 3", 3, ""),
+    ("lockattr acquire -k held -n", 1, ""),
+    ("lockattr acquire -k b --wait 1 >ticket", 0, ""),
+    (
+        "LOCKATTR_TICKET=$(cat ticket) lockattr renew --json",
+        0,
+        "key:string token:number expires_in_ms:number",
+    ),
+    ("LOCKATTR_TICKET=$(cat ticket) lockattr release --json", 0, "key:string token:number"),
+    ("LOCKATTR_TICKET=$(cat ticket) lockattr release", 75, ""),
+    ("lockattr run -k c --once-per 366d -- true && lockattr reopen c --json", 0, "reopened:bool reason:null"),
+    ("lockattr reopen c --json", 1, "reopened:bool reason:string"),
+    (
+        "lockattr doctor --json",
+        0,
+        "location:string prefix:string checks/0/name:string checks/0/outcome:string checks/0/reason:null",
+    ),
+];
+
+fn type_of(value: Option<&Value>) -> &'static str {
+    match value {
+        None => "missing",
+        Some(Value::Null) => "null",
+        Some(Value::Bool(_)) => "bool",
+        Some(Value::Number(_)) => "number",
+        Some(Value::String(_)) => "string",
+        Some(Value::Array(_)) => "array",
+        Some(Value::Object(_)) => "object",
+    }
+}
+
+fn assert_still_works(rows: &[Row]) {
+    let user = User::new();
+    let holder = user.hold("-k held", "started; exec sleep 1000");
+    for &(command, expected, fields) in rows {
+        let output = user.at_home("sh").args(["-c", &format!("exec 2>&1; {command}")]).output().unwrap();
+        let printed = text(&output);
+        assert_eq!(code(output.status), expected, "{command}: {printed}");
+        for (path, expected) in fields.split_whitespace().map(|field| field.split_once(':').unwrap()) {
+            let json: Value = serde_json::from_str(printed.lines().last().unwrap()).expect(command);
+            assert_eq!(type_of(json.pointer(&format!("/{path}"))), expected, "{path} of `{command}`: {json}");
+        }
+    }
+    stop(holder);
+}
+
+#[test]
+fn v0_1_1() {
+    assert_still_works(V0_1_1);
+}
+
+#[test]
+fn v0_1_2() {
+    assert_still_works(V0_1_2);
+}
