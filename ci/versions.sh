@@ -4,7 +4,7 @@
 #
 #   ci/versions.sh [STORE…]           the test, on all stores by default
 #   ci/versions.sh --latest …         any of these with only the latest release
-#   ci/versions.sh --check            only checks that the history is there
+#   ci/versions.sh --check            checks that the history is there, and prints the releases' commits
 #   ci/versions.sh --build [STORE…]   only builds the older workers
 #   ci/versions.sh --bench [STORE…]   compares throughput and the longest wait, with optimized builds
 set -euo pipefail
@@ -30,7 +30,10 @@ for commit in "${releases[@]%% *}"; do
         exit 1
     fi
 done
-if [ "${1:-}" = --check ]; then exit 0; fi
+if [ "${1:-}" = --check ]; then
+    echo "${releases[@]%% *}"
+    exit 0
+fi
 
 mode=--test
 if [[ ${1:-} == --build || ${1:-} == --bench ]]; then
