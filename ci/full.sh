@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # The long checks, by hand: before a release, and after a change of the core. Hours, not minutes.
 #
-#   ci/full.sh "MySQL 9" torture   only the steps whose names begin so
+#   ci/full.sh                     the steps that have not yet passed on this commit
+#   ci/full.sh "MySQL 9" torture   the steps whose names begin so, even if they have passed
+#   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
 #   LOCKATTR_SIM_SEEDS=100000  how many simulations are run
 #   LOCKATTR_MODEL_DEPTH=1     how much further than in `test.sh` the model goes; each step costs 10 to 25 times as much
@@ -52,14 +54,19 @@ galera() {
 # Redis's store on the newest servers with its protocol.
 newer_redis() {
     ci/server.sh redis-server valkey-server
-    LOCKATTR_REDIS_SERVER=$servers/redis-server/bin/redis-server waiting redis
+    cargo build "${all[@]}" --examples
+    LOCKATTR_REDIS_SERVER=$servers/redis-server/bin/redis-server nextest --test it --ignore-default-filter redis
     # Valkey counts microseconds by a clock that the tests cannot stop.
-    LOCKATTR_REDIS_SERVER=$servers/valkey-server/bin/valkey-server waiting redis --skip redis::rules
+    LOCKATTR_REDIS_SERVER=$servers/valkey-server/bin/valkey-server \
+        nextest --test it --ignore-default-filter -- redis --skip redis::rules
 }
 
 # What would be published: the files of each crate, built from its package alone, with every feature. A crate that
 # needs another of this version can be checked so only when that one is published; all at once always can.
-packages() { cargo publish --dry-run --locked --workspace --all-features; }
+packages() {
+    ci/package.sh
+    cargo publish --dry-run --locked --workspace --all-features
+}
 
 # Each feature with nothing but what it brings itself, as in a program that has only this one.
 alone() {
@@ -130,63 +137,98 @@ newer_postgres() {
     waiting postgres
 }
 
-say_what_is_missing
-if [ $# = 0 ]; then echo "Then runs for hours."; fi
+# Runs a step unless it has passed on this commit, and records that it has.
+check() {
+    local last
+    last=$(awk -F '\t' -v name="$1" '$1 == name { last = $2 } END { print last }' "$ledger")
+    if $is_status; then
+        summary+=("$(printf '%-13s %s' "${last:-never}" "$1")")
+        if [ "$last" != "$commit" ]; then pending=$((pending + 1)); fi
+    elif [ ${#only[@]} = 0 ] && [ "$last" = "$commit" ] && [[ $commit != *+ ]]; then
+        summary+=("  passed  $1")
+    elif is_wanted "$1"; then
+        # A step that fails now no longer counts as passed.
+        printf '%s\tfailed\n' "$1" >>"$ledger"
+        step "$@"
+        printf '%s\t%s\n' "$1" "$commit" >>"$ledger"
+    fi
+}
 
-step "tools" 600 tools
-if ! has_mongodb; then step "MongoDB" 900 ci/server.sh mongodb; fi
-if ! has_kubernetes; then step "Kubernetes" 900 ci/server.sh kubernetes-server kubernetes-client; fi
-only=("$@")
+# In the Git directory, so that it outlives `cargo clean`.
+ledger=$(git rev-parse --git-path lockattr-full-checks)
+touch "$ledger"
+# A `+` marks uncommitted changes.
+commit=$(git rev-parse --short=12 HEAD)$(if [ -n "$(git status --porcelain)" ]; then echo +; fi)
+is_status=false
+pending=0
+if [ "${1:-}" = --status ]; then
+    is_status=true
+else
+    say_what_is_missing
+    if [ $# = 0 ]; then echo "Then runs for hours. If it is interrupted, run it again to continue."; fi
+    step "tools" 600 tools
+    if ! has_mongodb; then step "MongoDB" 900 ci/server.sh mongodb; fi
+    if ! has_kubernetes; then step "Kubernetes" 900 ci/server.sh kubernetes-server kubernetes-client; fi
+    only=("$@")
+fi
 has_run=
 # What takes minutes comes first, so that it does not fail after hours.
-step "dependencies" 600 dependencies
-step "oldest compiler, library" 1800 oldest
-step "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
-step "consumers, system SQLite" 300 system_sqlite
-step "consumers, with minimal versions" 3600 ci/consumers.sh
-step "packages" 1800 packages
-step "each feature alone" 3600 alone
-step "SeaORM" 1800 sea_orm
-step "workflow" 300 ci/platforms.sh workflow
-step "macOS" 1800 ci/platforms.sh macos
-step "Windows" 3600 ci/platforms.sh windows
-step "other libraries, OpenSSL" 300 openssl
-step "other libraries, format" 60 cargo fmt --manifest-path benches/peers/Cargo.toml --check
-step "other libraries, clippy" 1800 \
+check "dependencies" 600 dependencies
+check "oldest compiler, library" 1800 oldest
+check "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
+check "consumers, system SQLite" 300 system_sqlite
+check "consumers, with minimal versions" 3600 ci/consumers.sh
+check "packages" 1800 packages
+check "each feature alone" 3600 alone
+check "API compatibility" 3600 ci/semver.sh
+check "SeaORM" 1800 sea_orm
+check "workflow" 300 ci/platforms.sh workflow
+check "macOS" 1800 ci/platforms.sh macos
+check "Windows" 3600 ci/platforms.sh windows
+check "other libraries, OpenSSL" 300 openssl
+check "other libraries, format" 60 cargo fmt --manifest-path benches/peers/Cargo.toml --check
+check "other libraries, clippy" 1800 \
     cargo clippy --locked --manifest-path benches/peers/Cargo.toml --all-targets --features redisson -- --deny warnings
-step "other libraries, tests" 1800 cargo test --locked --release --manifest-path benches/peers/Cargo.toml
+check "other libraries, tests" 1800 cargo test --locked --release --manifest-path benches/peers/Cargo.toml
 # Three servers of each, every one of them killed, stopped and replaced as the leader.
-step "failover of etcd" 1800 waiting --ignored etcd::a_fail_over
-step "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
-step "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
+check "failover of etcd" 1800 waiting --ignored etcd::a_fail_over
+check "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
+check "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
 # The command as the first process of a container, which only root may make.
-step "container" 600 waiting --ignored of_a_container
-step "CLI, distant and starting stores" 1800 \
+check "container" 600 waiting --ignored of_a_container
+check "CLI, distant and starting stores" 1800 \
     nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'
-step "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli --no-default-features \
+check "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli --no-default-features \
     --features postgres,redis,zookeeper,zookeeper-client/tls --test it -- --ignored tls::zookeeper
-step "distant Redis" 600 waiting --ignored redis::tls::every_topology
-step "Redis 8 and Valkey 9" 1800 newer_redis
-step "distant SQL servers" 600 waiting --ignored a_distant_sql_server
-step "Galera" 1800 galera
-step "MySQL 9" 1800 newer_mysql
-step "newest etcd" 1800 newer_etcd
-step "newest PostgreSQL" 1800 newer_postgres
-step "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
-step "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover topologies::an_arbiter
-step "fuzzing" 36000 ci/fuzz.sh
-step "mutants" 36000 ci/mutants.sh
-step "earlier releases" 3600 ci/versions.sh
-step "contention, $rounds rounds" 3600 contention
-step "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
+check "Redis topologies" 1800 \
+    nextest --test it --ignore-default-filter redis::nodes::suite redis::sentinel::suite redis::quorum::
+check "distant Redis" 600 waiting --ignored redis::tls::every_topology
+check "Redis 8 and Valkey 9" 1800 newer_redis
+check "distant SQL servers" 600 waiting --ignored a_distant_sql_server
+check "Galera" 1800 galera
+check "MySQL 9" 1800 newer_mysql
+check "newest etcd" 1800 newer_etcd
+check "newest PostgreSQL" 1800 newer_postgres
+check "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
+check "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover topologies::an_arbiter
+check "fuzzing" 36000 ci/fuzz.sh
+check "mutants" 36000 ci/mutants.sh
+check "earlier releases" 3600 ci/versions.sh
+check "contention, $rounds rounds" 3600 contention
+check "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
     nextest --profile long --release --test it simulation
-step "model, $LOCKATTR_MODEL_DEPTH deeper" 36000 \
+check "model, $LOCKATTR_MODEL_DEPTH deeper" 36000 \
     nextest --profile long --release --lib --no-capture model
-step "stores and processes, $rounds rounds" 36000 again
-step "torture, $seconds seconds a row" 36000 \
+check "stores and processes, $rounds rounds" 36000 again
+check "torture, $seconds seconds a row" 36000 \
     cargo test "${all[@]}" --test torture -- --seconds "$seconds"
-step "nothing runs on" 60 nothing_runs_on
-if [ -z "$has_run" ]; then
-    echo "no step begins with ${only[*]}"
+if $is_status; then
+    summary+=("$pending steps have not passed on $commit.")
+    if [ "$pending" != 0 ] || [[ $commit == *+ ]]; then exit 1; fi
+elif [ $# != 0 ] && [ -z "$has_run" ]; then
+    echo "no step begins with $*"
     exit 1
+else
+    only=()
+    step "nothing runs on" 60 nothing_runs_on
 fi

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Every check there is but the long ones, which are in full.sh. Needs a Rust toolchain; what else it uses it
+# The checks that every change must pass; full.sh has the rest. Needs a Rust toolchain; what else it uses it
 # installs, and it starts and ends the servers it needs on ports of their own. Fails at the first step that fails.
 
 # shellcheck source=ci/steps.sh
@@ -8,41 +8,21 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then checks everything: about 18 minutes on two cores, and a part of that where it has run before."
+echo "Then runs the checks: about 20 minutes on two cores, and half of that once everything is compiled."
 
 # What makes the next build quick makes the first one slow.
 if [ ! -d "$target/debug/incremental" ]; then export CARGO_INCREMENTAL=0; fi
 
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
-one=(--locked --lib --package lockattr --package lockattr-drivers)
-# Processes of earlier releases run beside today's on these stores; on all of them in full.sh.
-compared=(sqlite redis etcd zookeeper)
+# The latest release runs beside this build on these stores. full.sh covers every release and store.
+compared=(sqlite redis postgres etcd)
 if ! missing=$(ci/versions.sh --check); then
     compared=()
-    summary+=("NOT RUN: the comparison with earlier releases. $missing")
+    summary+=("NOT RUN: the comparison with the latest release. $missing")
     if [ "${CI:-}" = true ]; then exit 1; fi
     echo "${summary[0]}"
 fi
-
-# What needs processors and no quiet, so that it can go on while tests wait.
-compile() {
-    local feature
-    renice -n 19 -p "$BASHPID" >/dev/null
-    # The tests need the build directory for a moment first.
-    sleep 5
-    # With an example the dependencies have the features that they have for clippy.
-    RUSTDOCFLAGS="--deny warnings" step "documentation" 900 \
-        cargo doc "${all[@]}" --no-deps --lib --example guard
-    # Each feature has to compile without the others. With the drivers at its side, all that they share has been compiled
-    # before; full.sh checks each with nothing but what it brings itself.
-    step "clippy, no features" 900 cargo clippy "${one[@]}" -- --deny warnings
-    for feature in $(features); do
-        step "clippy, $feature alone" 900 cargo clippy "${one[@]}" --features "$feature" -- --deny warnings
-    done
-    step "packages" 900 ci/package.sh
-    if [ ${#compared[@]} != 0 ]; then step "build earlier releases" 900 ci/versions.sh --build "${compared[@]}"; fi
-}
 
 step "tools" 600 tools
 absent=()
@@ -52,18 +32,19 @@ if [ ${#absent[@]} != 0 ]; then meanwhile step "servers" 900 ci/server.sh "${abs
 step "dependencies" 300 cargo fetch --locked
 step "format" 60 cargo fmt --all --check
 # By a pattern, since `--tests` leaves out those that have a command of their own.
-step "clippy" 900 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
-step "build the tests" 900 cargo test "${all[@]}" --lib --bins --test '*' --no-run
+step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
+# With an example the dependencies have the features that they have for clippy.
+RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard
+step "build the tests" 1800 cargo test "${all[@]}" --lib --bins --test '*' --no-run
 step "build the examples" 900 cargo build "${all[@]}" --examples
+if [ ${#compared[@]} != 0 ]; then step "build the latest release" 900 ci/versions.sh --latest --build "${compared[@]}"; fi
 joined
-meanwhile compile
-# Unit tests, the integration tests (attribute, conformance, simulation, processes, examples, features,
-# layers), and wrong uses.
-step "tests" 1800 nextest
-joined
+step "CPU-bound tests" 1200 nextest --profile cpu-bound
 step "doc tests" 600 cargo test "${all[@]}" --doc
-# Processes that are killed, stopped and cut off, over every store that is here; see tests/torture/main.rs. Their
-# leases last a second or so and would run out on a busy machine, so nothing is compiled meanwhile.
+
+# From here on, leases of a second run on the real clock, so nothing may compile.
+step "real-clock tests" 1800 nextest --profile real-clock
 step "torture" 1500 cargo test "${all[@]}" --test torture
-if [ ${#compared[@]} != 0 ]; then step "earlier releases" 600 ci/versions.sh "${compared[@]}"; fi
+if [ ${#compared[@]} != 0 ]; then step "latest release" 600 ci/versions.sh --latest "${compared[@]}"; fi
 step "nothing runs on" 60 nothing_runs_on
+echo "Per-test times are in $target/nextest/*/junit.xml."

@@ -18,6 +18,17 @@ defaults:
 
 jobs:
   linux:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: test, run: ci/test.sh }
+          - { name: features, run: 'ci/full.sh "each feature"' }
+          - { name: packages, run: ci/full.sh packages }
+          - { name: api, run: 'ci/full.sh "API compatibility"' }
+          - { name: releases, run: 'ci/full.sh "earlier releases"' }
+          - { name: topologies, run: 'ci/full.sh "Redis topologies" "MongoDB," Galera' }
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -31,7 +42,16 @@ jobs:
           # The compatibility tests build earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: ci/test.sh
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.name }}
+          cache-directories: ~/.cache/lockattr
+      - run: ${{ matrix.run }}
+      - if: always() && matrix.name == 'test'
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-times
+          path: target/nextest/*/junit.xml
 
   portable:
     strategy:
@@ -44,6 +64,7 @@ jobs:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
       - run: rustup update stable --no-self-update
+      - uses: Swatinem/rust-cache@v2
       - run: ci/platforms.sh native
       - run: cargo check --locked --package lockattr --features mongodb,mysql-tls,postgres-tls,redis-tls
       - if: runner.os == 'macOS'
