@@ -26,7 +26,6 @@ mod tests;
 pub use blocking::{Blocking, shutdown_blocking};
 pub use builder::{Leader, LockBuilder};
 #[cfg(feature = "testing")]
-pub(crate) use engine::shared::either;
 pub use guard::Guard;
 pub use locker::Locker;
 pub(crate) use on_busy::is_taken;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::engine::shared::{RELEASE_TIMEOUT, Shared, either};
+use super::engine::shared::{RELEASE_TIMEOUT, Shared};
 use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;
 use crate::held::{Held, HeldState};
+use crate::rt::future::either;
 use crate::time::Moment;
 
 /// Gracefully shuts down every locker in the process, and returns the locks that are still held. See

@@ -12,12 +12,12 @@ use tokio::sync::Notify;
 
 use super::acquire::request;
 use super::builder::LockBuilder;
-use super::engine::shared::until;
 use super::guard::Guard;
 use super::scope::{self, Frame, Keeps};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;
+use crate::rt::future::until;
 use crate::rt::sync::Mutex;
 
 thread_local! {

@@ -1,6 +1,39 @@
-//! The boxed future that trait objects return.
+//! Boxed futures, and races between two futures.
+//!
+//! The races take pinned futures, because an `async fn` would store each of them twice.
 
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::task::Poll;
 
 /// Async functions behind `dyn` return their futures boxed.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Returns the output of `work` as `Ok`, or that of `end` as `Err` if it is ready first. `work` is polled first.
+pub(crate) fn race<T, E>(
+    mut work: impl Future<Output = T> + Unpin,
+    mut end: impl Future<Output = E> + Unpin,
+) -> impl Future<Output = Result<T, E>> + Unpin {
+    poll_fn(move |cx| match Pin::new(&mut work).poll(cx) {
+        Poll::Ready(output) => Poll::Ready(Ok(output)),
+        Poll::Pending => Pin::new(&mut end).poll(cx).map(Err),
+    })
+}
+
+/// Returns the output of `work`, or `None` if `end` is ready first. `work` is polled first.
+pub(crate) fn until<T>(
+    end: impl Future<Output = ()> + Unpin,
+    work: impl Future<Output = T> + Unpin,
+) -> impl Future<Output = Option<T>> + Unpin {
+    let mut race = race(work, end);
+    poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(Result::ok))
+}
+
+/// Waits until one of the two is ready. `other` is polled first.
+pub(crate) fn either(
+    one: impl Future<Output = ()> + Unpin,
+    other: impl Future<Output = ()> + Unpin,
+) -> impl Future<Output = ()> + Unpin {
+    let mut race = race(other, one);
+    poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(drop))
+}

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::fork::OfProcess;
+use super::future::either;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
@@ -93,19 +94,12 @@ impl Keeper {
             if left.is_zero() {
                 return;
             }
-            let mut resumed = pin!(self.resumed.notified());
+            let resumed = pin!(self.resumed.notified());
             let sleep = {
                 let _context = self.handle.enter();
                 tokio::time::sleep(left)
             };
-            let mut sleep = pin!(sleep);
-            std::future::poll_fn(|cx| {
-                if resumed.as_mut().poll(cx).is_ready() {
-                    return std::task::Poll::Ready(());
-                }
-                sleep.as_mut().poll(cx)
-            })
-            .await;
+            either(pin!(sleep), resumed).await;
         }
     }
 }

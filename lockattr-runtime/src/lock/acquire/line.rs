@@ -17,13 +17,14 @@ use crate::held::Grant;
 use crate::held::validity::Terms;
 use crate::lease::{Holder, Mode};
 use crate::lock::engine::claim::Claim;
-use crate::lock::engine::shared::{Shared, either, until};
+use crate::lock::engine::shared::Shared;
 use crate::lock::engine::wakeups;
 use crate::lock::state::retry::{Answer, Reason, full_jitter};
 use crate::lock::state::table::Offer;
 use crate::lock::state::waiters::{Kind, Line, Obstacle, QUIET, Seen};
 use crate::options::Wait;
 use crate::rt::executor;
+use crate::rt::future::{either, until};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 

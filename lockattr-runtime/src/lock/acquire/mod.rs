@@ -19,7 +19,6 @@ use self::request::Request;
 use self::turn::Places;
 use super::engine::claim::Claim;
 use super::engine::renewal;
-use super::engine::shared::until;
 use super::guard::Guard;
 use super::locker::Locker;
 use super::scope;
@@ -32,6 +31,7 @@ use crate::held::{Grant, HandoffBudget};
 use crate::lease::{FencingToken, Mode, Waiting};
 use crate::observe;
 use crate::options::{LockOptions, Wait};
+use crate::rt::future::until;
 use crate::store::contract::Feature;
 use crate::time::Moment;
 

@@ -11,10 +11,10 @@ use super::Acquisition;
 use super::line::Ticket;
 use crate::error::LockError;
 use crate::lease::Lease;
-use crate::lock::engine::shared::{either, until};
 use crate::lock::engine::waitlist::{Place, Waiter, has_room};
 use crate::lock::state::retry::{Answer, News};
 use crate::lock::state::waiters::{Obstacle, Seen};
+use crate::rt::future::{either, until};
 use crate::time::Moment;
 
 /// A request for several keys often cannot use its turn, so it takes a place only after retrying for this long.

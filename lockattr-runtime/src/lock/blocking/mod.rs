@@ -5,11 +5,10 @@
 
 mod deadlock;
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::{Arc, mpsc};
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -25,6 +24,7 @@ use crate::error::{LockError, Locked};
 use crate::held::Held;
 use crate::rt::env::{Env, Environment, Machine};
 use crate::rt::executor;
+use crate::rt::future::race;
 
 /// A blocking API for synchronous code, created by [`Locker::blocking`].
 #[doc(alias = "sync")]
@@ -112,13 +112,8 @@ impl Blocking {
     pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
         let (locked, runtime) = (request.locked(), Handle::try_current().ok());
         let acquire = executor::blocking_on(async move {
-            let mut deadlock = pin!(deadlock::detect(request.clone(), runtime));
-            let mut acquire = pin!(request.acquire());
-            poll_fn(|cx| match acquire.as_mut().poll(cx) {
-                Poll::Pending => deadlock.as_mut().poll(cx).map(Err),
-                ready @ Poll::Ready(_) => ready,
-            })
-            .await
+            let deadlock = pin!(deadlock::detect(request.clone(), runtime));
+            race(pin!(request.acquire()), deadlock).await?
         });
         wait_for(&self.locker.shared.env, locked, acquire)?
     }

@@ -13,12 +13,13 @@ use super::LockBuilder;
 use crate::error::LockError;
 use crate::held::Held;
 use crate::lease::{Holder, RecordState};
-use crate::lock::engine::shared::{Shared, until};
+use crate::lock::engine::shared::Shared;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
 use crate::lock::state::retry::full_jitter;
 use crate::observe;
 use crate::options::{LockOptions, OnLost, Wait};
+use crate::rt::future::until;
 use crate::time::Moment;
 
 /// The longest that a campaign retries errors that look permanent. A password may be in the middle of a rotation, or a

@@ -1,10 +1,8 @@
 //! What the clones of a locker share: its store, its waiters, and its leases.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, watch};
@@ -19,6 +17,7 @@ use crate::lock::state::waiters::Waiters;
 use crate::observe::Waiting;
 use crate::rt::env::Env;
 use crate::rt::fork::OfProcess;
+use crate::rt::future::until;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 
@@ -162,32 +161,6 @@ impl Drop for Shared {
             self.gone.notify_one();
         }
     }
-}
-
-/// Waits for `work` or for `end`, whichever is ready first. `work` is polled first.
-///
-/// Takes pinned futures: an `async fn` would store each of them twice, once as its argument.
-pub(crate) fn until<T>(
-    mut end: impl Future<Output = ()> + Unpin,
-    mut work: impl Future<Output = T> + Unpin,
-) -> impl Future<Output = Option<T>> + Unpin {
-    std::future::poll_fn(move |cx| {
-        if let Poll::Ready(done) = Pin::new(&mut work).poll(cx) {
-            return Poll::Ready(Some(done));
-        }
-        Pin::new(&mut end).poll(cx).map(|()| None)
-    })
-}
-
-/// Waits until one of the two is ready.
-pub(crate) fn either(
-    mut one: impl Future<Output = ()> + Unpin,
-    mut other: impl Future<Output = ()> + Unpin,
-) -> impl Future<Output = ()> + Unpin {
-    std::future::poll_fn(move |cx| match Pin::new(&mut other).poll(cx) {
-        Poll::Ready(()) => Poll::Ready(()),
-        Poll::Pending => Pin::new(&mut one).poll(cx),
-    })
 }
 
 #[cfg(unix)]

@@ -6,13 +6,12 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
 use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lock::state::flow::{Lane, Load};
 use crate::rt::env::Env;
-use crate::rt::future::Boxed;
+use crate::rt::future::{Boxed, either};
 use crate::time::Moment;
 
 /// The window does not grow beyond this latency, which renewals have to share, unless the link itself is slow.
@@ -52,15 +51,10 @@ impl Throttle {
             let deadline = env.now() + timeout / 2;
             let mut slot = self.lane.enter(env, Load { keys: 1, demand: 0, deadline, timeout: MAX_LATENCY });
             if let Some(ready) = slot.ready.clone() {
-                let (mut ready, mut over) = (pin!(ready.notified()), env.sleep_until(deadline));
-                std::future::poll_fn(|cx| match ready.as_mut().poll(cx) {
-                    Poll::Pending => over.as_mut().poll(cx),
-                    Poll::Ready(()) => Poll::Ready(()),
-                })
-                .await;
+                either(env.sleep_until(deadline), pin!(ready.notified())).await;
                 if !slot.try_start(timeout / 2) {
                     return Err(StoreError::refused(
-                        "the request was not sent, because earlier ones are still waiting for responses; check the \
+                        "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",
                     ));
                 }

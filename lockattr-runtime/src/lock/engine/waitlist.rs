@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::shared::{Shared, either, until};
+use super::shared::Shared;
 use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::state::polling::{backoff, grace, interval};
 use crate::lock::state::retry::{LONG_WAIT, full_jitter};
 use crate::lock::state::waiters::Line;
+use crate::rt::future::{either, until};
 use crate::rt::sync::Mutex;
 use crate::store::contract::waitlist::{KeyState, WaitlistRequest, WaitlistStatus};
 use crate::time::Moment;

@@ -8,8 +8,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::claim::Claim;
-use super::shared::{Shared, either, until};
+use super::shared::Shared;
 use crate::error::Locked;
+use crate::rt::future::{either, until};
 use crate::store::contract::{Feature, Wake, Watch};
 
 /// How often we check whether a task still waits.

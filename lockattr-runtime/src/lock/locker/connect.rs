@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use super::Locker;
 use crate::error::{LockError, Step, StoreError};
-use crate::lock::engine::shared::until;
 use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
 use crate::rt::env::{Env, Machine};
-use crate::rt::future::Boxed;
+use crate::rt::future::{Boxed, until};
 use crate::store::connect::connect;
 use crate::store::contract::{Finding, Level};
 use crate::time::Moment;

@@ -4,17 +4,16 @@
 //! Invariant: a step that another request overtook has done nothing. A grant counts from the reading, so a late write
 //! gives less time than the answer said, never more.
 
-use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
+use crate::rt::future::until;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
@@ -57,13 +56,8 @@ impl Lines {
                 return Some(turn);
             }
             let keeper = Keeper::get().ok()?;
-            let mut turn = pin!(Arc::clone(&line).lock_owned());
-            let mut over = pin!(keeper.sleep_until(Moment::now() + PATIENCE));
-            let turn = poll_fn(|cx| match turn.as_mut().poll(cx) {
-                Poll::Ready(turn) => Poll::Ready(Some(turn)),
-                Poll::Pending => over.as_mut().poll(cx).map(|()| None),
-            });
-            if let Some(turn) = turn.await {
+            let over = pin!(keeper.sleep_until(Moment::now() + PATIENCE));
+            if let Some(turn) = until(over, pin!(Arc::clone(&line).lock_owned())).await {
                 return Some(turn);
             }
             let mut current = current();
@@ -267,6 +261,9 @@ pub(crate) async fn acquire_one_by_one(
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+    use std::task::Poll;
+
     use super::*;
 
     #[tokio::test]

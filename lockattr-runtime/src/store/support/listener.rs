@@ -4,10 +4,9 @@
 
 use std::error::Error as _;
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -16,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::broadcast::Broadcast;
 use crate::error::StoreError;
 use crate::rt::fork::Process;
+use crate::rt::future::either;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Watch;
@@ -93,12 +93,7 @@ fn tell(error: &StoreError, pause: Duration) {
 
 /// Runs `work` until `over` is notified. `work` is dropped on this task, and its connection with it.
 async fn until(over: Arc<Notify>, work: impl Future<Output = ()>) {
-    let (mut over, mut work) = (pin!(over.notified()), pin!(work));
-    poll_fn(|cx| match over.as_mut().poll(cx) {
-        Poll::Ready(()) => Poll::Ready(()),
-        Poll::Pending => work.as_mut().poll(cx),
-    })
-    .await;
+    either(pin!(work), pin!(over.notified())).await;
 }
 
 impl Drop for Task {

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::claim::Claim;
-use super::shared::{RELEASE_TIMEOUT, Shared, either, until};
+use super::shared::{RELEASE_TIMEOUT, Shared};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::held::HeldState;
 use crate::held::validity::{self, Standing};
@@ -21,6 +21,7 @@ use crate::lease::{Lease, Mode, Renewed};
 use crate::lock::state::flow::{self, Load, Slot};
 use crate::lock::state::table::{Due, Offer};
 use crate::observe;
+use crate::rt::future::{either, until};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::held::HeldState;
 use crate::held::validity::Validity;
-use crate::lock::engine::shared::{Shared, until};
+use crate::lock::engine::shared::Shared;
+use crate::rt::future::until;
 
 /// The pause between two questions.
 const PAUSE: Duration = Duration::from_millis(250);

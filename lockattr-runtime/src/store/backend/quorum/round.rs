@@ -4,7 +4,7 @@
 //! waiting, the keeper goes on with it. A node may cancel an acquisition that it has not sent yet.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::env::Env;
-use crate::rt::future::Boxed;
+use crate::rt::future::{Boxed, either};
 use crate::store::contract::erased::ErasedStore;
 use crate::store::support::task;
 use crate::time::Moment;
@@ -123,7 +123,7 @@ impl<T: Send + 'static> Drop for Round<T> {
             let (env, lease) = (Arc::clone(&self.env), lease.map(|(lease, if_it)| (lease.clone(), if_it)));
             self.env.spawn(Box::pin(async move {
                 let rest = pin!(finish(flight, lease));
-                first(env.sleep_until(until), rest).await;
+                either(env.sleep_until(until), rest).await;
             }));
         }
     }
@@ -142,13 +142,4 @@ async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
             "failed to release a late grant on a quorum store; it remains until it expires"
         );
     }
-}
-
-/// Waits until `work` ends or `over` does.
-async fn first(mut over: Boxed<'static, ()>, mut work: Pin<&mut impl Future<Output = ()>>) {
-    poll_fn(|cx| match work.as_mut().poll(cx) {
-        Poll::Ready(()) => Poll::Ready(()),
-        Poll::Pending => over.as_mut().poll(cx),
-    })
-    .await;
 }

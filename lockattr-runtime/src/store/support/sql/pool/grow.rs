@@ -1,14 +1,14 @@
 //! Adds a connection without making a request wait for a slow handshake.
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 
 use sqlx::Executor;
 
 use super::idle::InUse;
 use super::{MOST, Pool, SLOW_CONNECT};
+use crate::rt::future::race;
 use crate::store::support::sql::login::NotConnected;
 use crate::store::support::sql::server::Server;
 
@@ -23,7 +23,7 @@ where
     ) -> Result<InUse<DB::Connection>, NotConnected> {
         let this = Arc::clone(self);
         let mut connect = Box::pin(async move { this.login.connect(|| this.idle_list.clear()).await });
-        let mut reuse = pin!(async {
+        let reuse = pin!(async {
             tokio::time::sleep(SLOW_CONNECT).await;
             if let Ok(permit) = Arc::clone(&self.handshakes).acquire_owned().await
                 && let Ok(connection) = self.idle_list.next(is_urgent).await
@@ -32,11 +32,7 @@ where
             }
             pending().await
         });
-        let first = poll_fn(|cx| match reuse.as_mut().poll(cx) {
-            Poll::Ready(reused) => Poll::Ready(Ok(reused)),
-            Poll::Pending => connect.as_mut().poll(cx).map(Err),
-        });
-        let (connection, permit) = match first.await {
+        let (connection, permit) = match race(reuse, &mut connect).await {
             Ok(reused) => reused,
             Err(connected) => return connected.map(|connection| self.idle_list.add(connection)),
         };

@@ -4,12 +4,10 @@
 //! Invariant: the futures of requests use no timer and no runtime, so that any executor may poll them.
 
 use std::fmt;
-use std::future::{Future as _, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
-use std::task::Poll;
 
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, Value};
@@ -20,6 +18,7 @@ use super::batch_queue::BatchQueue;
 use super::replicas::ReplicaAcks;
 use super::waiters::Waiters;
 use crate::lease::Owner;
+use crate::rt::future::until;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
@@ -175,13 +174,7 @@ impl Link {
             return Err(no_answer());
         }
         let mut waiting = Waiting::new(self);
-        let answer = poll_fn(|cx| {
-            if let Poll::Ready(answer) = request.as_mut().poll(cx) {
-                return Poll::Ready(answer);
-            }
-            ended.as_mut().poll(cx).map(|()| Err(no_answer()))
-        })
-        .await;
+        let answer = until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_answer()));
         waiting.answered = true;
         answer
     }
