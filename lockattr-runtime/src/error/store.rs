@@ -86,7 +86,6 @@ impl StoreError {
     }
 
     /// Marks a rejection that may be over after `delay`, which is capped at about a minute.
-    #[cfg(any(test, feature = "etcd", feature = "kubernetes-core"))]
     pub(crate) fn with_retry_after(self, delay: Duration) -> Self {
         Self { retry_after: Some(u16::try_from(delay.as_millis()).unwrap_or(u16::MAX)), ..self }
     }

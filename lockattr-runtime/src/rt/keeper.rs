@@ -56,7 +56,7 @@ impl Keeper {
     }
 
     /// A keeper on the test's own runtime, whose time can be paused.
-    #[cfg(all(test, any(feature = "mongodb-core", feature = "mysql", feature = "postgres")))]
+    #[cfg(test)]
     pub(crate) fn on_current_runtime() -> Self {
         Self { handle: Handle::current(), resumed: Arc::default() }
     }

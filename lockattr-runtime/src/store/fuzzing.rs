@@ -9,14 +9,8 @@ use uuid::Uuid;
 
 use super::adapter::cells::format;
 use super::adapter::waitlist;
-use super::backend::etcd::EtcdOptions;
-use super::backend::mongodb::MongoDbOptions;
 use super::backend::mongodb::codec::Found;
-use super::backend::mysql::MySqlOptions;
-use super::backend::postgres::PostgresOptions;
-use super::backend::redis::{RedisOptions, codec, records};
-use super::backend::sqlite;
-use super::backend::zookeeper::ZooKeeperOptions;
+use super::backend::redis::{codec, records};
 use super::connect::scheme;
 use super::rules::clock::Reading;
 use super::rules::entry::Entry;
@@ -37,27 +31,7 @@ const MEMBER: Owner = Owner::from_uuid(Uuid::from_u128(2));
 /// Parses the URL of any store, and returns the error message if it is rejected.
 #[must_use]
 pub fn url_error(url: &str) -> Option<String> {
-    let url = &*super::support::scheme::normalize(url);
-    let (scheme, rest) = match scheme::split(url) {
-        Ok(parts) => parts,
-        Err(error) => return Some(error.to_string()),
-    };
-    match &*scheme {
-        "etcd" | "etcds" => EtcdOptions::new().read(url).err(),
-        "kubernetes" => super::backend::kubernetes::url::Url::parse(url).err(),
-        "memory" | "quorum" => None,
-        "mongodb" | "mongodb+srv" => MongoDbOptions::new().read(url).err(),
-        "mysql" | "mariadb" => MySqlOptions::new().read(url).err(),
-        "postgres" | "postgresql" => PostgresOptions::new().read(url).err(),
-        "sqlite" => sqlite::read_url(rest).err(),
-        "zookeeper" | "zookeepers" => ZooKeeperOptions::new().read(url).err(),
-        // A Redis store connects on its first request.
-        _ => match RedisOptions::open_url(url) {
-            Ok(Some(_)) => None,
-            Ok(None) => panic!("the parser of `{scheme}:` is not fuzzed; add it here"),
-            Err(error) => Some(error.to_string()),
-        },
-    }
+    scheme::parse(url).err().map(|error| error.to_string())
 }
 
 /// The decoded password of an etcd or ZooKeeper URL. The other stores leave decoding to their drivers.

@@ -5,6 +5,9 @@
 //!
 //! Waiting, retries, renewal, loss detection and release on drop are the locker's job, not the store's.
 
+// Each store uses a part of the shared code, so only a build with all of them can tell what is unused.
+#![cfg_attr(not(feature = "_all-stores"), allow(dead_code, unused_imports))]
+
 mod adapter;
 pub(crate) mod backend;
 pub(crate) mod connect;

@@ -4,11 +4,11 @@
 
 mod quorum;
 pub(super) mod scheme;
+mod stores;
 
 use std::sync::Arc;
 
-use self::scheme::{setup, split, unknown};
-use super::backend::memory::MemoryStore;
+use self::scheme::{driver, split};
 use super::backend::quorum::Quorum;
 use super::contract::erased::{ErasedStore, erase};
 use super::support::scheme::normalize;
@@ -60,46 +60,14 @@ fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
         let url = &*normalize(url);
         let (scheme, rest) = split(url)?;
-        let store: Arc<dyn ErasedStore> = match &*scheme {
-            "memory" if matches!(rest, "" | "//") => erase(MemoryStore::new()),
-            "quorum" => return Err(setup("quorums cannot be nested; list the stores in one quorum")),
-            "memory" => return Err(setup("the memory store takes no path or parameters; use `memory:`")),
-            #[cfg(feature = "etcd-tls-no-provider")]
-            "etcds" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
-            #[cfg(feature = "etcd")]
-            "etcd" => erase(super::backend::etcd::EtcdStore::connect(url).await?),
-            #[cfg(feature = "kubernetes-core")]
-            "kubernetes" => erase(super::backend::kubernetes::KubernetesStore::connect(url).await?),
-            // Where a build lacks `mongodb+srv:`, the store itself says so.
-            #[cfg(feature = "mongodb-core")]
-            "mongodb" | "mongodb+srv" => erase(super::backend::mongodb::MongoDbStore::connect(url).await?),
-            #[cfg(feature = "mysql")]
-            "mysql" | "mariadb" => erase(super::backend::mysql::MySqlStore::connect(url).await?),
-            #[cfg(feature = "postgres")]
-            "postgres" | "postgresql" => erase(super::backend::postgres::PostgresStore::connect(url).await?),
-            // Where a build has no TLS, the store itself says so.
-            #[cfg(feature = "redis")]
-            scheme if super::backend::redis::is_ours(scheme) => {
-                erase(super::backend::redis::RedisStore::connect(url).await?)
-            }
-            #[cfg(feature = "sqlite-system")]
-            "sqlite" => {
-                let (options, path) = super::backend::sqlite::read_url(rest).map_err(setup)?;
-                erase(options.open(path).await?)
-            }
-            #[cfg(feature = "zookeeper")]
-            "zookeeper" | "zookeepers" => {
-                erase(super::backend::zookeeper::ZooKeeperStore::connect(url).await?)
-            }
-            scheme => return Err(unknown(scheme)),
-        };
-        Ok(store)
+        (driver(&scheme)?.connect)(url, rest).await
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::scheme::SCHEMES;
+    use super::scheme::{parse, unknown};
+    use super::stores::STORES;
     use super::*;
 
     async fn refusal(url: &str) -> String {
@@ -141,37 +109,7 @@ mod tests {
         assert!(refusal("").await.contains("has no scheme"));
     }
 
-    /// Reads a URL and connects to nothing.
-    #[cfg(all(
-        feature = "mongodb-srv",
-        feature = "mysql",
-        feature = "postgres",
-        feature = "redis-tls-no-provider",
-        feature = "sqlite-system",
-        feature = "zookeeper"
-    ))]
-    fn read(url: &str) -> Result<(), LockError> {
-        let url = &*normalize(url);
-        let (scheme, rest) = split(url)?;
-        let read = match &*scheme {
-            "mongodb" | "mongodb+srv" => crate::store::MongoDbOptions::new().read(url).map(drop),
-            "mysql" | "mariadb" => crate::store::MySqlOptions::new().read(url).map(drop),
-            "postgres" | "postgresql" => crate::store::PostgresOptions::new().read(url).map(drop),
-            "sqlite" => crate::store::backend::sqlite::read_url(rest).map(drop),
-            "zookeeper" => crate::store::ZooKeeperOptions::new().read(url).map(drop),
-            _ => return crate::store::RedisOptions::open_url(url).map(drop),
-        };
-        read.map_err(setup)
-    }
-
-    #[cfg(all(
-        feature = "mongodb-srv",
-        feature = "mysql",
-        feature = "postgres",
-        feature = "redis-tls-no-provider",
-        feature = "sqlite-system",
-        feature = "zookeeper"
-    ))]
+    #[cfg(all(feature = "_all-stores", feature = "mongodb-srv"))]
     #[test]
     fn urls_that_others_give_out_are_read_or_refused_as_the_guide_says() {
         let pages = [
@@ -191,7 +129,7 @@ mod tests {
         assert!(rows.len() > 20, "{rows:?}");
         for row in rows {
             let [_, url, answer] = row[..] else { panic!("{row:?}") };
-            match read(url.trim_matches('`')) {
+            match parse(url.trim_matches('`')) {
                 Ok(()) => assert!(answer.starts_with("works"), "{url} is read"),
                 Err(error) => {
                     let text = error.to_string();
@@ -219,7 +157,7 @@ mod tests {
         ] {
             let text = unknown(scheme).to_string();
             assert!(text.contains(&format!("`{scheme}:` needs the Cargo feature `{feature}`")), "{text}");
-            if SCHEMES.iter().any(|(_, is_here, names)| !is_here && names.contains(&scheme)) {
+            if STORES.iter().any(|store| store.driver.is_none() && store.schemes.contains(&scheme)) {
                 assert!(refusal(&format!("{scheme}://host")).await.contains(&text), "{scheme}");
             }
         }

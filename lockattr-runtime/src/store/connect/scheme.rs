@@ -1,30 +1,8 @@
 //! The schemes of URLs, and what to write instead of what others give out.
 
+use super::stores::{Driver, STORES, StoreEntry};
 use crate::error::LockError;
 use crate::store::support::scheme::normalize;
-
-/// The schemes by the Cargo feature that adds them, and whether this build has it.
-pub(super) const SCHEMES: [(Option<&str>, bool, &[&str]); 12] = [
-    (None, true, &["memory", "quorum"]),
-    (Some("etcd"), cfg!(feature = "etcd"), &["etcd"]),
-    (Some("etcd-tls"), cfg!(feature = "etcd-tls-no-provider"), &["etcds"]),
-    (Some("kubernetes"), cfg!(feature = "kubernetes-core"), &["kubernetes"]),
-    (Some("mongodb"), cfg!(feature = "mongodb-core"), &["mongodb"]),
-    (Some("mongodb-srv"), cfg!(feature = "mongodb-srv"), &["mongodb+srv"]),
-    (Some("mysql"), cfg!(feature = "mysql"), &["mysql", "mariadb"]),
-    (Some("postgres"), cfg!(feature = "postgres"), &["postgres", "postgresql"]),
-    (Some("redis"), cfg!(feature = "redis"), &REDIS),
-    (Some("redis-tls"), cfg!(feature = "redis-tls-no-provider"), &REDISS),
-    (Some("sqlite"), cfg!(feature = "sqlite-system"), &["sqlite"]),
-    (Some("zookeeper"), cfg!(feature = "zookeeper"), &["zookeeper", "zookeepers"]),
-];
-
-const REDIS: [&str; 9] = [
-    "redis", "unix", "redis+unix", "redis+sentinel", "redis+cluster", "valkey", "valkey+sentinel",
-    "valkey+cluster", "valkey+unix",
-];
-const REDISS: [&str; 6] =
-    ["rediss", "valkeys", "rediss+sentinel", "valkeys+sentinel", "rediss+cluster", "valkeys+cluster"];
 
 /// The schemes by the port that their servers usually have.
 const PORTS: [(&str, &str); 6] = [
@@ -53,7 +31,7 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
     let scheme = scheme.to_ascii_lowercase();
     // Some write `redis-sentinel:`.
     for scheme in [&scheme, &scheme.replace('-', "+")] {
-        if is_known(scheme) {
+        if find(scheme).is_some() {
             return Ok((scheme.clone(), rest));
         }
     }
@@ -68,16 +46,24 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
 pub fn normalize_url(url: &str) -> Result<String, LockError> {
     let url = normalize(url.trim());
     let (scheme, rest) = split(&url)?;
-    let is_enabled = SCHEMES.iter().any(|(_, is_enabled, names)| *is_enabled && names.contains(&&*scheme));
-    if is_enabled {
-        Ok(url[..url.len() - rest.len()].to_ascii_lowercase() + rest)
-    } else {
-        Err(unknown(&scheme))
-    }
+    driver(&scheme)?;
+    Ok(url[..url.len() - rest.len()].to_ascii_lowercase() + rest)
 }
 
-fn is_known(scheme: &str) -> bool {
-    SCHEMES.iter().any(|(.., names)| names.contains(&scheme))
+/// Validates a URL without connecting.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn parse(url: &str) -> Result<(), LockError> {
+    let url = &*normalize(url);
+    let (scheme, rest) = split(url)?;
+    (driver(&scheme)?.parse)(url, rest)
+}
+
+pub(super) fn driver(scheme: &str) -> Result<Driver, LockError> {
+    find(scheme).and_then(|store| store.driver).ok_or_else(|| unknown(scheme))
+}
+
+fn find(scheme: &str) -> Option<&'static StoreEntry> {
+    STORES.iter().find(|store| store.schemes.contains(&scheme))
 }
 
 /// What to write instead, if that can be told. Repeats no more of the URL than its scheme, or host and port.
@@ -97,9 +83,8 @@ fn instead(scheme: &str, rest: &str) -> Option<String> {
 }
 
 pub(super) fn unknown(scheme: &str) -> LockError {
-    let known = SCHEMES.iter().find(|(.., names)| names.contains(&scheme));
-    setup(match known {
-        Some((Some(feature), ..)) => {
+    setup(match find(scheme).and_then(|store| store.feature) {
+        Some(feature) => {
             format!("`{scheme}:` needs the Cargo feature `{feature}`; enable it on the lockattr dependency")
         }
         // A mistyped URL may have anything before its first colon, so that part is not shown.
@@ -111,10 +96,10 @@ pub(super) fn unknown(scheme: &str) -> LockError {
 }
 
 fn schemes() -> String {
-    let lists = SCHEMES.iter().map(|(feature, is_here, names)| {
-        let names = names.iter().map(|name| format!("`{name}:`")).collect::<Vec<_>>().join(", ");
+    let lists = STORES.iter().map(|StoreEntry { feature, schemes, driver }| {
+        let names = schemes.iter().map(|name| format!("`{name}:`")).collect::<Vec<_>>().join(", ");
         match feature {
-            Some(feature) if *is_here => format!("{names} (feature `{feature}`)"),
+            Some(feature) if driver.is_some() => format!("{names} (feature `{feature}`)"),
             Some(feature) => format!("{names} (feature `{feature}`, disabled)"),
             None => names,
         }

@@ -25,7 +25,6 @@ pub(crate) struct Mailbox {
     number: u64,
     mail: Mutex<Mail>,
     /// Takes messages for this watcher alone at once.
-    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only Redis has such messages"))]
     direct: Arc<OnceLock<Box<Direct>>>,
 }
 
@@ -132,7 +131,6 @@ impl Broadcast {
 
     /// The same, without a detour over the watcher's task if the watcher takes messages at once. Call it only where the
     /// application's wakers may be called.
-    #[cfg(feature = "redis")]
     pub(crate) fn tell_at_once(&self, number: u64, wake: Wake) -> Result<(), Wake> {
         let Some(mailbox) = self.mailbox(number) else { return Err(wake) };
         match mailbox.direct.get() {
@@ -146,15 +144,6 @@ impl Broadcast {
     }
 
     /// Tells every watcher that some hints were missed.
-    #[cfg(any(
-        feature = "etcd",
-        feature = "kubernetes-core",
-        feature = "mongodb-core",
-        feature = "postgres",
-        feature = "redis",
-        feature = "sqlite-system",
-        feature = "zookeeper"
-    ))]
     pub(crate) fn miss(&self) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
@@ -168,15 +157,6 @@ impl Broadcast {
     }
 
     /// A stream of hints for a store that has no queue.
-    #[cfg(any(
-        feature = "etcd",
-        feature = "kubernetes-core",
-        feature = "mongodb-core",
-        feature = "postgres",
-        feature = "sqlite-system",
-        feature = "zookeeper",
-        test
-    ))]
     pub(crate) fn watch(&self) -> Watch {
         self.watch_turns(|_| ())
     }

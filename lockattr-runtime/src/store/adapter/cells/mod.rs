@@ -155,7 +155,6 @@ impl<V> Cell<V> {
 
     /// Reports that the value has lost its age or its marker's lifetime, as a copy does. If it is a lease, the adapter
     /// writes the same bytes again.
-    #[cfg(any(feature = "etcd", feature = "kubernetes-core", feature = "zookeeper"))]
     pub(crate) fn untimed(self) -> Self {
         Self { is_untimed: true, ..self }
     }
@@ -176,7 +175,6 @@ impl<'a> Change<'a> {
     }
 
     /// Whether this rewrites an [untimed](Cell::untimed) value unchanged.
-    #[cfg(feature = "kubernetes-core")]
     pub(crate) const fn only_starts_timing(&self) -> bool {
         self.only_starts_timing
     }

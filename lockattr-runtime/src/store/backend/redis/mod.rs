@@ -36,7 +36,6 @@ use self::codec::DEFAULT_PREFIX;
 use self::connection::Connection;
 pub use self::options::RedisOptions;
 use self::records::{locks, scan};
-pub(crate) use self::url::is_ours;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,

@@ -123,7 +123,6 @@ impl Batcher {
     }
 
     /// Sends all further requests alone.
-    #[cfg(feature = "mysql")]
     pub(crate) fn disable(&self) {
         self.threshold.store(usize::MAX, Ordering::Relaxed);
     }

@@ -123,7 +123,6 @@ impl<DB: Server> Login<DB> {
     }
 
     /// The current settings for the last known primary.
-    #[cfg(feature = "postgres")]
     pub(crate) async fn options(&self) -> Result<Options<DB>, String> {
         Ok(self.with_credentials().await?.swap_remove(self.primary.load(Ordering::Relaxed)))
     }

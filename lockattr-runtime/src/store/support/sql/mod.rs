@@ -21,9 +21,7 @@ pub(crate) use self::pool::Pool;
 pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::server::{Failed, Server};
 pub(crate) use self::table::Table;
-#[cfg(feature = "postgres")]
 pub(crate) use self::tls::{Mode, Resolved};
 pub(crate) use super::priority::Urgency;
-#[cfg(feature = "postgres")]
 pub(crate) use super::url::ignored;
 pub(crate) use super::url::{Place, check_places, parameters, unknown};

@@ -80,7 +80,6 @@ impl Row {
     }
 
     /// Whether there is a record. If there is none, some statements still return a row with the time.
-    #[cfg(feature = "mysql")]
     pub(crate) fn exists(&self) -> bool {
         !self.key.is_empty()
     }

@@ -33,10 +33,6 @@ pub(super) struct Parameters {
     channel_binding: Option<bool>,
 }
 
-#[cfg_attr(
-    not(feature = "postgres"),
-    allow(dead_code, reason = "only libpq has defaults in the environment")
-)]
 pub(crate) struct Resolved {
     /// Without the effect of `channel_binding`. `None` leaves it to the driver.
     pub(crate) mode: Option<Mode>,

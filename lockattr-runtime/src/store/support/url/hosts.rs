@@ -65,7 +65,6 @@ impl Address {
     }
 
     /// Appends a comma-separated list of hosts. Returns `None` if one is invalid.
-    #[cfg(feature = "zookeeper")]
     pub(crate) fn add_hosts(&mut self, hosts: &str, port: &str) -> Option<()> {
         for host in hosts.split(',') {
             self.hosts.push(with_port(host, port)?);

@@ -6,23 +6,17 @@
 //! Invariant: no URL names a server, a database, a table or a protection that is not used. Errors and the log show names
 //! of parameters, and no values.
 
-#[cfg(feature = "redis")]
 mod clients;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod hosts;
-#[allow(dead_code, reason = "each store uses its part")]
 pub(crate) mod split;
 
-#[cfg(feature = "redis")]
 pub(crate) use self::clients::leave_out;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) use self::hosts::Address;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///
 /// The driver ignores a parameter that it does not know. A misspelt parameter of ours must not be ignored like
 /// that.
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres"))]
 pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
     check_user(url)?;
     let (place, query) = split::at_query(url);
@@ -41,7 +35,6 @@ pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), S
 
 /// Refuses a URL whose password has a `/` or a `#` that is not encoded. The user would be taken for the host, and the digits
 /// at the password's beginning for the port, which errors show. A database's name may have an `@`, but no `/` or `:` after it.
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn check_user(url: &str) -> Result<(), String> {
     let (_, place) = url.split_once("://").unwrap_or_default();
     let (place, _) = split::at_query(place);
@@ -60,13 +53,11 @@ pub(crate) fn check_user(url: &str) -> Result<(), String> {
 
 /// What a URL names: a word for it, its value as the driver has read it from the URL, and the names that other
 /// programs' URLs have for it, in lower case and without `-` and `_`.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) type Place<'a> = (&'a str, &'a str, &'a [&'a str]);
 
 /// Refuses a parameter that names another place than `used`. The driver ignores it, so the locks are in `used`, and a
 /// process that obeyed it would let a second holder in while older processes run. `reads` are the names that the driver
 /// obeys, and `form` is how the URL is written instead.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: &str) -> Result<(), String> {
     for (what, value, names) in used {
         if ignored(url, reads, names).any(|named| named != *value) {
@@ -80,7 +71,6 @@ pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: 
 }
 
 /// The values of the parameters that have one of `names`, but not exactly as in `reads`.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn ignored<'a>(
     url: &'a str,
     reads: &'a [&'a str],
@@ -96,7 +86,6 @@ pub(crate) fn ignored<'a>(
 }
 
 /// The error for the parameter `name` of `url`, if the store does not know it or its value is invalid.
-#[allow(dead_code, reason = "not every store uses it")]
 pub(crate) fn unknown(url: &str, name: &str, takes: &str) -> String {
     let parameter = split::describe(split::at_query(url).1, name);
     format!("{parameter} is unknown or has an invalid value; the store takes {takes}")
@@ -104,13 +93,11 @@ pub(crate) fn unknown(url: &str, name: &str, takes: &str) -> String {
 
 /// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`
 /// that is not encoded.
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn may_be_password(rest: &str) -> bool {
     rest.contains('@') || rest.to_ascii_lowercase().contains("pass")
 }
 
 /// Logs the names of parameters that are not used, if all of `rest` are parameters.
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
     let parameters = names.collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() && !may_be_password(rest) {
@@ -119,13 +106,11 @@ pub(crate) fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>)
 }
 
 /// A parameter's name as the drivers read it.
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn name_of(name: &str) -> String {
     decoded(name).unwrap_or_else(|| name.to_owned())
 }
 
 /// A parameter's name in lower case and without `-` and `_`: programs differ in how they write it.
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn plain(name: &str) -> String {
     name_of(name).to_ascii_lowercase().replace(['-', '_'], "")
 }
@@ -144,7 +129,7 @@ pub(crate) fn decoded(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-#[cfg(all(test, any(feature = "mysql", feature = "postgres")))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

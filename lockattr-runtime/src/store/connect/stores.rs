@@ -1,0 +1,116 @@
+//! The table of stores: their Cargo features and URL schemes, and how to open them.
+
+use std::sync::Arc;
+
+use super::scheme::setup;
+use crate::error::LockError;
+use crate::rt::future::Boxed;
+use crate::store::backend;
+use crate::store::contract::erased::{ErasedStore, erase};
+
+pub(super) struct StoreEntry {
+    /// The feature that users enable for these schemes.
+    pub(super) feature: Option<&'static str>,
+    pub(super) schemes: &'static [&'static str],
+    /// `None` if this build lacks the feature.
+    pub(super) driver: Option<Driver>,
+}
+
+type Connecting<'a> = Boxed<'a, Result<Arc<dyn ErasedStore>, LockError>>;
+
+/// Each function takes a URL, and the part after its scheme.
+#[derive(Clone, Copy)]
+pub(super) struct Driver {
+    pub(super) connect: for<'a> fn(&'a str, &'a str) -> Connecting<'a>,
+    #[cfg(any(test, fuzzing))]
+    pub(super) parse: fn(&str, &str) -> Result<(), LockError>,
+}
+
+macro_rules! driver {
+    (|$url:tt, $rest:tt| $parse:expr, $connect:expr) => {
+        Driver {
+            connect: |$url, $rest| Box::pin(async move { Ok(erase($connect?)) }),
+            #[cfg(any(test, fuzzing))]
+            parse: |$url, $rest| $parse.map(drop),
+        }
+    };
+}
+
+/// A row is: the feature that users name, `if` the one that compiles the code, the schemes, and the driver.
+macro_rules! stores {
+    ($($feature:literal if $compiled:literal: [$($scheme:literal),+] => $driver:expr;)+) => {
+        pub(super) const STORES: &[StoreEntry] = &[
+            StoreEntry { feature: None, schemes: &["memory", "quorum"], driver: Some(BUILT_IN) },
+            $(StoreEntry {
+                feature: Some($feature),
+                schemes: &[$($scheme),+],
+                #[cfg(feature = $compiled)]
+                driver: Some($driver),
+                #[cfg(not(feature = $compiled))]
+                driver: None,
+            }),+
+        ];
+    };
+}
+
+stores! {
+    "etcd" if "etcd": ["etcd"] => ETCD;
+    "etcd-tls" if "etcd-tls-no-provider": ["etcds"] => ETCD;
+    "kubernetes" if "kubernetes-core": ["kubernetes"] => driver!(
+        |url, _| backend::kubernetes::url::Url::parse(url).map_err(setup),
+        backend::kubernetes::KubernetesStore::connect(url).await
+    );
+    "mongodb" if "mongodb-core": ["mongodb"] => MONGODB;
+    "mongodb-srv" if "mongodb-srv": ["mongodb+srv"] => MONGODB;
+    "mysql" if "mysql": ["mysql", "mariadb"] => driver!(
+        |url, _| backend::mysql::MySqlOptions::new().read(url).map_err(setup),
+        backend::mysql::MySqlStore::connect(url).await
+    );
+    "postgres" if "postgres": ["postgres", "postgresql"] => driver!(
+        |url, _| backend::postgres::PostgresOptions::new().read(url).map_err(setup),
+        backend::postgres::PostgresStore::connect(url).await
+    );
+    "redis" if "redis": [
+        "redis", "unix", "redis+unix", "redis+sentinel", "redis+cluster", "valkey", "valkey+sentinel", "valkey+cluster",
+        "valkey+unix"
+    ] => REDIS;
+    "redis-tls" if "redis-tls-no-provider": [
+        "rediss", "valkeys", "rediss+sentinel", "valkeys+sentinel", "rediss+cluster", "valkeys+cluster"
+    ] => REDIS;
+    "sqlite" if "sqlite-system": ["sqlite"] => driver!(|_, rest| backend::sqlite::read_url(rest).map_err(setup), {
+        let (options, path) = backend::sqlite::read_url(rest).map_err(setup)?;
+        options.open(path).await
+    });
+    "zookeeper" if "zookeeper": ["zookeeper", "zookeepers"] => driver!(
+        |url, _| backend::zookeeper::ZooKeeperOptions::new().read(url).map_err(setup),
+        backend::zookeeper::ZooKeeperStore::connect(url).await
+    );
+}
+
+const BUILT_IN: Driver = driver!(|url, rest| memory(url, rest), memory(url, rest));
+#[cfg(feature = "etcd")]
+const ETCD: Driver = driver!(
+    |url, _| backend::etcd::EtcdOptions::new().read(url).map_err(setup),
+    backend::etcd::EtcdStore::connect(url).await
+);
+#[cfg(feature = "mongodb-core")]
+const MONGODB: Driver = driver!(
+    |url, _| backend::mongodb::MongoDbOptions::new().read(url).map_err(setup),
+    backend::mongodb::MongoDbStore::connect(url).await
+);
+#[cfg(feature = "redis")]
+const REDIS: Driver = driver!(
+    |url, _| backend::redis::RedisOptions::open_url(url),
+    backend::redis::RedisStore::connect(url).await
+);
+
+/// A quorum gets here only as a member of another one.
+fn memory(url: &str, rest: &str) -> Result<backend::memory::MemoryStore, LockError> {
+    if url.starts_with(['q', 'Q']) {
+        return Err(setup("quorums cannot be nested; list the stores in one quorum"));
+    }
+    if !matches!(rest, "" | "//") {
+        return Err(setup("the memory store takes no path or parameters; use `memory:`"));
+    }
+    Ok(backend::memory::MemoryStore::new())
+}
