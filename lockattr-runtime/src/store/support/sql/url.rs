@@ -3,7 +3,7 @@
 use std::iter::repeat;
 
 use super::tls::{self, Mode, Resolved};
-use crate::store::support::url::{decoded, may_be_password, name_of, plain, split, tell_ignored};
+use crate::store::support::url::{decoded, name_of, plain, split, tell_ignored};
 
 /// A driver and its parameters.
 pub(crate) struct Driver {
@@ -69,7 +69,7 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
                 unsupported.push((name, other));
             }
         } else if plain.contains("ssl") || plain.contains("tls") {
-            let name = if may_be_password(rest) { String::new() } else { format!(" `{name}=`") };
+            let name = split::quote(rest, &name);
             return Err(format!(
                 "unknown TLS parameter{name} in the URL; use `sslmode=`, `ca=`, `cert=` and `key=`"
             ));

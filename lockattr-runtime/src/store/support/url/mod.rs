@@ -91,16 +91,10 @@ pub(crate) fn unknown(url: &str, name: &str, takes: &str) -> String {
     format!("{parameter} is unknown or has an invalid value; the store takes {takes}")
 }
 
-/// Whether `rest`, what follows a `?`, may have a part of a password that looks like a parameter: one with a `?` or a `&`
-/// that is not encoded.
-pub(crate) fn may_be_password(rest: &str) -> bool {
-    rest.contains('@') || rest.to_ascii_lowercase().contains("pass")
-}
-
-/// Logs the names of parameters that are not used, if all of `rest` are parameters.
-pub(crate) fn tell_ignored<'a>(rest: &str, names: impl Iterator<Item = &'a str>) {
-    let parameters = names.collect::<Vec<_>>().join(", ");
-    if !parameters.is_empty() && !may_be_password(rest) {
+/// Logs the names of the parameters of `query` that are not used.
+pub(crate) fn tell_ignored<'a>(query: &str, names: impl Iterator<Item = &'a str>) {
+    let parameters = names.filter(|name| !split::may_be_password(query, name)).collect::<Vec<_>>().join(", ");
+    if !parameters.is_empty() {
         tracing::warn!(parameters, "ignoring URL parameters that have no effect on locks");
     }
 }

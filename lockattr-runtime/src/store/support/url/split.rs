@@ -13,15 +13,24 @@ pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, 
     parts.map(|part| part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value))))
 }
 
-/// Names a parameter of `query` for an error, unless it may be part of a password that was not percent-encoded.
-pub(crate) fn describe(query: &str, name: &str) -> String {
+/// Whether the parameter `name` of `query` may be part of a password with an unencoded `?` or `&`. No message or log
+/// may show it then.
+pub(crate) fn may_be_password(query: &str, name: &str) -> bool {
     let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
-    let is_safe = query.find(name).is_some_and(|at| !query[at..].contains('@'))
-        && !earlier.any(|other| other.to_ascii_lowercase().contains("pass"));
-    if is_safe {
-        format!("the URL parameter `{}=`", name.escape_debug())
-    } else {
-        "a URL parameter".to_owned()
+    query.find(name).is_none_or(|at| query[at..].contains('@'))
+        || earlier.any(|other| super::plain(other).contains("pass"))
+}
+
+/// Returns `` `name=` `` after a space, or nothing if it may be part of a password.
+pub(crate) fn quote(query: &str, name: &str) -> String {
+    if may_be_password(query, name) { String::new() } else { format!(" `{}=`", name.escape_debug()) }
+}
+
+/// Names a parameter of `query` for an error, unless it may be part of a password.
+pub(crate) fn describe(query: &str, name: &str) -> String {
+    match quote(query, name) {
+        quoted if quoted.is_empty() => "a URL parameter".to_owned(),
+        quoted => format!("the URL parameter{quoted}"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::store::backend::redis::connection::transport::config::{Config, HOUR};
 use crate::store::support::tls::{Tls, flag};
+use crate::store::support::url::split;
 
 #[derive(Default)]
 pub(super) struct Login {
@@ -31,18 +32,14 @@ impl Parameters {
         // Decoded the way the driver decodes the query of a socket URL.
         let url =
             redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
-        let mut may_be_secret = query.contains('@');
         for (name, value) in url.query_pairs() {
             if !all.take(&name, &value, options)? {
-                // An unencoded `?` or `&` makes the rest of a password look like a parameter.
-                let name =
-                    if may_be_secret || value.is_empty() { String::new() } else { format!(" `{name}=`") };
+                let name = if value.is_empty() { String::new() } else { split::quote(query, &name) };
                 return Err(format!(
                     "unknown URL parameter{name}; Redis accepts `allow_eviction=`, `retention=`, `replicas=`, `ca=`, \
                      `cert=`, `key=`, `insecure=`, `sentinel_username=` and `sentinel_password=`"
                 ));
             }
-            may_be_secret |= name.to_ascii_lowercase().contains("pass");
         }
         Ok(all)
     }
