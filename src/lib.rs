@@ -97,4 +97,6 @@ pub use lockattr_macros::assert_locked as __assert_locked;
 #[doc(hidden)]
 pub use lockattr_macros::key as __key;
 #[doc(hidden)]
+pub use lockattr_runtime::__forward_store;
+#[doc(hidden)]
 pub use lockattr_runtime::__private;

@@ -98,16 +98,10 @@ impl<S: Store> Broken<S> {
 }
 
 impl<S: Store> Store for Broken<S> {
+    lockattr::__forward_store!(inner: default_prefix ttl_range inspect force_release collect watch audit);
+
     fn name(&self) -> &'static str {
         "broken"
-    }
-
-    fn default_prefix(&self) -> &'static str {
-        self.inner.default_prefix()
-    }
-
-    fn ttl_range(&self) -> TtlRange {
-        self.inner.ttl_range()
     }
 
     // Several keys are taken one by one, with the trait's default method, so that each may go wrong.
@@ -158,28 +152,8 @@ impl<S: Store> Store for Broken<S> {
         self.inner.release(lease, keep).await
     }
 
-    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        self.inner.inspect(key).await
-    }
-
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let records = self.inner.list(prefix, after, limit).await?;
         Ok(records.into_iter().filter(|record| record.state != RecordState::Free).collect())
-    }
-
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        self.inner.force_release(key, token).await
-    }
-
-    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.inner.collect(retention, limit).await
-    }
-
-    fn watch(&self) -> Option<Watch> {
-        self.inner.watch()
-    }
-
-    async fn audit(&self) -> Result<Audit, StoreError> {
-        self.inner.audit().await
     }
 }

@@ -43,33 +43,7 @@ impl fmt::Debug for AnyStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a method that is missing here would test the default")]
 impl Store for AnyStore {
-    fn name(&self) -> &'static str {
-        self.0.name()
-    }
-
-    fn location(&self) -> Option<String> {
-        self.0.location()
-    }
-
-    fn default_prefix(&self) -> &'static str {
-        self.0.default_prefix()
-    }
-
-    fn ttl_range(&self) -> TtlRange {
-        self.0.ttl_range()
-    }
-
-    fn supports(&self, feature: Feature) -> bool {
-        self.0.supports(feature)
-    }
-
-    fn offsets_windows(&self) -> bool {
-        self.0.offsets_windows()
-    }
-
-    fn retention(&self) -> Duration {
-        self.0.retention()
-    }
+    crate::__forward_store!(0: name location default_prefix ttl_range supports offsets_windows retention has_waitlist waitlist watch audit);
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let answer = self.0.acquire(lease).await;
@@ -81,14 +55,6 @@ impl Store for AnyStore {
         let answer = self.0.join(lease, waiting).await;
         self.1.add("join", std::slice::from_ref(lease), &(), &answer);
         answer
-    }
-
-    fn has_waitlist(&self) -> bool {
-        self.0.has_waitlist()
-    }
-
-    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
-        self.0.waitlist(lease, request).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
@@ -147,13 +113,5 @@ impl Store for AnyStore {
         let answer = self.0.collect(retention, limit).await;
         self.1.add("collect", &[], &(retention, limit), &answer);
         answer
-    }
-
-    fn watch(&self) -> Option<Watch> {
-        self.0.watch()
-    }
-
-    async fn audit(&self) -> Result<Audit, StoreError> {
-        self.0.audit().await
     }
 }

@@ -133,6 +133,8 @@ async fn an_established_campaign_outlasts_a_brief_denial() {
 struct Guarded(MemoryStore, Arc<AtomicBool>);
 
 impl Store for Guarded {
+    lockattr::__forward_store!(0: ttl_range renew release inspect list force_release collect audit);
+
     fn name(&self) -> &'static str {
         "guarded"
     }
@@ -141,24 +143,10 @@ impl Store for Guarded {
         false
     }
 
-    fn ttl_range(&self) -> TtlRange {
-        self.0.ttl_range()
-    }
-
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         if self.1.load(Ordering::Relaxed) {
             return Err(StoreError::refused("permission denied").lasting());
         }
         self.0.acquire(lease).await
-    }
-
-    forward! {
-        renew(lease: &Lease) -> Renewed;
-        release(lease: &Lease, keep: Option<Duration>) -> Released;
-        inspect(key: &str) -> Option<Record>;
-        list(prefix: &str, after: Option<&str>, limit: usize) -> Vec<Record>;
-        force_release(key: &str, token: FencingToken) -> Forced;
-        collect(retention: Duration, limit: usize) -> usize;
-        audit() -> Audit;
     }
 }

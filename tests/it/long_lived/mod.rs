@@ -1,14 +1,5 @@
 //! Locks that outlast a call: leader election and tickets.
 
-/// Implements these methods of `Store` by calling the wrapped store.
-macro_rules! forward {
-    ($($name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
-        async fn $name(&self, $($argument: $type),*) -> Result<$output, StoreError> {
-            self.0.$name($($argument),*).await
-        }
-    )*};
-}
-
 #[cfg(all(unix, feature = "redis"))]
 mod candidates;
 mod leaders;

@@ -197,12 +197,10 @@ fn version_1_stays_readable() {
 struct Sluggish(MemoryStore);
 
 impl Store for Sluggish {
+    lockattr::__forward_store!(0: supports acquire join renew release inspect list force_release collect audit);
+
     fn name(&self) -> &'static str {
         "sluggish"
-    }
-
-    fn supports(&self, feature: Feature) -> bool {
-        self.0.supports(feature)
     }
 
     fn ttl_range(&self) -> TtlRange {
@@ -217,17 +215,5 @@ impl Store for Sluggish {
             std::pin::pin!(watch.next()).poll(cx)
         });
         Some(delayed.numbered(number))
-    }
-
-    forward! {
-        acquire(lease: &Lease) -> Acquired;
-        join(lease: &Lease, waiting: Waiting) -> Acquired;
-        renew(lease: &Lease) -> Renewed;
-        release(lease: &Lease, keep: Option<Duration>) -> Released;
-        inspect(key: &str) -> Option<Record>;
-        list(prefix: &str, after: Option<&str>, limit: usize) -> Vec<Record>;
-        force_release(key: &str, token: FencingToken) -> Forced;
-        collect(retention: Duration, limit: usize) -> usize;
-        audit() -> Audit;
     }
 }

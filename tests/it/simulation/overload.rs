@@ -38,6 +38,8 @@ impl Link {
 }
 
 impl Store for Link {
+    lockattr::__forward_store!(store: inspect list force_release collect audit);
+
     fn name(&self) -> &'static str {
         "link"
     }
@@ -70,21 +72,6 @@ impl Store for Link {
     ) -> Result<Vec<Released>, StoreError> {
         self.round_trip().await;
         self.store.release_many(leases, keep).await
-    }
-    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        self.store.inspect(key).await
-    }
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.store.list(prefix, after, limit).await
-    }
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        self.store.force_release(key, token).await
-    }
-    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.store.collect(retention, limit).await
-    }
-    async fn audit(&self) -> Result<Audit, StoreError> {
-        self.store.audit().await
     }
 }
 

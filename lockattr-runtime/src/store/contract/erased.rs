@@ -77,6 +77,8 @@ struct Erased<S> {
 }
 
 impl<S: Store> ErasedStore for Erased<S> {
+    crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows retention has_waitlist watch);
+
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {
         &self.store
@@ -84,35 +86,11 @@ impl<S: Store> ErasedStore for Erased<S> {
     fn reach(&self) -> &Health {
         &self.reach
     }
-    fn name(&self) -> &'static str {
-        self.store.name()
-    }
-    fn location(&self) -> Option<String> {
-        self.store.location()
-    }
-    fn default_prefix(&self) -> &'static str {
-        self.store.default_prefix()
-    }
-    fn ttl_range(&self) -> TtlRange {
-        self.store.ttl_range()
-    }
-    fn supports(&self, feature: Feature) -> bool {
-        self.store.supports(feature)
-    }
-    fn offsets_windows(&self) -> bool {
-        self.store.offsets_windows()
-    }
-    fn retention(&self) -> Duration {
-        self.store.retention()
-    }
     fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.acquire(lease))).await })
     }
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.join(lease, waiting))).await })
-    }
-    fn has_waitlist(&self) -> bool {
-        self.store.has_waitlist()
     }
     fn waitlist<'a>(
         &'a self,
@@ -164,9 +142,6 @@ impl<S: Store> ErasedStore for Erased<S> {
     }
     fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>> {
         Box::pin(self.store.collect(retention, limit))
-    }
-    fn watch(&self) -> Option<Watch> {
-        self.store.watch()
     }
     fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>> {
         Box::pin(self.store.audit())

@@ -2,6 +2,7 @@
 
 mod audit;
 pub(crate) mod erased;
+mod forward;
 pub(crate) mod health;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) mod pin;

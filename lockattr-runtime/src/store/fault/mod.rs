@@ -119,32 +119,10 @@ impl<S: Store> FaultStore<S> {
 
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for FaultStore<S> {
-    fn name(&self) -> &'static str {
-        self.inner.name()
-    }
-
-    fn location(&self) -> Option<String> {
-        self.inner.location()
-    }
-
-    fn default_prefix(&self) -> &'static str {
-        self.inner.default_prefix()
-    }
-
-    fn ttl_range(&self) -> TtlRange {
-        self.inner.ttl_range()
-    }
+    crate::__forward_store!(inner: name location default_prefix ttl_range offsets_windows retention);
 
     fn supports(&self, feature: Feature) -> bool {
         !self.faults.hides(feature) && self.inner.supports(feature)
-    }
-
-    fn offsets_windows(&self) -> bool {
-        self.inner.offsets_windows()
-    }
-
-    fn retention(&self) -> Duration {
-        self.inner.retention()
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
