@@ -4,10 +4,12 @@
 //!
 //! `cargo bench --all-features --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
 //! many keys and many waiting tasks. The program starts the servers on loopback with their default durability, and
-//! ends them. `-- redis 1000` only runs that many cycles of the API, for a profiler; see `benches/instructions.sh`.
+//! ends them. `-- burst` or `-- burst etcd` measures overload instead.
+//! `-- redis 1000` only runs that many cycles of the API, for a profiler; see `benches/instructions.sh`.
 
 #![allow(clippy::print_stdout, reason = "the program prints a report")]
 
+mod burst;
 mod growth;
 #[path = "../../tests/servers/mod.rs"]
 mod servers;
@@ -229,6 +231,12 @@ async fn main() -> Result<(), Failure> {
         && let Ok(cycles) = cycles.parse()
     {
         return repeat(name, cycles).await;
+    }
+    if let ["burst", stores @ ..] = &words[..] {
+        for store in if stores.is_empty() { &burst::STORES[..] } else { stores } {
+            burst::measure(store).await?;
+        }
+        return Ok(());
     }
     for name in if words.is_empty() { &ALL[..] } else { &words[..] } {
         if let Err(error) = measure(name).await {

@@ -1,0 +1,109 @@
+//! A burst of ten times what a steady load completes, for each kind of call, on a store behind a delayed link.
+
+use std::time::{Duration, Instant};
+
+use lockattr::{LockBuilder, LockError, Locker};
+use tokio::task::JoinSet;
+
+use crate::servers::etcd::Etcd;
+use crate::servers::kubernetes::Kubernetes;
+use crate::servers::mariadb::MariaDb;
+use crate::servers::mongodb::MongoDb;
+use crate::servers::postgres::Postgres;
+use crate::servers::zookeeper::ZooKeeper;
+use crate::servers::{Failure, Server, proxy};
+
+pub(crate) const STORES: [&str; 7] =
+    ["sqlite", "postgres", "mysql", "mongodb", "etcd", "zookeeper", "kubernetes"];
+const ROUND_TRIP: Duration = Duration::from_millis(20);
+const STEADY_TASKS: u32 = 32;
+const STEADY: Duration = Duration::from_secs(2);
+/// How long an overloaded call keeps trying, whatever shorter `wait` it has.
+const WINDOW: Duration = Duration::from_secs(5);
+
+type Kind = (&'static str, fn(&Locker, String) -> LockBuilder);
+
+const KINDS: [Kind; 8] = [
+    ("one key", |locker, key| locker.lock(key).wait(WINDOW)),
+    ("two keys", |locker, key| two(locker, &key).wait(WINDOW)),
+    ("two keys, `wait` of 500 ms", |locker, key| two(locker, &key).wait(WINDOW / 10)),
+    ("two keys, no `wait`", |locker, key| two(locker, &key)),
+    ("reader", |locker, key| locker.lock(key).read(true).wait(WINDOW)),
+    ("permit", |locker, key| locker.lock(key).permits(3).wait(WINDOW)),
+    ("`once_per`", |locker, key| locker.lock(key).once_per(Duration::from_secs(3600)).wait(WINDOW)),
+    ("`min_hold`", |locker, key| locker.lock(key).min_hold(Duration::from_secs(30)).wait(WINDOW)),
+];
+
+fn two(locker: &Locker, key: &str) -> LockBuilder {
+    locker.lock_many([format!("{key}:from"), format!("{key}:to")])
+}
+
+pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
+    let directory = tempfile::tempdir()?;
+    let server = match store {
+        "sqlite" => None,
+        "postgres" => Some(Server::start(Postgres::default().migrating())?),
+        "mysql" => Some(Server::start(MariaDb::default().migrating())?),
+        "mongodb" => Some(Server::start(MongoDb::default())?),
+        "etcd" => Some(Server::start(Etcd::alone()?)?),
+        "zookeeper" => Some(Server::start(ZooKeeper::alone())?),
+        "kubernetes" => Some(Server::start(Kubernetes::default())?),
+        _ => return Err(format!("`{store}` is unknown; there are {}", STORES.join(", ")).into()),
+    };
+    let url = match &server {
+        Some(server) => {
+            // On its own thread, so that the burst does not delay the link.
+            let link = crate::thread().spawn(proxy::distant(server.place.address(), ROUND_TRIP));
+            server.url_at(link.await??)
+        }
+        None => format!("sqlite:{}", directory.path().join("locks.db").display()),
+    };
+    println!(
+        "\n| {store} | calls | completed | against a steady load | errors without overload | held locks lost |"
+    );
+    println!("|---|--:|--:|--:|--:|--:|");
+    for (number, kind) in KINDS.into_iter().enumerate() {
+        let locker = Locker::connect(&url).await?.prefix(&format!("{number}:"))?;
+        row(&locker, kind).await?;
+        while !locker.shutdown(Duration::ZERO).await.is_empty() {}
+    }
+    Ok(())
+}
+
+/// How many calls a steady load completes in `WINDOW`.
+async fn capacity(locker: &Locker, (_, request): Kind) -> Result<u128, LockError> {
+    let (started, mut tasks) = (Instant::now(), JoinSet::new());
+    for task in 0..STEADY_TASKS {
+        let locker = locker.clone();
+        tasks.spawn(async move {
+            let mut done = 0;
+            while started.elapsed() < STEADY {
+                request(&locker, format!("steady:{task}:{done}")).run(async |_| ()).await?;
+                done += 1;
+            }
+            Ok(done)
+        });
+    }
+    let done: Result<u128, LockError> = tasks.join_all().await.into_iter().sum();
+    Ok(done? * WINDOW.as_millis() / started.elapsed().as_millis())
+}
+
+async fn row(locker: &Locker, kind: Kind) -> Result<(), Failure> {
+    let capacity = capacity(locker, kind).await?;
+    let mut held = Vec::new();
+    for key in 0..10 {
+        held.push(locker.lock(format!("held:{key}")).expires(WINDOW).acquire().await?);
+    }
+    let calls = (0..capacity * 10).map(|call| kind.1(locker, format!("burst:{call}")).run(async |_| ()));
+    let results = calls.collect::<JoinSet<_>>().join_all().await;
+    let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    let others: Vec<_> = errors.iter().filter(|error| !error.to_string().contains("overloaded")).collect();
+    let completed = u128::try_from(results.len() - errors.len())?;
+    let lost = held.iter().filter(|guard| !guard.is_held()).count();
+    let share = completed * 100 / capacity.max(1);
+    println!("| {} | {} | {completed} | {share}% | {} | {lost} |", kind.0, results.len(), others.len());
+    if let Some(error) = others.first() {
+        eprintln!("{error}");
+    }
+    Ok(())
+}
