@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Mode, Record, RecordState, Released, Renewed};
-use lockattr::store::{Audit, Feature, Store, StoreError, TtlRange, Watch};
+use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Record, RecordState, Released, Renewed};
+use lockattr::store::{Feature, Store, StoreError};
 
 /// The fault of a broken store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

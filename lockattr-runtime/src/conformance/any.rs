@@ -10,7 +10,7 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 use crate::store::contract::erased::{ErasedStore, erase};
-use crate::store::{Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::{Store, StoreError};
 
 /// A type-erased store.
 #[derive(Clone)]

@@ -197,7 +197,7 @@ impl Environment for SimMachine {
                 }
                 // The runtime's timers are exact to a millisecond. A clock that drifts is checked again.
                 let sleep = tokio::time::sleep(left.max(Duration::from_millis(1)));
-                crate::lock::either(pin!(jumped), pin!(sleep)).await;
+                crate::rt::future::either(pin!(jumped), pin!(sleep)).await;
             }
         })
     }

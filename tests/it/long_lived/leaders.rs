@@ -3,10 +3,9 @@
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed};
-use lockattr::store::{Audit, Feature, MemoryStore, Store, StoreError, TtlRange, Verb};
+use lockattr::lease::{Acquired, Lease};
+use lockattr::store::{Feature, MemoryStore, Store, StoreError, Verb};
 use lockattr::{Leader, LockError, Locker, OnLost, SimMachine};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, sleep};

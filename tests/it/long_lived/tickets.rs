@@ -1,10 +1,8 @@
 //! Tickets in simulated time. The conformance suite and the CLI's tests cover real stores.
 
 use std::task::ready;
-use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
-use lockattr::store::{Audit, Fault, Feature, MemoryStore, Store, StoreError, TtlRange, Verb, Watch};
+use lockattr::store::{Fault, MemoryStore, Store, TtlRange, Verb, Watch};
 use lockattr::{LockBuilder, LockError, Locker, SimMachine, Ticket, Wait};
 use tokio::time::{sleep, timeout};
 

@@ -1,9 +1,6 @@
 //! A store without a step for several keys.
 
-use std::time::Duration;
-
-use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting};
-use lockattr::store::{Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
+use lockattr::store::{Feature, Store};
 
 use super::wire::Wire;
 

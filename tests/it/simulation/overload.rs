@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed};
-use lockattr::store::{Audit, Feature, MemoryStore, Store, StoreError};
+use lockattr::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
+use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Guard, LockError, Locker, Moment, SimMachine};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use self::script::{Fault, Faults, Verb};
 use super::contract::store::{acquire_one_by_one, release_one_by_one};
-use super::contract::{Audit, Feature, Store, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
+use super::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
