@@ -20,6 +20,7 @@ pub(crate) enum Duty {
 /// The message gives the outcome and [`source`](Error::source) gives the cause, so print the whole chain, as
 /// `anyhow` does.
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct StoreError {
     unknown: bool,
     lasting: bool,
@@ -27,6 +28,7 @@ pub struct StoreError {
     fails: Duty,
     /// In milliseconds, which keeps the error small.
     retry_after: Option<u16>,
+    is_for_all_keys: bool,
     source: Box<dyn Error + Send + Sync>,
 }
 
@@ -49,6 +51,7 @@ impl StoreError {
             retryable: true,
             fails: Duty::Answer,
             retry_after: None,
+            is_for_all_keys: false,
             source: source.into(),
         }
     }
@@ -88,6 +91,16 @@ impl StoreError {
     /// Marks a rejection that may be over after `delay`, which is capped at about a minute.
     pub(crate) fn with_retry_after(self, delay: Duration) -> Self {
         Self { retry_after: Some(u16::try_from(delay.as_millis()).unwrap_or(u16::MAX)), ..self }
+    }
+
+    /// Marks the failure of an `acquire_many` whose outcome is the same for every key.
+    pub(crate) fn for_all_keys(self) -> Self {
+        Self { is_for_all_keys: true, ..self }
+    }
+
+    /// Whether an `acquire_many` has certainly granted none of its keys, even if it takes them one by one.
+    pub(crate) fn granted_no_key(&self) -> bool {
+        self.is_for_all_keys && !self.unknown
     }
 
     /// How long the store has asked its client to wait before a retry.

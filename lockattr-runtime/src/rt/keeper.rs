@@ -87,6 +87,12 @@ impl Keeper {
         self.handle.spawn(work)
     }
 
+    /// The time of the keeper's timers, which the caller's runtime may have paused.
+    pub(crate) fn now(&self) -> tokio::time::Instant {
+        let _context = self.handle.enter();
+        tokio::time::Instant::now()
+    }
+
     /// Waits until the machine's clock reaches `at`, under any executor. Time in suspend counts.
     pub(crate) async fn sleep_until(&self, at: Moment) {
         loop {

@@ -5,5 +5,6 @@ pub(crate) mod executor;
 pub(crate) mod fork;
 pub(crate) mod future;
 pub(crate) mod keeper;
+pub(crate) mod queue_timeout;
 pub(crate) mod random;
 pub(crate) mod sync;

@@ -12,6 +12,7 @@ mod adapter;
 pub(crate) mod backend;
 pub(crate) mod connect;
 pub(crate) mod contract;
+pub(crate) mod dispatch;
 #[cfg(feature = "testing")]
 mod fault;
 #[cfg(fuzzing)]

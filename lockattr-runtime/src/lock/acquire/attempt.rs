@@ -9,6 +9,7 @@ use crate::lease::{Acquired, AcquiredMany, FencingToken, Holder, Lease, Mode, Re
 use crate::lock::engine::shared::Shared;
 use crate::lock::state::retry::{Answer, News};
 use crate::lock::state::waiters::{Obstacle, Seen, Window};
+use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
@@ -22,16 +23,18 @@ pub(super) async fn send(
     leases: &[Lease],
     waiting: Option<Waiting>,
     limit: Duration,
+    max_queued: Duration,
 ) -> (Said, bool) {
     let [lease] = leases else {
         let request = shared.throttle.apply(&shared.env, limit, shared.store.acquire_many(leases));
-        return (shared.within(limit, request).await, false);
+        return (shared.within(limit, queue_timeout::scope(max_queued, request)).await, false);
     };
     let request = match waiting {
         Some(waiting) => shared.store.join(lease, waiting),
         None => shared.store.acquire(lease),
     };
-    let said = shared.within(limit, shared.throttle.apply(&shared.env, limit, request)).await;
+    let request = queue_timeout::scope(max_queued, shared.throttle.apply(&shared.env, limit, request));
+    let said = shared.within(limit, request).await;
     let is_queued = matches!(said, Some(Ok(Acquired::Taken { queued: true, .. })));
     (said.map(|answer| answer.map(AcquiredMany::from)), is_queued)
 }
@@ -96,7 +99,7 @@ impl Answers {
             }
             Some(Ok(AcquiredMany::Spent { .. })) => Answer::Spent,
             Some(Err(error)) => {
-                let undone = one_by_one || in_parts && error.is_unknown();
+                let undone = one_by_one && !error.granted_no_key() || in_parts && error.is_unknown();
                 self.failure = Some(Arc::new(error));
                 Answer::Failed { undone }
             }

@@ -12,6 +12,7 @@ use crate::error::StoreError;
 use crate::lock::state::flow::{Lane, Load};
 use crate::rt::env::Env;
 use crate::rt::future::{Boxed, either};
+use crate::rt::queue_timeout;
 use crate::time::Moment;
 
 /// The window does not grow beyond this latency, which renewals have to share, unless the link itself is slow.
@@ -48,7 +49,7 @@ impl Throttle {
             return request;
         }
         Box::pin(async move {
-            let deadline = env.now() + timeout / 2;
+            let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
             let mut slot = self.lane.enter(env, Load { keys: 1, demand: 0, deadline, timeout: MAX_LATENCY });
             if let Some(ready) = slot.ready.clone() {
                 either(env.sleep_until(deadline), pin!(ready.notified())).await;
@@ -56,11 +57,15 @@ impl Throttle {
                     return Err(StoreError::refused(
                         "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",
-                    ));
+                    )
+                    .for_all_keys());
                 }
             }
             let sent = env.now();
-            request.await.inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))
+            let left = queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
+            queue_timeout::scope(left, request)
+                .await
+                .inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))
         })
     }
 }

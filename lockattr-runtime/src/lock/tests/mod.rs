@@ -11,6 +11,7 @@ use crate::{LockError, Locker, LossCause, Moment, SimMachine, Wait};
 
 mod again;
 mod blocking;
+mod burst;
 mod cancel;
 mod collecting;
 mod connecting;

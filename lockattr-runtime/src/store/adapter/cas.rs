@@ -17,6 +17,7 @@ use crate::rt::future::until;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
+use crate::store::dispatch;
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{
@@ -178,7 +179,9 @@ pub(crate) async fn step<R: Request>(
 
 pub(crate) async fn acquire<S: Records>(records: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     if lease.mode != Mode::Exclusive {
-        let _turn = records.lines().turn(&lease.key).await;
+        // With a slot it must not wait: the head of the line may be waiting for that slot.
+        let turn = records.lines().turn(&lease.key);
+        let _turn = if dispatch::has_slot() { None } else { Some(dispatch::wait(turn).await?) };
         return step(records, &lease.key, Acquire(lease)).await;
     }
     let mut seen = None;

@@ -2,4 +2,5 @@
 
 pub(crate) mod cas;
 pub(crate) mod cells;
+pub(crate) mod dispatched;
 pub(crate) mod waitlist;

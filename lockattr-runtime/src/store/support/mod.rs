@@ -1,15 +1,13 @@
-//! Plumbing that backends share: URLs, credentials, request queues, notifications and the SQL pool.
+//! Plumbing that backends share: URLs, credentials, batching, notifications and the SQL pool.
 
 pub(crate) mod audit;
 pub(crate) mod batch;
 pub(crate) mod broadcast;
 pub(crate) mod credentials;
 pub(crate) mod listener;
-pub(crate) mod priority;
 pub(crate) mod scheme;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod sql;
 pub(crate) mod stall;
-pub(crate) mod task;
 pub(crate) mod tls;
 pub(crate) mod url;

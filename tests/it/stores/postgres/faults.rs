@@ -329,3 +329,31 @@ async fn a_reused_transaction_id_does_not_hide_a_new_lease() {
         assert_eq!(granted.iter().filter(|granted| **granted).count(), 1, "round {round}");
     }
 }
+
+#[tokio::test]
+async fn a_list_does_not_fetch_free_records_through_the_index() {
+    let server = Server::start(&["fsync=off"]);
+    let store = server.store().await;
+    common::take(&store, &lease("zebra")).await;
+    server
+        .tell(
+            "insert into lockattr_lock (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
+             select md5(n::text), 1, 0, now(), now(), '', 0, '' from generate_series(1, 50000) n",
+        )
+        .await;
+    let reader = PostgresStore::connect(&format!("{}&application_name=reader", server.url())).await.unwrap();
+    assert_eq!(reader.list("", None, 10).await.unwrap().len(), 1);
+    // A session reports its statistics when it ends.
+    server
+        .tell("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'reader'")
+        .await;
+    let counts = "select seq_tup_read, idx_tup_fetch from pg_stat_user_tables where seq_tup_read + idx_tup_fetch >= 50000";
+    let rows = loop {
+        let rows = server.tell(counts).await;
+        if !rows.is_empty() {
+            break rows;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    assert!(rows[0].get::<i64, _>("idx_tup_fetch") < 100);
+}

@@ -16,6 +16,7 @@ use crate::lock::engine::shared::{RELEASE_TIMEOUT, Shared};
 use crate::lock::state::retry::full_jitter;
 use crate::lock::state::table::LeaseTable;
 use crate::observe;
+use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
 
 /// So many loops at a time may ask the store as often as they like.
@@ -38,7 +39,7 @@ impl Claim {
             let unused: Option<Box<[Lease]>> =
                 self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
             let work = pin!(send(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
-            self.shared.within(limit, work).await
+            self.shared.within(limit, queue_timeout::scope(queue_timeout::within(limit), work)).await
         };
         let no_answer = || Err(StoreError::unknown(format!("no response within {limit:.0?}")));
         let answer = answer.unwrap_or_else(no_answer).map(|answer| {

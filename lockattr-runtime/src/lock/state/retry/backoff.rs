@@ -22,6 +22,11 @@ impl Backoff {
         Self { started, deadline, failures: 0 }
     }
 
+    /// The deadline of a throttled request.
+    pub(super) fn throttled_until(&self) -> Moment {
+        self.deadline.max(self.started + THROTTLING_GRACE)
+    }
+
     /// Returns `None` if `error` is final. A retry is never earlier than the store has asked for.
     pub(crate) fn retry_at(&mut self, error: &StoreError, now: Moment, random: u64) -> Option<Moment> {
         self.failures = self.failures.saturating_add(1);
@@ -30,7 +35,7 @@ impl Backoff {
             return (error.is_retryable() && now < self.deadline).then(|| at.min(self.deadline));
         };
         let deadline = if error.is_retryable() {
-            self.deadline.max(self.started + THROTTLING_GRACE)
+            self.throttled_until()
         } else {
             self.deadline.min(self.started + REJECTION_GRACE)
         };

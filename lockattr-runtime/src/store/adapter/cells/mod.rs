@@ -6,7 +6,6 @@
 mod background;
 pub(crate) mod format;
 mod memory;
-pub(crate) mod purpose;
 mod records;
 mod store;
 #[cfg(all(test, feature = "testing"))]

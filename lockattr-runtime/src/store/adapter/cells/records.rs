@@ -11,7 +11,6 @@ use uuid::Uuid;
 
 use super::format::{self, Written};
 use super::memory::{Clock, Memory, Try};
-use super::purpose::Purpose;
 use super::{Cell, Cells, Change, OPERATOR_TARGET, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
@@ -215,7 +214,7 @@ fn wall(mine: Duration, record: &Entry) -> Duration {
     if granted.saturating_sub(mine) < MOST_AHEAD { mine.max(granted) } else { mine }
 }
 
-impl<C: Cells> Records for &Shared<C> {
+impl<C: Cells> Records for Shared<C> {
     type Version = Version<C::Version>;
 
     fn lines(&self) -> &Lines {
@@ -247,7 +246,7 @@ impl<C: Cells> Records for &Shared<C> {
         let mark = after.expires.map(|end| seen.at.now.until(end)).filter(|left| !left.is_zero());
         let change = Change::new(&bytes, mark, matches!(news, Some(News::Freed(_))));
         self.memory.begin(key, write);
-        match Purpose::Write.scope(self.cells.replace(key, &seen.version.of, change)).await {
+        match self.cells.replace(key, &seen.version.of, change).await {
             Ok(Some(version)) => {
                 self.memory.done(key, write, written.record, version);
                 Ok(Replaced::Done)

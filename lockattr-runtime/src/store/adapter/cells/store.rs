@@ -5,17 +5,18 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::purpose::Purpose;
 use super::records::Shared;
 use super::{Cells, Page};
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
+    Reopened,
 };
-use crate::store::adapter::cas;
+use crate::store::adapter::cas::Records;
+use crate::store::adapter::dispatched::{self, Dispatched};
 use crate::store::contract::{Audit, Feature, Store, TtlRange, Watch};
+use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
-use crate::store::rules::ops::{Force, Reopen};
 
 /// How many records one request reads.
 const PAGE: usize = 1000;
@@ -42,13 +43,19 @@ const PAGE: usize = 1000;
 /// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
     shared: Arc<Shared<C>>,
+    /// That of a built-in store.
+    dispatcher: Option<Dispatcher>,
     /// Whether the cells have a watch.
     is_watched: Arc<OnceLock<bool>>,
 }
 
 impl<C: Cells> Clone for CellStore<C> {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), is_watched: Arc::clone(&self.is_watched) }
+        Self {
+            shared: Arc::clone(&self.shared),
+            dispatcher: self.dispatcher.clone(),
+            is_watched: Arc::clone(&self.is_watched),
+        }
     }
 }
 
@@ -66,7 +73,12 @@ impl<C: Cells> CellStore<C> {
     }
 
     pub(crate) fn with_clock(cells: C, clock: Clock) -> Self {
-        Self { shared: Arc::new(Shared::new(cells, clock)), is_watched: Arc::default() }
+        Self { shared: Arc::new(Shared::new(cells, clock)), dispatcher: None, is_watched: Arc::default() }
+    }
+
+    /// Runs whole operations on the `dispatcher` through which the cells send their requests.
+    pub(crate) fn dispatched_by(self, dispatcher: Dispatcher) -> Self {
+        Self { dispatcher: Some(dispatcher), ..self }
     }
 
     /// Returns the underlying key-value store.
@@ -86,6 +98,21 @@ impl<C: Cells> CellStore<C> {
         page.retain(|(key, _)| key.starts_with(prefix) && Some(key.as_str()) > after);
         page.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         Ok((page, true))
+    }
+}
+
+impl<C: Cells> Dispatched for CellStore<C> {
+    fn records(&self) -> &impl Records {
+        &*self.shared
+    }
+
+    fn dispatcher(&self) -> Option<&Dispatcher> {
+        self.dispatcher.as_ref()
+    }
+
+    /// A release invalidates its owner's late writes, so it need not wait for them.
+    fn acquisition_priority(_: Owner) -> Priority {
+        Priority::Other
     }
 }
 
@@ -118,19 +145,27 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        cas::acquire(&&*self.shared, lease).await
+        dispatched::acquire(self, lease).await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        cas::acquire_one_by_one(self, &&*self.shared, leases).await
+        dispatched::acquire_many(self, leases).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        Purpose::Renewal.scope(cas::renew(&&*self.shared, lease)).await
+        dispatched::renew(self, lease).await
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        Purpose::Release.scope(cas::release(&&*self.shared, lease, keep)).await
+        dispatched::release(self, lease, keep).await
+    }
+
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        dispatched::release_many(self, leases, keep).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -169,11 +204,11 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        cas::step(&&*self.shared, key, Force(&key.into(), token)).await
+        dispatched::force_release(self, key, token).await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        cas::step(&&*self.shared, key, Reopen(token)).await
+        dispatched::reopen(self, key, token).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -89,6 +89,11 @@ impl Etcd {
         Self { records, listener: Listener::default(), cluster: "etcd".to_owned(), is_unverified: false }
     }
 
+    fn into_store(self) -> EtcdStore {
+        let dispatcher = self.records.connection.dispatcher.clone();
+        EtcdStore::new(self).dispatched_by(dispatcher)
+    }
+
     /// The members and the directory, for error messages.
     fn place(&self) -> String {
         format!("{}, {}", self.records.connection.hosts(), self.records.codec.directory())

@@ -61,7 +61,7 @@ impl EtcdOptions {
     /// shuts down. [`connect`](Self::connect) uses a background thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> EtcdStore {
-        EtcdStore::new(Etcd::new(Connection::of_client(client.clone()), &self))
+        Etcd::new(Connection::of_client(client.clone()), &self).into_store()
     }
 
     /// Connects to `url` and checks permissions. See [`EtcdStore::connect`] for the URL format.
@@ -76,11 +76,12 @@ impl EtcdOptions {
         let connector = Connector::new(address.user, tls.as_ref()).map_err(setup)?;
         let secure = if tls.is_some() { "s" } else { "" };
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
-        let store = EtcdStore::new(Etcd {
+        let store = Etcd {
             cluster: format!("etcd{secure}://{}", address.hosts.join(",")),
             is_unverified: tls.as_ref().is_some_and(Tls::is_insecure),
             ..Etcd::new(Connection::new(hosts, connector), &self)
-        });
+        }
+        .into_store();
         match store.cells().records.check().await {
             Ok(()) => Ok(store),
             Err(source) => {

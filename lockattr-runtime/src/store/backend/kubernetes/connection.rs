@@ -13,20 +13,20 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 
 use super::error::{of_driver, of_status, of_unready};
 use crate::error::StoreError;
-use crate::rt::fork::Process;
+use crate::store::dispatch::{self, Dispatcher, Limits};
 use crate::store::rules::server_clock::ServerClock;
 use crate::store::support::stall::StallDetector;
-use crate::store::support::task::queues::{self, Queues};
 
 /// Longer than the locker's own five seconds.
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// Each request in flight needs a connection, and an API server gains nothing from more.
+const LIMITS: Limits = Limits { releases: 32, others: 32, ..Limits::MULTIPLEXED };
 
 pub(super) struct Connection {
     pub(super) config: Config,
-    pub(super) process: Process,
     pub(super) clock: Arc<ServerClock>,
     client: Mutex<Option<Arc<Client>>>,
-    queues: Queues,
+    pub(super) dispatcher: Dispatcher,
 }
 
 pub(super) struct Client {
@@ -70,7 +70,7 @@ impl Connection {
         rustls::crypto::ring::default_provider().install_default().ok();
         config.default_retry = false;
         let (clock, client) = (Arc::default(), Mutex::default());
-        Self { config, process: Process::this(), clock, client, queues: Queues::default() }
+        Self { config, clock, client, dispatcher: Dispatcher::new(LIMITS) }
     }
 
     pub(super) fn server(&self) -> &str {
@@ -103,12 +103,12 @@ impl Connection {
                 response => response,
             }
         };
-        self.queues.run(&self.process, request).await
+        self.dispatcher.send(request).await
     }
 
     async fn attempt(&self, method: &Method, path: &str, body: &str) -> Result<Response, StoreError> {
         let client = self.client().await?;
-        queues::check_caller()?;
+        dispatch::check_caller()?;
         let exchange = async {
             let sent = SystemTime::now();
             let (head, body) = send(&client, method, path, body).await?.into_parts();
@@ -145,7 +145,7 @@ impl Connection {
         if let Some(client) = &*current {
             return Ok(Arc::clone(client));
         }
-        queues::check_caller()?;
+        dispatch::check_caller()?;
         let config = self.config.clone();
         // This may run a credential plugin, several times.
         let task =
@@ -171,7 +171,7 @@ pub(super) async fn send(
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.process.is_forked() {
+        if self.dispatcher.is_forked() {
             // The driver's tasks stayed in the parent, and may have left its queues locked.
             std::mem::forget(self.client.get_mut().take());
         }

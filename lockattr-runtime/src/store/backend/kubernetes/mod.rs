@@ -56,7 +56,9 @@ impl KubernetesStore {
             return Err(LockError::of_store(&location, Step::Connect, "kubernetes", error));
         }
         let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
-        Ok(Self::with_clock(Kubernetes { connection, codec, location, listener: Listener::default() }, clock))
+        let dispatcher = connection.dispatcher.clone();
+        Ok(Self::with_clock(Kubernetes { connection, codec, location, listener: Listener::default() }, clock)
+            .dispatched_by(dispatcher))
     }
 }
 
@@ -147,7 +149,7 @@ impl Cells for Kubernetes {
     }
 
     fn watch(&self) -> Option<Watch> {
-        if self.connection.process.is_forked() {
+        if self.connection.dispatcher.is_forked() {
             return None;
         }
         let (connection, codec) = (Arc::clone(&self.connection), self.codec.clone());

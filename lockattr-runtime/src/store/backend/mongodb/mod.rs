@@ -30,11 +30,11 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
     Reopened,
 };
+use crate::store::adapter::dispatched::{self, Dispatched};
 use crate::store::adapter::{cas, waitlist};
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
-use crate::store::rules::ops::{Force, Reopen};
+use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::support::listener::Listener;
-use crate::store::support::priority::Urgency;
 use crate::store::support::tls;
 
 /// How long the server may work on a step, including the wait for a majority. It is more than the core's own five
@@ -88,7 +88,7 @@ impl MongoDbStore {
     /// Sends requests that match no document, to find out whether the user may read and change the collection.
     async fn check(&self) -> Result<(), StoreError> {
         self.connection
-            .ask(Urgency::InLine, |collection| async move {
+            .ask(|collection| async move {
                 // A repeat is safe, because the requests change nothing.
                 let checked = match check(&collection).await {
                     Err(error) if error::is_broken(&error) => check(&collection).await,
@@ -103,15 +103,14 @@ impl MongoDbStore {
     /// while the request is queued.
     async fn step(
         &self,
-        urgency: Urgency,
         key: &str,
         pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
         answer: ReturnDocument,
     ) -> Result<Option<Document>, StoreError> {
         let key = key.to_owned();
-        let upsert = matches!(urgency, Urgency::Acquire(_));
+        let upsert = matches!(Priority::current(), Priority::Acquisition(_));
         self.connection
-            .ask(urgency, move |collection| async move {
+            .ask(move |collection| async move {
                 let mut round = 1;
                 loop {
                     let step = collection
@@ -146,26 +145,20 @@ impl MongoDbStore {
     }
 
     /// The record and the server's time.
-    async fn look(
-        &self,
-        urgency: Urgency,
-        key: &str,
-        concern: ReadConcern,
-    ) -> Result<Option<Found>, StoreError> {
+    async fn look(&self, key: &str, concern: ReadConcern) -> Result<Option<Found>, StoreError> {
         let pipeline = vec![doc! {"$match": {"_id": key}}, queries::with_now()];
-        let found = self.read(urgency, pipeline, 1, concern).await?;
+        let found = self.find(pipeline, 1, concern).await?;
         found.first().map(|document| Found::read(key, document)).transpose()
     }
 
-    async fn read(
+    async fn find(
         &self,
-        urgency: Urgency,
         pipeline: Vec<Document>,
         limit: usize,
         concern: ReadConcern,
     ) -> Result<Vec<Document>, StoreError> {
         self.connection
-            .ask(urgency, move |collection| async move {
+            .ask(move |collection| async move {
                 documents(&collection, pipeline, limit, concern).await.map_err(|error| error::of_read(&error))
             })
             .await
@@ -184,6 +177,37 @@ async fn documents(
         found.push(cursor.deserialize_current()?);
     }
     Ok(found)
+}
+
+impl MongoDbStore {
+    async fn update_waitlist(
+        &self,
+        lease: &Lease,
+        request: WaitlistRequest,
+    ) -> Result<WaitlistStatus, StoreError> {
+        let keys = [&*lease.key, &waitlist::key_of(&lease.key)];
+        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::with_now()];
+        let documents = self.find(pipeline, keys.len(), ReadConcern::local()).await?;
+        let mut seen = Vec::new();
+        for key in keys {
+            let document =
+                documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
+            let found = document.map(|document| Found::read(key, document)).transpose()?;
+            let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
+            seen.push(cas::Seen { record, version: (), at });
+        }
+        waitlist::update(self, lease, request, seen).await
+    }
+}
+
+impl Dispatched for MongoDbStore {
+    fn records(&self) -> &impl cas::Records {
+        self
+    }
+
+    fn dispatcher(&self) -> Option<&Dispatcher> {
+        Some(&self.connection.dispatcher)
+    }
 }
 
 impl Store for MongoDbStore {
@@ -207,11 +231,11 @@ impl Store for MongoDbStore {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        cas::acquire(&(self, Urgency::Acquire(lease.owner)), lease).await
+        dispatched::acquire(self, lease).await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        cas::acquire_one_by_one(self, &(self, Urgency::InLine), leases).await
+        dispatched::acquire_many(self, leases).await
     }
 
     fn has_waitlist(&self) -> bool {
@@ -219,33 +243,31 @@ impl Store for MongoDbStore {
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
-        let keys = [&*lease.key, &waitlist::key_of(&lease.key)];
-        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::with_now()];
-        let documents = self.read(Urgency::InLine, pipeline, keys.len(), ReadConcern::local()).await?;
-        let mut seen = Vec::new();
-        for key in keys {
-            let document =
-                documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
-            let found = document.map(|document| Found::read(key, document)).transpose()?;
-            let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
-            seen.push(cas::Seen { record, version: (), at });
-        }
         // Only an acquisition creates a missing document. With the caller's owner, its release would wait for this request.
-        waitlist::update(&(self, Urgency::Acquire(Owner::random())), lease, request, seen).await
+        let (priority, lease) = (Priority::Acquisition(Owner::random()), lease.clone());
+        dispatched::run(self, priority, |store| async move { store.update_waitlist(&lease, request).await })
+            .await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        cas::renew(&(self, Urgency::First), lease).await
+        dispatched::renew(self, lease).await
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let records = (self, Urgency::Release(lease.owner));
         let meaning = |answer| (answer != Released::NotHeld).then_some(Released::Released);
-        self.end(|| cas::release(&records, lease, keep), meaning).await
+        self.end(|| dispatched::release(self, lease, keep), meaning).await
+    }
+
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
+        dispatched::release_many(self, leases, keep).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let found = self.look(Urgency::InLine, key, ReadConcern::local()).await?;
+        let found = self.look(key, ReadConcern::local()).await?;
         Ok(found.map(|found| found.entry.shown(key.into(), found.at)))
     }
 
@@ -264,7 +286,7 @@ impl Store for MongoDbStore {
             doc! {"$limit": i64::try_from(limit.max(1)).unwrap_or(i64::MAX)},
             queries::with_now(),
         ];
-        let found = self.read(Urgency::InLine, pipeline, limit, ReadConcern::local()).await?;
+        let found = self.find(pipeline, limit, ReadConcern::local()).await?;
         let records = found.iter().filter_map(|document| {
             let key = document.get_str("_id").ok()?;
             let found = Found::read(key, document).ok()?;
@@ -274,18 +296,17 @@ impl Store for MongoDbStore {
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let (records, name) = ((self, Urgency::InLine), key.into());
         let meaning = |answer| (answer == Forced::Released).then_some(answer);
-        self.end(|| cas::step(&records, key, Force(&name, token)), meaning).await
+        self.end(|| dispatched::force_release(self, key, token), meaning).await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        cas::step(&(self, Urgency::InLine), key, Reopen(token)).await
+        dispatched::reopen(self, key, token).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
-        let indexed = self.connection.ask(Urgency::InLine, |collection| async move {
+        let indexed = self.connection.ask(|collection| async move {
             collection.create_index(by_age).await.map_err(|error| error::of_read(&error))
         });
         // Without it, which takes a right of its own, the server looks at each record.
@@ -298,14 +319,14 @@ impl Store for MongoDbStore {
                 doc! {"$limit": i64::try_from(most).unwrap_or(i64::MAX)},
                 doc! {"$project": {"now": "$$NOW"}},
             ];
-            let found = self.read(Urgency::InLine, pipeline, most, ReadConcern::local()).await?;
+            let found = self.find(pipeline, most, ReadConcern::local()).await?;
             let Some(now) = found.first().and_then(|found| found.get("now")).cloned() else { break };
             let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
             // The removal checks each record again. MongoDB 4.4 has no clock there, so it uses the time of the
             // search; an earlier time only leaves more records.
             let mut filter = queries::is_idle(&now, retention);
             filter.insert("_id", doc! {"$in": keys});
-            let gone = self.connection.ask(Urgency::InLine, |collection| async move {
+            let gone = self.connection.ask(|collection| async move {
                 collection.delete_many(filter).await.map_err(|error| error::of_request(&error))
             });
             let gone = usize::try_from(gone.await?.deleted_count).unwrap_or(usize::MAX);
@@ -325,7 +346,7 @@ impl Store for MongoDbStore {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let hosts = self.connection.hosts();
-        let server = self.connection.ask(Urgency::InLine, |collection| async move {
+        let server = self.connection.ask(|collection| async move {
             let asked = match audit::ask(&collection, &hosts).await {
                 // The driver does not repeat commands that are sent by name.
                 Err(error) if error::is_broken(&error) => audit::ask(&collection, &hosts).await,

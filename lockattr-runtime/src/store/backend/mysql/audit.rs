@@ -5,11 +5,12 @@
 use std::collections::HashMap;
 
 use sqlx::Row as _;
-use sqlx::mysql::MySqlRow;
+use sqlx::mysql::{MySql, MySqlRow};
 
-use super::{done, unexpected, unreadable};
+use super::{done, error, queries};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
+use crate::store::support::sql::{Server as _, SqlStore};
 
 /// Long enough for a failover to finish before the former primary gives up on its replicas.
 const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
@@ -21,6 +22,39 @@ pub(super) struct Server<'a> {
     replicas: Option<i64>,
 }
 
+/// Checks that the server accepts writes and has a compatible lock table.
+pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
+    let rows = match store.ask(queries::server(&store.table)).await {
+        Err(failed) if error::is_forbidden(&failed) => {
+            tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
+            return store.run(queries::check(&store.table)).await.map(drop);
+        }
+        rows => rows.map_err(|failed| error::of_request(failed, &store.table))?,
+    };
+    let row = rows.first().ok_or_else(MySql::unexpected)?;
+    let product: &str = row.try_get("product").map_err(MySql::unreadable)?;
+    if product.contains("TiDB") {
+        return Err(StoreError::refused("TiDB is not supported; use another store").not_retryable());
+    }
+    let is_read_only: &str = row.try_get("is_read_only").map_err(MySql::unreadable)?;
+    if !matches!(is_read_only, "0" | "OFF") {
+        return Err(StoreError::refused(error::READ_ONLY));
+    }
+    store.run(queries::check(&store.table)).await?;
+    let engine: Option<&str> = row.try_get("engine").map_err(MySql::unreadable)?;
+    match engine {
+        Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
+        engine => Err(StoreError::refused(format!(
+            "`{}` is not an InnoDB table ({}) and may lose locks; run `alter table {} engine = \
+                 InnoDB`",
+            store.table.plain(),
+            engine.unwrap_or("a view"),
+            store.table.quoted(),
+        ))
+        .not_retryable()),
+    }
+}
+
 /// The audit of a server that refuses those statements.
 pub(super) fn forbidden() -> Audit {
     let text = "the server denies access to its settings, so it is unknown whether grants survive a crash or a failover; \
@@ -30,9 +64,9 @@ pub(super) fn forbidden() -> Audit {
 
 impl<'a> Server<'a> {
     pub(super) fn read(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
-        let (_, settings) = rows.split_last().ok_or_else(unexpected)?;
+        let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected)?;
         let settings = settings.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
-        let settings = settings.collect::<Result<_, _>>().map_err(unreadable)?;
+        let settings = settings.collect::<Result<_, _>>().map_err(MySql::unreadable)?;
         let replicas = done(rows, "replicas")?;
         let is_known = replicas > 0 || done(rows, "sees_replicas")? > 0;
         Ok(Self { settings, replicas: is_known.then_some(replicas) })

@@ -8,6 +8,7 @@ use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlDatabaseError, MySqlSslMode};
 
 use super::queries;
 use crate::error::StoreError;
+use crate::rt::future::Boxed;
 use crate::store::support::sql::{Failed, Server, Table};
 
 /// The message about a server that takes no writes.
@@ -31,6 +32,8 @@ fn is_read_only(number: u16) -> bool {
 }
 
 impl Server for MySql {
+    type State = ();
+
     const PRODUCT: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
     const IS_WRITABLE: Option<&'static str> = None;
@@ -41,6 +44,13 @@ impl Server for MySql {
         and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
         and exists (select 1 from information_schema.processlist \
         where state like 'Waiting for semi-sync ACK%' and time >= 5 and info is not null)";
+
+    fn fetch(
+        connection: &mut Self::Connection,
+        statements: String,
+    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
+        sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
+    }
 
     fn address(options: &MySqlConnectOptions) -> String {
         match options.get_socket() {

@@ -2,15 +2,13 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
 
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 
-use super::{MySqlStore, Shared, error, not_connected, queries, url};
-use crate::error::{LockError, StoreError};
+use super::{MySqlStore, queries, url};
+use crate::error::LockError;
 use crate::store::support::credentials::{Credentials, Giver};
-use crate::store::support::scheme::normalize;
-use crate::store::support::sql::{Login, Pool, Settings, Table, Target, Urgency, parameters, unknown};
+use crate::store::support::sql::{Settings, SqlOptions, SqlStore, Target};
 
 const QUOTE: char = '`';
 
@@ -31,14 +29,12 @@ const QUOTE: char = '`';
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct MySqlOptions {
-    table: Table,
-    migrate: bool,
-    giver: Option<Giver>,
+    sql: SqlOptions,
 }
 
 impl Default for MySqlOptions {
     fn default() -> Self {
-        Self { table: Table::default(QUOTE), migrate: false, giver: None }
+        Self { sql: SqlOptions::new(QUOTE) }
     }
 }
 
@@ -56,14 +52,14 @@ impl MySqlOptions {
     /// [`LockError::Setup`] unless each part has 1 to 63 ASCII letters, digits or underscores, and does not start
     /// with a digit.
     pub fn table(mut self, name: &str) -> Result<Self, LockError> {
-        self.table = Table::new(name, QUOTE).map_err(|reason| LockError::Setup { reason })?;
+        self.sql.set_table(name).map_err(|reason| LockError::Setup { reason })?;
         Ok(self)
     }
 
     /// Makes [`connect`](Self::connect) create the table if it is missing, which requires the `create` privilege. Off
     /// by default. See also [`MySqlStore::migrate`].
     pub fn migrate(mut self, migrate: bool) -> Self {
-        self.migrate = migrate;
+        self.sql.migrate = migrate;
         self
     }
 
@@ -91,14 +87,14 @@ impl MySqlOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.giver = Some(Giver::new(give));
+        self.sql.credentials = Some(Giver::new(give));
         self
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
-        queries::ddl(&self.table)
+        queries::ddl(&self.sql.table)
     }
 
     /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
@@ -108,8 +104,7 @@ impl MySqlOptions {
     }
 
     fn open_with(self, settings: Settings<MySql>) -> MySqlStore {
-        let login = Login::new(settings, self.giver);
-        MySqlStore(Arc::new(Shared { connections: Arc::new(Pool::new(login)), table: self.table }))
+        MySqlStore(SqlStore::new(self.sql, settings, ()))
     }
 
     /// Creates a store with a pool's connection settings. It connects lazily.
@@ -131,59 +126,15 @@ impl MySqlOptions {
     /// See [`MySqlStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let migrate = self.migrate;
-        let store = self.open_with(Settings::Url(target));
-        let place = store.0.connections.login.addresses();
-        let checked = async {
-            if migrate {
-                store.create().await?;
-            }
-            store.examine().await
-        };
-        match checked.await {
-            Ok(()) => Ok(store),
-            Err(source) => Err(not_connected(&place, source)),
-        }
+        let (migrate, store) = (self.sql.migrate, self.open_with(Settings::Url(target)));
+        store.0.prepare(migrate, &store.0.pool.login.addresses()).await?;
+        Ok(store)
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn read(&mut self, url: &str) -> Result<Target<MySqlConnectOptions>, String> {
-        let (for_driver, ours) = parameters(&normalize(url))?;
-        for (name, value) in ours {
-            match (name.as_str(), value.as_str()) {
-                ("lockattr_migrate", "true") => self.migrate = true,
-                ("lockattr_migrate", "false") => self.migrate = false,
-                ("lockattr_table", name) => self.table = Table::new(name, QUOTE)?,
-                _ => {
-                    return Err(unknown(
-                        url,
-                        &name,
-                        "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as \
-                         `ssl-mode=`",
-                    ));
-                }
-            }
-        }
-        url::read(&for_driver, &self.table)
-    }
-}
-
-impl MySqlStore {
-    pub(super) async fn create(&self) -> Result<(), StoreError> {
-        // Check first: a user without the right to create tables may use an existing one.
-        let checked = self.ask(Urgency::InLine, queries::check(&self.0.table)).await;
-        let Err(failed) = checked else { return Ok(()) };
-        if error::is_locked(&failed) {
-            return Err(error::of_request(failed, &self.0.table));
-        }
-        match self.ask(Urgency::InLine, queries::ddl(&self.0.table)).await {
-            Ok(_) => Ok(()),
-            // If two processes create the table at once, one of them fails, and the table is there.
-            Err(error) => match self.ask(Urgency::InLine, queries::check(&self.0.table)).await {
-                Ok(_) => Ok(()),
-                Err(_) => Err(error::of_creating(error, &self.0.table)),
-            },
-        }
+        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as `ssl-mode=`";
+        url::read(&self.sql.apply(url, None, accepted)?, &self.sql.table)
     }
 }
 
@@ -198,7 +149,7 @@ mod tests {
             let url = format!("{scheme}://ann:p%40ss@host:7000/app?lockattr_migrate=true&lockattr_table=a.b");
             let read = options.read(&url).unwrap().hosts.remove(0);
             assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
-            assert_eq!((options.migrate, options.table.quoted()), (true, "`a`.`b`"));
+            assert_eq!((options.sql.migrate, options.sql.table.quoted()), (true, "`a`.`b`"));
         }
     }
 

@@ -7,7 +7,7 @@ use super::{MySqlStore, done, error, queries};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease};
 use crate::store::contract::pin::Pins;
-use crate::store::support::sql::Urgency;
+use crate::store::dispatch::Priority;
 
 impl Pins for MySqlStore {
     type Connection = MySqlConnection;
@@ -32,10 +32,14 @@ impl Pins for MySqlStore {
     }
     async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let table = &self.0.table;
-        if done(&self.run(Urgency::First, queries::owned(table, leases)).await?, "is_owned")? == 0 {
+        if done(&Priority::Renewal.scope(self.0.run(queries::owned(table, leases))).await?, "is_owned")? == 0
+        {
             return Ok(false);
         }
-        match self.ask(Urgency::First, queries::lock(table, leases.iter().map(|lease| &*lease.key))).await {
+        match Priority::Renewal
+            .scope(self.0.ask(queries::lock(table, leases.iter().map(|lease| &*lease.key))))
+            .await
+        {
             Ok(_) => Ok(false),
             Err(failed) if error::is_locked(&failed) => Ok(true),
             Err(failed) => Err(error::of_request(failed, table)),

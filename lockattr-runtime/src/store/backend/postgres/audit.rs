@@ -1,23 +1,111 @@
-//! What the server's settings guarantee.
+//! Checks the server and the table, and what the server's settings guarantee.
 
 use sqlx::Row as _;
-use sqlx::postgres::PgRow;
+use sqlx::postgres::{PgRow, Postgres};
 
-use super::codec::unreadable;
+use super::{error, queries};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
+use crate::store::support::sql::{Dialect as _, Server as _, SqlStore};
+
+/// The oldest version that the statements allow, as `server_version_num`.
+const OLDEST: i64 = 110_000;
+/// Programs with PostgreSQL's protocol that lack what the statements need, by a word of their `version()`.
+const OTHERS: [(&str, &str); 3] =
+    [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
+
+impl SqlStore<Postgres> {
+    /// Runs a query that locking does not depend on. Returns `None` if the server rejects it.
+    async fn diagnose(&self, text: String) -> Result<Option<PgRow>, StoreError> {
+        match self.ask(text).await {
+            Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected).map(Some),
+            Err(failed) if error::is_forbidden(&failed) => Ok(None),
+            Err(failed) => Err(Postgres::explain(self, failed).await),
+        }
+    }
+
+    pub(super) async fn check(&self) -> Result<(), StoreError> {
+        let table = &self.table;
+        self.check_server().await?;
+        self.run(queries::check(table)).await?;
+        if !table.plain().contains('.')
+            && let Some(row) = self.diagnose(queries::schema(table)).await?
+        {
+            self.state.schema.set(row.try_get("schema").map_err(Postgres::unreadable)?).ok();
+        }
+        Ok(())
+    }
+
+    async fn check_server(&self) -> Result<(), StoreError> {
+        let row = self.diagnose(queries::PRODUCT.to_owned()).await?;
+        let product: &str =
+            row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(Postgres::unreadable)?;
+        if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
+            return Err(
+                StoreError::refused(format!("{name} is not supported; use another store")).not_retryable()
+            );
+        }
+        let Some(row) = self.diagnose(queries::SERVER.to_owned()).await? else { return Ok(()) };
+        if row.try_get("is_standby").map_err(Postgres::unreadable)? {
+            return Err(StoreError::refused(
+                "the PostgreSQL server is a read-only standby; connect to the primary, or list all hosts \
+                 in the URL",
+            ));
+        }
+        if row.try_get::<i64, _>("version").map_err(Postgres::unreadable)? < OLDEST {
+            return Err(StoreError::refused(
+                "the PostgreSQL server is too old; upgrade to version 11 or later",
+            )
+            .not_retryable());
+        }
+        if row.try_get("is_read_only").map_err(Postgres::unreadable)? {
+            tracing::warn!("the PostgreSQL role is read-only, so locks can be listed but not acquired");
+        }
+        Ok(())
+    }
+
+    /// Refuses `schemas` from the URL that do not have the table: the driver ignores them, and a process that obeyed
+    /// them would let a second holder in while older processes run.
+    pub(super) async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
+        let table = &self.table;
+        let rows = self.run(queries::schema(table)).await?;
+        let used: String =
+            rows.first().ok_or_else(Postgres::unexpected)?.try_get("schema").map_err(Postgres::unreadable)?;
+        if schemas.split(',').any(|name| name.trim().trim_matches('"') == used) {
+            return Ok(());
+        }
+        let name = table.plain();
+        Err(StoreError::refused(format!(
+            "the URL's schema parameter is not supported, and the lock table resolves to schema `{used}`; \
+             add `lockattr_table={used}.{name}` to use it, or stop all processes and name the other \
+             schema in `lockattr_table=`"
+        ))
+        .not_retryable())
+    }
+
+    pub(super) async fn audit_settings(&self) -> Result<Audit, StoreError> {
+        for replicas in [queries::REPLICAS, "null::bigint"] {
+            if let Some(row) = self.diagnose(queries::audit(&self.table, replicas)).await? {
+                return audit(&row);
+            }
+        }
+        // A missing lock table causes the same errors.
+        self.run(queries::check(&self.table)).await?;
+        Ok(forbidden())
+    }
+}
 
 /// The audit of a server that rejects the query.
-pub(super) fn forbidden() -> Audit {
+fn forbidden() -> Audit {
     let text = "cannot read the server's settings, so locks may not survive a crash or a failover; allow \
                 `current_setting` and reading `pg_class`";
     Audit::new(Level::None, vec![Finding::new(Level::None, text)])
 }
 
 /// Which settings of the server put leases at risk.
-pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
+fn audit(row: &PgRow) -> Result<Audit, StoreError> {
     let is = |column: &str, value: &str| -> Result<bool, StoreError> {
-        Ok(row.try_get::<&str, _>(column).map_err(unreadable)? == value)
+        Ok(row.try_get::<&str, _>(column).map_err(Postgres::unreadable)? == value)
     };
     let mut findings = Vec::new();
     let mut find = |found: bool, text: &str| {
@@ -39,7 +127,7 @@ pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
         is("persistence", "u")?,
         "the table is unlogged, so a crash empties it; run `alter table … set logged`",
     );
-    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(unreadable)?;
+    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(Postgres::unreadable)?;
     find(
         replicas > Some(0) && is("standbys", "")?,
         "the server streams to asynchronous replicas or backups, so a failover can lose locks; set \
@@ -52,8 +140,8 @@ pub(super) fn audit(row: &PgRow) -> Result<Audit, StoreError> {
         findings.push(Finding::new(Level::P2, text));
     }
     // The level stays, since a table per tenant is a valid setup.
-    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(unreadable)? {
-        let name: &str = row.try_get("name").map_err(unreadable)?;
+    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::unreadable)? {
+        let name: &str = row.try_get("name").map_err(Postgres::unreadable)?;
         let text = format!(
             "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
              tables do not exclude each other; to share locks, stop the processes and give all of them the same \

@@ -8,6 +8,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
 
 use super::queries;
 use crate::error::StoreError;
+use crate::rt::future::Boxed;
 use crate::store::support::sql::{Failed, Server, Table};
 
 const NO_RIGHT: &str = "42501";
@@ -59,6 +60,8 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
 }
 
 impl Server for Postgres {
+    type State = super::State;
+
     const PRODUCT: &'static str = "PostgreSQL";
     const TLS_FEATURE: &'static str = "postgres-tls";
     const IS_WRITABLE: Option<&'static str> =
@@ -68,6 +71,13 @@ impl Server for Postgres {
     const STUCK_COMMITS: &'static str = "\
         select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
         and query like 'set transaction isolation level read committed; set local lock_timeout%'";
+
+    fn fetch(
+        connection: &mut Self::Connection,
+        statements: String,
+    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
+        sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
+    }
 
     fn address(options: &PgConnectOptions) -> String {
         match options.get_socket() {

@@ -2,20 +2,13 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
 
-use sqlx::Row as _;
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 
-use super::codec::{unexpected, unreadable};
-use super::{PostgresStore, Shared, error, queries, url};
-use crate::error::{LockError, Step, StoreError};
+use super::{PostgresStore, State, queries, url};
+use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, Giver};
-use crate::store::support::listener::Listener;
-use crate::store::support::scheme::normalize;
-use crate::store::support::sql::{
-    Login, Pool, Settings, Table, Target, Urgency, ignored, parameters, unknown,
-};
+use crate::store::support::sql::{Settings, SqlOptions, SqlStore, Target, ignored};
 
 const QUOTE: char = '"';
 
@@ -36,15 +29,13 @@ const QUOTE: char = '"';
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct PostgresOptions {
-    table: Table,
-    migrate: bool,
+    sql: SqlOptions,
     notify: bool,
-    giver: Option<Giver>,
 }
 
 impl Default for PostgresOptions {
     fn default() -> Self {
-        Self { table: Table::default(QUOTE), migrate: false, notify: false, giver: None }
+        Self { sql: SqlOptions::new(QUOTE), notify: false }
     }
 }
 
@@ -62,14 +53,14 @@ impl PostgresOptions {
     /// [`LockError::Setup`] unless each part has 1 to 63 ASCII letters, digits or underscores, and does not start
     /// with a digit.
     pub fn table(mut self, name: &str) -> Result<Self, LockError> {
-        self.table = Table::new(name, QUOTE).map_err(|reason| LockError::Setup { reason })?;
+        self.sql.set_table(name).map_err(|reason| LockError::Setup { reason })?;
         Ok(self)
     }
 
     /// Makes [`connect`](Self::connect) create the table if it is missing, which requires the `create` privilege. Off
     /// by default. See also [`PostgresStore::migrate`].
     pub fn migrate(mut self, migrate: bool) -> Self {
-        self.migrate = migrate;
+        self.sql.migrate = migrate;
         self
     }
 
@@ -110,14 +101,14 @@ impl PostgresOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.giver = Some(Giver::new(give));
+        self.sql.credentials = Some(Giver::new(give));
         self
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
-        queries::ddl(&self.table)
+        queries::ddl(&self.sql.table)
     }
 
     /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
@@ -127,13 +118,7 @@ impl PostgresOptions {
     }
 
     fn open_with(self, settings: Settings<Postgres>) -> PostgresStore {
-        PostgresStore(Arc::new(Shared {
-            connections: Arc::new(Pool::new(Login::new(settings, self.giver))),
-            table: self.table,
-            schema: OnceLock::new(),
-            notifies: self.notify,
-            listener: Listener::default(),
-        }))
+        PostgresStore(SqlStore::new(self.sql, settings, State { notifies: self.notify, ..State::default() }))
     }
 
     /// Creates a store with a pool's connection settings. It connects lazily.
@@ -155,88 +140,28 @@ impl PostgresOptions {
     /// See [`PostgresStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let migrate = self.migrate;
+        let migrate = self.sql.migrate;
         // A table's own schema goes before all others.
-        let schemas: Vec<_> = if self.table.plain().contains('.') {
+        let schemas: Vec<_> = if self.sql.table.plain().contains('.') {
             Vec::new()
         } else {
             ignored(url, &[], &["currentschema", "schema", "searchpath"]).collect()
         };
         let store = self.open_with(Settings::Url(target));
-        let place = store.0.connections.login.addresses();
-        let checked = async {
-            for schemas in &schemas {
-                store.check_schema(schemas).await?;
-            }
-            if migrate {
-                store.create().await?;
-            }
-            store.check().await
-        };
-        match checked.await {
-            Ok(()) => Ok(store),
-            Err(source) => Err(LockError::of_store(&place, Step::Connect, "postgres", source)),
+        let place = store.0.pool.login.addresses();
+        for schemas in &schemas {
+            let checked = store.0.check_schema(schemas).await;
+            checked.map_err(|source| LockError::of_store(&place, Step::Connect, "postgres", source))?;
         }
+        store.0.prepare(migrate, &place).await?;
+        Ok(store)
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn read(&mut self, url: &str) -> Result<Target<PgConnectOptions>, String> {
-        let (for_driver, ours) = parameters(&normalize(url))?;
-        for (name, value) in ours {
-            match (name.as_str(), value.as_str()) {
-                ("lockattr_migrate", "true") => self.migrate = true,
-                ("lockattr_migrate", "false") => self.migrate = false,
-                ("lockattr_notify", "true") => self.notify = true,
-                ("lockattr_notify", "false") => self.notify = false,
-                ("lockattr_table", name) => self.table = Table::new(name, QUOTE)?,
-                _ => {
-                    return Err(unknown(
-                        url,
-                        &name,
-                        "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and \
-                         the driver's own, such as `sslmode=`",
-                    ));
-                }
-            }
-        }
-        url::read(&for_driver, &self.table)
-    }
-}
-
-impl PostgresStore {
-    /// Refuses `schemas` from the URL that do not have the table: the driver ignores them, and a process that obeyed
-    /// them would let a second holder in while older processes run.
-    async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
-        let table = &self.0.table;
-        let rows = self.run(Urgency::InLine, queries::schema(table)).await?;
-        let used: String = rows.first().ok_or_else(unexpected)?.try_get("schema").map_err(unreadable)?;
-        if schemas.split(',').any(|name| name.trim().trim_matches('"') == used) {
-            return Ok(());
-        }
-        let name = table.plain();
-        Err(StoreError::refused(format!(
-            "the URL's schema parameter is not supported, and the lock table resolves to schema `{used}`; \
-             add `lockattr_table={used}.{name}` to use it, or stop all processes and name the other \
-             schema in `lockattr_table=`"
-        ))
-        .not_retryable())
-    }
-
-    pub(super) async fn create(&self) -> Result<(), StoreError> {
-        // Check first: a user without the right to create tables may use an existing one.
-        let checked = self.ask(Urgency::InLine, queries::check(&self.0.table)).await;
-        let Err(failed) = checked else { return Ok(()) };
-        if error::is_locked(&failed) {
-            return Err(error::of_request(failed, &self.0.table));
-        }
-        match self.ask(Urgency::InLine, queries::ddl(&self.0.table)).await {
-            Ok(_) => Ok(()),
-            // If two processes create the table at once, one of them fails, and the table is there.
-            Err(error) => match self.ask(Urgency::InLine, queries::check(&self.0.table)).await {
-                Ok(_) => Ok(()),
-                Err(_) => Err(error::of_creating(error, &self.0.table)),
-            },
-        }
+        let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and the \
+                        driver's own, such as `sslmode=`";
+        url::read(&self.sql.apply(url, Some(&mut self.notify), accepted)?, &self.sql.table)
     }
 }
 
@@ -250,14 +175,17 @@ mod tests {
         let url = "postgres://ann:p%40ss@host:7000/app?lockattr_migrate=true&sslmode=disable&lockattr_table=a.b&lockattr_notify=true";
         let read = options.read(url).unwrap().hosts.remove(0);
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
-        assert_eq!((options.migrate, options.notify, options.table.quoted()), (true, true, "\"a\".\"b\""));
+        assert_eq!(
+            (options.sql.migrate, options.notify, options.sql.table.quoted()),
+            (true, true, "\"a\".\"b\"")
+        );
         let read = options
             .read("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")
             .unwrap()
             .hosts
             .remove(0);
         assert_eq!(read.get_socket().map(|socket| socket.display().to_string()).as_deref(), Some("/run/x"));
-        assert_eq!((options.migrate, read.get_username()), (false, "ann"));
+        assert_eq!((options.sql.migrate, read.get_username()), (false, "ann"));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! Pins the records of a lock in a transaction of the application.
 
-use sqlx::postgres::PgConnection;
+use sqlx::postgres::{PgConnection, Postgres};
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 
-use super::codec::{unexpected, unreadable};
 use super::{PostgresStore, error, queries};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease};
 use crate::store::contract::pin::Pins;
-use crate::store::support::sql::Urgency;
+use crate::store::dispatch::Priority;
+use crate::store::support::sql::Server as _;
 
 impl Pins for PostgresStore {
     type Connection = PgConnection;
@@ -21,14 +21,14 @@ impl Pins for PostgresStore {
             query = query.bind(&*lease.key).bind(lease.owner.as_uuid().as_bytes().as_slice());
         }
         match transaction.fetch_one(query).await {
-            Ok(row) => row.try_get("is_held").map_err(unreadable),
+            Ok(row) => row.try_get("is_held").map_err(Postgres::unreadable),
             Err(error) => error::of_pin(error, &self.0.table).map_or(Ok(false), Err),
         }
     }
 
     async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
-        let rows = self.run(Urgency::First, queries::is_kept(&self.0.table, leases)).await?;
-        rows.first().ok_or_else(unexpected)?.try_get("is_kept").map_err(unreadable)
+        let rows = Priority::Renewal.scope(self.0.run(queries::is_kept(&self.0.table, leases))).await?;
+        rows.first().ok_or_else(Postgres::unexpected)?.try_get("is_kept").map_err(Postgres::unreadable)
     }
 }
 

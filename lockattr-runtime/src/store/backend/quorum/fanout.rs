@@ -8,7 +8,8 @@ use super::votes::{Answers, majority};
 use super::{Quorum, options};
 use crate::error::StoreError;
 use crate::lease::{Lease, Released, Renewed};
-use crate::store::support::task::{Inherited, check_fork};
+use crate::rt::queue_timeout;
+use crate::store::dispatch::check_fork;
 
 /// How long a node may take to answer a request that concerns no lease.
 const LOOK: Limit = Limit { majority: Duration::from_millis(4_500), stragglers: Duration::from_secs(1) };
@@ -44,7 +45,7 @@ impl Quorum {
         late: Late<T>,
         request: impl Fn(Node) -> Request<T>,
     ) -> Result<Round<T>, StoreError> {
-        check_fork(self.env.is_forked(), Inherited::Quorum).map_err(StoreError::refused)?;
+        check_fork(self.env.is_forked())?;
         let mut round = Round::new(&self.env, late);
         for node in self.nodes.iter() {
             round.add(node, &request);
@@ -89,5 +90,6 @@ pub(super) fn renew(node: Node, lease: Lease) -> Request<Renewed> {
 }
 
 pub(super) fn release(node: Node, lease: Lease, keep: Option<Duration>) -> Request<Released> {
-    Box::pin(async move { node.release(&lease, keep).await })
+    // Once a majority has responded, nobody would retry a release that a member has rejected.
+    Box::pin(async move { queue_timeout::scope(None, node.release(&lease, keep)).await })
 }

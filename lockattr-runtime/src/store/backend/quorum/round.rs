@@ -14,7 +14,7 @@ use crate::lease::Lease;
 use crate::rt::env::Env;
 use crate::rt::future::{Boxed, either};
 use crate::store::contract::erased::ErasedStore;
-use crate::store::support::task;
+use crate::store::dispatch;
 use crate::time::Moment;
 
 pub(super) type Node = Arc<dyn ErasedStore>;
@@ -130,7 +130,8 @@ impl<T: Send + 'static> Drop for Round<T> {
 }
 
 async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
-    let answer = if undo.is_some() { task::abandoned(flight.request).await } else { flight.request.await };
+    let answer =
+        if undo.is_some() { dispatch::abandoned(flight.request).await } else { flight.request.await };
     if let Some((lease, if_it)) = undo
         && if_it(&answer)
         && let Err(error) = flight.node.release(&lease, None).await

@@ -30,17 +30,16 @@ use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
 };
-use crate::rt::keeper::Keeper;
+use crate::store::adapter::dispatched::owner;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::dispatch::{Limits, Priority};
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{self, Acquire, Force, News, Release, Renew, Reopen, step};
-use crate::store::support::task::{Inherited, Kind, check_fork};
 
-/// How many acquisitions and releases of a process may wait for its connection at once. A renewal waits behind no more
-/// than these, so many requests do not cost the leases that are held.
-const TURNS: usize = 4;
+/// Operations take turns on one connection, so a renewal waits behind a few others at most.
+const LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
 
 /// A store that shares locks between the processes of one machine through a SQLite file.
 ///
@@ -98,32 +97,26 @@ impl SqliteStore {
 
     async fn on_keeper<T, W>(
         &self,
-        kind: Kind,
+        priority: Priority,
         work: impl FnOnce(Arc<Connection>) -> W + Send,
     ) -> Result<T, StoreError>
     where
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        check_fork(self.0.process.is_forked(), Inherited::Store).map_err(StoreError::refused)?;
-        let keeper = Keeper::get().map_err(StoreError::refused)?;
-        let request = self.0.pending.spawn(&keeper, kind, work(Arc::clone(&self.0)));
-        request.map_err(StoreError::refused)?.await.map_err(StoreError::unknown)?
+        priority.scope(self.0.dispatcher.send(work(Arc::clone(&self.0)))).await
     }
 
     /// Runs `rule` on the records of `keys` in one transaction, after the requests before it.
     async fn step<T: Send + 'static, N: IntoIterator<Item = News>>(
         &self,
-        kind: Kind,
+        priority: Priority,
         keys: Vec<Arc<str>>,
         outlasts: bool,
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.on_keeper(kind, |connection| async move {
-            let _turn = connection.in_time(connection.turns.acquire()).await?.map_err(StoreError::refused)?;
-            connection.step(&keys, outlasts, rule).await
-        })
-        .await
+        self.on_keeper(priority, |connection| async move { connection.step(&keys, outlasts, rule).await })
+            .await
     }
 }
 
@@ -151,13 +144,18 @@ impl Store for SqliteStore {
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let (lease, connection) = (lease.clone(), Arc::clone(&self.0));
         let outlasts = lease.once_per.is_some();
-        self.step(Kind::Other, vec![Arc::clone(&lease.key)], outlasts, move |records, at| {
-            let done = step(&mut records[0], Acquire(&lease), at)?;
-            if let Acquired::Taken { .. } = done.0 {
-                connection.refused.note(&lease);
-            }
-            Ok(done)
-        })
+        self.step(
+            Priority::Acquisition(lease.owner),
+            vec![Arc::clone(&lease.key)],
+            outlasts,
+            move |records, at| {
+                let done = step(&mut records[0], Acquire(&lease), at)?;
+                if let Acquired::Taken { .. } = done.0 {
+                    connection.refused.note(&lease);
+                }
+                Ok(done)
+            },
+        )
         .await
     }
 
@@ -167,8 +165,7 @@ impl Store for SqliteStore {
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(Kind::Other, |connection| async move {
-            let _turn = connection.in_time(connection.turns.acquire()).await?.map_err(StoreError::refused)?;
+        self.on_keeper(Priority::Other, |connection| async move {
             connection.refused.note(&lease);
             let keys = [Arc::clone(&lease.key), waitlist::key_of(&lease.key).into()];
             // Most polls change nothing, and must not compete with the holder for the write lock.
@@ -189,7 +186,7 @@ impl Store for SqliteStore {
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(Kind::Renewal, |connection| async move {
+        self.on_keeper(Priority::Renewal, |connection| async move {
             let keys = [Arc::clone(&lease.key)];
             connection.step(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at)).await
         })
@@ -199,7 +196,7 @@ impl Store for SqliteStore {
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let lease = lease.clone();
         self.step(
-            Kind::Release,
+            Priority::Release(lease.owner),
             vec![Arc::clone(&lease.key)],
             keep.is_some() || lease.is_unused,
             move |records, at| step(&mut records[0], Release(&lease, keep), at),
@@ -208,16 +205,20 @@ impl Store for SqliteStore {
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let (leases, connection) = (leases.to_vec(), Arc::clone(&self.0));
-        let outlasts = leases.iter().any(|lease| lease.once_per.is_some());
-        self.step(Kind::Other, keys(&leases), outlasts, move |records, at| {
-            let done = ops::acquire_many(records, &leases, at)?;
-            if let AcquiredMany::Taken { index, .. } = done.0 {
-                connection.refused.note(&leases[index]);
-            }
-            Ok(done)
-        })
-        .await
+        let (priority, leases, store) = (Priority::Acquisition(owner(leases)), leases.to_vec(), self.clone());
+        let work = async move {
+            let outlasts = leases.iter().any(|lease| lease.once_per.is_some());
+            let connection = Arc::clone(&store.0);
+            let step = store.step(priority, keys(&leases), outlasts, move |records, at| {
+                let done = ops::acquire_many(records, &leases, at)?;
+                if let AcquiredMany::Taken { index, .. } = done.0 {
+                    connection.refused.note(&leases[index]);
+                }
+                Ok(done)
+            });
+            step.await
+        };
+        self.0.dispatcher.acquire_many(priority, work).await
     }
 
     async fn release_many(
@@ -226,7 +227,7 @@ impl Store for SqliteStore {
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
         let leases = leases.to_vec();
-        self.step(Kind::Release, keys(&leases), keep.is_some(), move |records, at| {
+        self.step(Priority::Release(owner(&leases)), keys(&leases), keep.is_some(), move |records, at| {
             ops::release_many(records, &leases, keep, at)
         })
         .await
@@ -234,7 +235,7 @@ impl Store for SqliteStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.on_keeper(Kind::Other, |connection| async move {
+        self.on_keeper(Priority::Other, |connection| async move {
             Ok(connection.read(&key).await?.map(|entry| entry.shown(key, connection.clock.read())))
         })
         .await
@@ -242,7 +243,7 @@ impl Store for SqliteStore {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
-        self.on_keeper(Kind::Other, |connection| async move {
+        self.on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.handle().await?;
             let mut records = Vec::new();
             while records.len() < limit {
@@ -270,21 +271,21 @@ impl Store for SqliteStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.step(Kind::Other, vec![Arc::clone(&key)], false, move |records, at| {
+        self.step(Priority::Other, vec![Arc::clone(&key)], false, move |records, at| {
             step(&mut records[0], Force(&key, token), at)
         })
         .await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.step(Kind::Other, vec![key.into()], true, move |records, at| {
+        self.step(Priority::Other, vec![key.into()], true, move |records, at| {
             step(&mut records[0], Reopen(token), at)
         })
         .await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.on_keeper(Kind::Other, |connection| async move {
+        self.on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.handle().await?;
             let removed = records::collect(&mut handle.sqlite, &connection.here(), retention, limit).await?;
             connection.put_back(&mut slot, handle)?;
@@ -294,7 +295,7 @@ impl Store for SqliteStore {
     }
 
     fn watch(&self) -> Option<Watch> {
-        if !self.supports(Feature::Watch) || self.0.process.is_forked() {
+        if !self.supports(Feature::Watch) || self.0.dispatcher.is_forked() {
             return None;
         }
         let connection = Arc::clone(&self.0);
@@ -302,7 +303,7 @@ impl Store for SqliteStore {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.on_keeper(Kind::Other, |connection| async move {
+        self.on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.handle().await?;
             let audit = connection.file.audit(&mut handle, &connection.here()).await?;
             connection.put_back(&mut slot, handle)?;

@@ -6,18 +6,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use sqlx::sqlite::SqlitePool;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
 use super::connection::file::{Closed, File};
 use super::connection::path::look_at_mount;
 use super::watch::Refused;
-use super::{Connection, SqliteStore, TURNS};
+use super::{Connection, LIMITS, SqliteStore};
 use crate::error::{LockError, Step};
-use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
+use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::Clock;
 use crate::store::support::listener::Listener;
-use crate::store::support::task::Pending;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
@@ -163,10 +162,8 @@ impl SqliteOptions {
             clock: self.clock,
             boot,
             patience,
-            process: Process::this(),
             handle: Mutex::new(Some(handle)),
-            pending: Pending::default(),
-            turns: Semaphore::new(TURNS),
+            dispatcher: Dispatcher::new(LIMITS),
             refused: Refused::default(),
             listener: Listener::default(),
         })))

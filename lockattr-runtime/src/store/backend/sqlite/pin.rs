@@ -16,7 +16,8 @@ use super::{SqliteStore, error, records};
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::contract::pin::Pins;
-use crate::store::support::task::Kind;
+use crate::store::dispatch::Priority;
+use std::sync::Arc;
 
 /// How long the file must stay locked to count as kept. Other requests have it locked for a moment each.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -44,24 +45,27 @@ impl Pins for SqliteStore {
 
     /// On a connection of its own: that of the store may be waiting for the transaction, with a renewal.
     async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
-        let leases = leases.to_vec();
-        self.on_keeper(Kind::Renewal, |connection| async move {
-            let mut sqlite = connection.file.connect(PATIENCE).await.map_err(explained)?;
-            let mut is_kept = match sqlite.execute("begin immediate").await {
-                Ok(_) => false,
-                Err(error) if error::is_busy(&error) => true,
-                Err(error) => return Err(explained(error)),
-            };
-            for lease in &leases {
-                let entries =
-                    records::look(&mut sqlite, &lease.key).await?.into_entries(&connection.here())?;
-                is_kept &= entries.values().any(|entry| entry.owner == Some(lease.owner));
-            }
-            // This also ends the transaction.
-            sqlite.close().await.map_err(explained)?;
-            Ok(is_kept)
-        })
-        .await
+        let (connection, leases) = (Arc::clone(&self.0), leases.to_vec());
+        // Without a slot, because those renewals may occupy all of them.
+        self.0
+            .dispatcher
+            .run(Priority::Renewal, async move {
+                let mut sqlite = connection.file.connect(PATIENCE).await.map_err(explained)?;
+                let mut is_kept = match sqlite.execute("begin immediate").await {
+                    Ok(_) => false,
+                    Err(error) if error::is_busy(&error) => true,
+                    Err(error) => return Err(explained(error)),
+                };
+                for lease in &leases {
+                    let entries =
+                        records::look(&mut sqlite, &lease.key).await?.into_entries(&connection.here())?;
+                    is_kept &= entries.values().any(|entry| entry.owner == Some(lease.owner));
+                }
+                // This also ends the transaction.
+                sqlite.close().await.map_err(explained)?;
+                Ok(is_kept)
+            })
+            .await
     }
 }
 

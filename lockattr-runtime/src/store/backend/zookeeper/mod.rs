@@ -18,11 +18,10 @@ use std::sync::Arc;
 pub use self::options::ZooKeeperOptions;
 use self::records::{Records, Revision, Write, cell};
 use crate::error::{LockError, StoreError};
-use crate::rt::fork::Process;
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
 use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::dispatch::Dispatcher;
 use crate::store::support::listener::Listener;
-use crate::store::support::task::queues::Queues;
 
 /// A store backed by ZooKeeper 3.6 or later.
 ///
@@ -66,8 +65,7 @@ impl ZooKeeperStore {
 pub struct ZooKeeper {
     records: Arc<Records>,
     listener: Listener,
-    process: Process,
-    queues: Queues,
+    dispatcher: Dispatcher,
 }
 
 impl fmt::Debug for ZooKeeper {
@@ -94,7 +92,7 @@ impl Cells for ZooKeeper {
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (records, key) = (Arc::clone(&self.records), key.to_owned());
         let read = async move { records.read(&key).await.map(|(bytes, revision)| cell(bytes, revision)) };
-        self.queues.run(&self.process, read).await
+        self.dispatcher.send(read).await
     }
 
     async fn replace(
@@ -105,7 +103,7 @@ impl Cells for ZooKeeper {
     ) -> Result<Option<Revision>, StoreError> {
         let (records, key, seen) = (Arc::clone(&self.records), key.to_owned(), *seen);
         let write = Write { bytes: change.bytes().to_vec(), mark: change.mark(), frees: change.frees() };
-        self.queues.run(&self.process, async move { records.replace(&key, seen, &write).await }).await
+        self.dispatcher.send(async move { records.replace(&key, seen, &write).await }).await
     }
 
     async fn scan(
@@ -116,13 +114,11 @@ impl Cells for ZooKeeper {
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let (records, prefix, after) =
             (Arc::clone(&self.records), prefix.to_owned(), after.map(str::to_owned));
-        self.queues
-            .run(&self.process, async move { records.scan(&prefix, after.as_deref(), limit).await })
-            .await
+        self.dispatcher.send(async move { records.scan(&prefix, after.as_deref(), limit).await }).await
     }
 
     fn watch(&self) -> Option<Watch> {
-        if self.process.is_forked() {
+        if self.dispatcher.is_forked() {
             return None;
         }
         let records = Arc::clone(&self.records);
@@ -131,13 +127,13 @@ impl Cells for ZooKeeper {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let records = Arc::clone(&self.records);
-        self.queues.run(&self.process, async move { audit::audit(&records.connection).await }).await
+        self.dispatcher.send(async move { audit::audit(&records.connection).await }).await
     }
 }
 
 impl Drop for ZooKeeper {
     fn drop(&mut self) {
-        if self.process.is_forked() {
+        if self.dispatcher.is_forked() {
             // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.
             std::mem::forget(Arc::clone(&self.records));
         }

@@ -13,8 +13,8 @@ use super::records::Records;
 use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::fork::Process;
+use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::support::listener::Listener;
-use crate::store::support::task::queues::{self, Queues};
 
 /// How long it may take to learn why a server cannot be reached.
 const REASON: Duration = Duration::from_secs(1);
@@ -89,14 +89,14 @@ impl ZooKeeperOptions {
         }
         let codec = Codec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
         let place = format!("{}, {}", hosts.join(","), codec.root());
-        let process = Process::this();
-        match queues::run_unqueued(&process, open(connector, hosts, codec)).await {
+        let dispatcher = Dispatcher::new(Limits::MULTIPLEXED);
+        match dispatcher.send(open(connector, hosts, codec)).await {
             Ok(records) => Ok(ZooKeeperStore::new(ZooKeeper {
                 records: Arc::new(records),
                 listener: Listener::default(),
-                process,
-                queues: Queues::default(),
-            })),
+                dispatcher: dispatcher.clone(),
+            })
+            .dispatched_by(dispatcher.clone())),
             Err(source) => Err(LockError::of_store(&place, Step::Connect, "zookeeper", source)),
         }
     }

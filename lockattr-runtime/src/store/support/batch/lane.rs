@@ -13,20 +13,18 @@ use super::{Applied, Backend, Verb};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
-use crate::store::support::priority::Urgency;
-use crate::store::support::task::{self, Caller};
+use crate::store::dispatch::{self, Caller, Priority};
 
 /// How long a batch in flight holds back the next. Below the jitter that renewal flow control tolerates.
 const RESPONSE_PATIENCE: Duration = Duration::from_millis(20);
 /// How long a batch without a connection holds back the next, which may get another one sooner.
 const CONNECTION_PATIENCE: Duration = Duration::from_millis(250);
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `None` if the batch has skipped the request.
 pub(super) type Outcome = Result<Option<Applied>, StoreError>;
 type Reply = oneshot::Sender<Outcome>;
 
-pub(super) fn interrupted() -> StoreError {
+fn interrupted() -> StoreError {
     StoreError::unknown("the task that sent the request has ended without a response")
 }
 
@@ -35,7 +33,7 @@ pub(super) struct Lane(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    next_id: u64,
+    /// By the arrival of their operations, so that one with several keys does not queue again for each.
     queue: BTreeMap<u64, (Lease, Caller, Reply)>,
     is_draining: bool,
 }
@@ -43,23 +41,19 @@ struct State {
 impl Lane {
     pub(super) async fn request(self: &Arc<Self>, store: &impl Backend, verb: Verb, lease: Lease) -> Outcome {
         let (reply, mut outcome) = oneshot::channel();
-        let (id, was_draining) = {
+        let id = dispatch::sequence();
+        let was_draining = {
             let mut state = self.0.lock();
-            let id = state.next_id;
-            state.next_id += 1;
             state.queue.insert(id, (lease, Caller::current(), reply));
-            (id, std::mem::replace(&mut state.is_draining, true))
+            std::mem::replace(&mut state.is_draining, true)
         };
         if !was_draining {
             tokio::spawn(Arc::clone(self).drain(store.clone(), verb));
         }
-        let why = match task::unless_cancelled(timeout(QUEUE_TIMEOUT, &mut outcome)).await {
-            Ok(Ok(outcome)) => return outcome.map_err(|_| interrupted())?,
-            Ok(Err(_)) => task::FULL,
-            Err(cancelled) => cancelled,
-        };
-        if self.0.lock().queue.remove(&id).is_some() {
-            return Err(StoreError::refused(why));
+        match dispatch::wait(&mut outcome).await {
+            Ok(outcome) => return outcome.map_err(|_| interrupted())?,
+            Err(error) if self.0.lock().queue.remove(&id).is_some() => return Err(error),
+            Err(_) => {}
         }
         outcome.await.map_err(|_| interrupted())?
     }
@@ -102,8 +96,12 @@ pub(crate) struct Batch {
 
 impl Batch {
     /// The priority of the whole batch. Its requests are already ordered by owner, so it has an owner of its own.
-    pub(crate) fn urgency(&self) -> Urgency {
-        self.verb.urgency(Owner::random())
+    fn priority(&self) -> Priority {
+        match self.verb {
+            Verb::Acquire => Priority::Acquisition(Owner::random()),
+            Verb::Renew => Priority::Renewal,
+            Verb::Release => Priority::Release(Owner::random()),
+        }
     }
 
     /// The requests, possibly none. Keys are distinct and sorted, so that all batches lock rows in the same order.
@@ -116,8 +114,8 @@ impl Batch {
             while by_key.len() < self.capacity
                 && let Some((_, (lease, caller, reply))) = state.queue.pop_first()
             {
-                if caller.is_gone() {
-                    reply.send(Err(StoreError::refused(task::CANCELLED))).ok();
+                if let Err(cancelled) = caller.check() {
+                    reply.send(Err(cancelled)).ok();
                 } else {
                     by_key.entry(Arc::clone(&lease.key)).or_insert((replies.len(), lease));
                     replies.push((None, reply));
@@ -132,7 +130,7 @@ impl Batch {
     }
 
     async fn send<B: Backend>(self: Arc<Self>, store: B) {
-        let response = store.send(Arc::clone(&self)).await.map(BTreeMap::from_iter);
+        let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
         // If there was no connection, the requests that waited for it get the error.
         self.leases();
         for (index, reply) in self.replies.lock().drain(..) {

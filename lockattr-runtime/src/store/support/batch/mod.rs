@@ -3,7 +3,7 @@
 //! A batch handles only the usual case of its verb. Whatever it skips, such as a held key or a pinned row, is then sent
 //! alone, so refusals and errors of one key are decided in one place.
 //!
-//! Invariants: those of `task` and `priority` hold for each request in a batch.
+//! Invariants: those of `dispatch` hold for each request in a batch.
 
 mod lane;
 #[cfg(test)]
@@ -18,12 +18,9 @@ use tokio::sync::Semaphore;
 
 pub(crate) use self::lane::Batch;
 use self::lane::Lane;
-use super::priority::{Acquisitions, Urgency};
-use super::task::Pending;
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
-use crate::rt::fork::Process;
-use crate::rt::keeper::Keeper;
+use crate::lease::{Acquired, FencingToken, Lease, Released};
+use crate::store::dispatch;
 
 /// A longer holder description is sent alone, so that a batch stays within the servers' message limits.
 const MAX_HOLDER_BYTES: usize = 1024;
@@ -33,16 +30,6 @@ pub(crate) enum Verb {
     Acquire,
     Renew,
     Release,
-}
-
-impl Verb {
-    pub(crate) fn urgency(self, owner: Owner) -> Urgency {
-        match self {
-            Self::Acquire => Urgency::Acquire(owner),
-            Self::Renew => Urgency::First,
-            Self::Release => Urgency::Release(owner),
-        }
-    }
 }
 
 /// The result of a request that a batch has applied.
@@ -103,22 +90,16 @@ pub(crate) struct Batcher {
     threshold: AtomicUsize,
     /// Skipped releases may wait for pinned rows, and must leave a connection to later batches.
     skipped_releases: Semaphore,
-    acquiring: Acquisitions,
-    pending: Pending,
-    process: Process,
 }
 
 impl Batcher {
-    /// Batches a request if `threshold` others are in progress. `acquiring` is shared with the requests sent alone.
-    pub(crate) fn new(threshold: usize, acquiring: Acquisitions) -> Self {
+    /// Batches a request if `threshold` others are in progress.
+    pub(crate) fn new(threshold: usize) -> Self {
         Self {
             lanes: Default::default(),
             in_progress: AtomicUsize::new(0),
             threshold: AtomicUsize::new(threshold),
             skipped_releases: Semaphore::new(threshold.div_ceil(2)),
-            acquiring,
-            pending: Pending::default(),
-            process: Process::this(),
         }
     }
 
@@ -132,7 +113,8 @@ impl Batcher {
         let others = self.in_progress.fetch_add(1, Ordering::Relaxed);
         let is_batched = others >= self.threshold.load(Ordering::Relaxed)
             && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
-            && !self.process.is_forked();
+            // An operation that keeps its slot while it waits for a batch could leave none for that batch.
+            && !dispatch::has_slot();
         (InProgress(&self.in_progress), is_batched)
     }
 }
@@ -162,40 +144,27 @@ pub(crate) async fn route<'a>(
     if !is_batched {
         return Ok(Route::Alone(in_progress));
     }
-    let keeper = Keeper::get().map_err(StoreError::refused)?;
-    Ok(submit(store, &keeper, verb, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
+    Ok(submit(store, verb, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
 }
 
 /// Releases a lease, in a batch if the store is busy. Returns `None` if the record has to be read.
 pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<Option<Released>, StoreError> {
     let (_in_progress, is_batched) = store.batcher().enter(lease);
-    if !is_batched {
-        return Ok(store.release_alone(lease).await?.then_some(Released::Released));
-    }
-    let keeper = Keeper::get().map_err(StoreError::refused)?;
-    let applied = submit(store, &keeper, Verb::Release, lease).await?;
-    Ok(applied.map(|applied| if applied.is_not_held { Released::NotHeld } else { Released::Released }))
+    let _permit = if is_batched {
+        if let Some(applied) = submit(store, Verb::Release, lease).await? {
+            return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));
+        }
+        dispatch::wait(store.batcher().skipped_releases.acquire()).await?.ok()
+    } else {
+        None
+    };
+    Ok(store.release_alone(lease).await?.then_some(Released::Released))
 }
 
-async fn submit(store: &impl Backend, keeper: &Keeper, verb: Verb, lease: &Lease) -> lane::Outcome {
-    let (batcher, urgency) = (store.batcher(), verb.urgency(lease.owner));
-    let (store, lease, acquiring) = (store.clone(), lease.clone(), batcher.acquiring.begin(urgency));
-    let request = async move {
-        let _acquiring = acquiring;
-        let lane = &store.batcher().lanes[verb as usize];
-        if verb != Verb::Release {
-            return lane.request(&store, verb, lease).await;
-        }
-        store.batcher().acquiring.until_ended(lease.owner).await;
-        match lane.request(&store, verb, lease.clone()).await? {
-            // Not left to the caller, which may have gone.
-            None => {
-                let _permit = store.batcher().skipped_releases.acquire().await;
-                Ok(Box::pin(store.release_alone(&lease)).await?.then(Applied::default))
-            }
-            applied => Ok(applied),
-        }
-    };
-    let outcome = batcher.pending.spawn(keeper, urgency.kind(), request).map_err(StoreError::refused)?;
-    outcome.await.unwrap_or_else(|_| Err(lane::interrupted()))
+async fn submit(store: &impl Backend, verb: Verb, lease: &Lease) -> lane::Outcome {
+    let outcome = store.batcher().lanes[verb as usize].request(store, verb, lease.clone()).await;
+    if matches!(outcome, Ok(Some(_))) {
+        dispatch::mark_started();
+    }
+    outcome
 }

@@ -6,8 +6,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
+use crate::lease::Owner;
 use crate::rt::random;
 use crate::rt::sync::Mutex;
+use crate::store::dispatch::{Dispatcher, Limits, Priority};
 
 const STALL: Duration = Duration::from_secs(5);
 
@@ -30,12 +32,30 @@ struct Ledger {
 }
 
 #[derive(Clone)]
-struct Simulated(Arc<Batcher>, Arc<Mutex<Ledger>>);
+struct Simulated(Arc<Batcher>, Arc<Mutex<Ledger>>, Dispatcher);
 
 impl Simulated {
     fn new(random: u64) -> Self {
         let ledger = Ledger { random, ..Ledger::default() };
-        Self(Arc::new(Batcher::new(2, Acquisitions::default())), Arc::new(Mutex::new(ledger)))
+        let batcher = Batcher { threshold: AtomicUsize::new(0), ..Batcher::new(2) };
+        Self(Arc::new(batcher), Arc::new(Mutex::new(ledger)), Dispatcher::simulated(Limits::MULTIPLEXED))
+    }
+
+    /// Sends a request through a batch, as one operation.
+    async fn submit(&self, verb: Verb, lease: &Lease) -> lane::Outcome {
+        let priority = match verb {
+            Verb::Acquire => Priority::Acquisition(lease.owner),
+            Verb::Renew => Priority::Renewal,
+            Verb::Release => Priority::Release(lease.owner),
+        };
+        let (store, lease) = (self.clone(), lease.clone());
+        let work = async move {
+            match verb {
+                Verb::Release => Ok(release(&store, &lease).await?.map(|_| Applied::default())),
+                _ => submit(&store, verb, &lease).await,
+            }
+        };
+        self.2.run(priority, work).await
     }
 
     fn below(&self, limit: u64) -> u64 {
@@ -59,13 +79,12 @@ impl Simulated {
     }
 
     async fn call(self, lease: Lease) {
-        let keeper = Keeper::on_current_runtime();
         for verb in [Verb::Acquire, Verb::Renew, Verb::Release] {
             if verb == Verb::Renew && self.1.lock().gone.contains(&lease.owner) {
                 continue;
             }
             let patience = if self.below(3) == 0 { self.millis(30) } else { Duration::from_secs(1) };
-            let outcome = timeout(patience, submit(&self, &keeper, verb, &lease)).await;
+            let outcome = timeout(patience, self.submit(verb, &lease)).await;
             match (outcome, self.fate(&lease, verb)) {
                 (Ok(Ok(Some(applied))), Some(Fate::Applied)) => {
                     assert!(verb == Verb::Release || applied.remaining == lease.ttl, "another's response");
@@ -151,11 +170,11 @@ async fn every_request_learns_its_own_outcome_under_faults() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_batch_does_not_hold_up_the_next() {
-    let (store, keeper) = (Simulated::new(1), Keeper::on_current_runtime());
+    let store = Simulated::new(1);
     let started = Instant::now();
     for key in 0..200 {
         let lease = lease(key, 1);
-        let outcome = timeout(STALL / 4, submit(&store, &keeper, Verb::Renew, &lease)).await;
+        let outcome = timeout(STALL / 4, store.submit(Verb::Renew, &lease)).await;
         assert!(outcome.is_ok() || store.fate(&lease, Verb::Renew) == Some(Fate::InFlight));
     }
     assert!(started.elapsed() > 4 * STALL, "too few batches stalled");
@@ -163,7 +182,7 @@ async fn a_stalled_batch_does_not_hold_up_the_next() {
 
 #[test]
 fn requests_are_batched_only_while_others_are_in_progress() {
-    let (batcher, lease) = (Batcher::new(2, Acquisitions::default()), lease(0, 1));
+    let (batcher, lease) = (Batcher::new(2), lease(0, 1));
     for _ in 0..2 {
         let entered = [(); 3].map(|()| batcher.enter(&lease));
         assert_eq!(entered.map(|(_, is_batched)| is_batched), [false, false, true]);

@@ -7,8 +7,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use sqlx::Executor;
-
 use super::Server;
 
 /// No write is sent while this many sessions are stuck.
@@ -28,14 +26,11 @@ impl Commits {
     pub(super) async fn are_stuck<DB: Server>(
         &self,
         connection: &mut DB::Connection,
-    ) -> Result<bool, sqlx::Error>
-    where
-        for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
-    {
+    ) -> Result<bool, sqlx::Error> {
         if self.are_completing.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let stuck = match connection.fetch_all(sqlx::raw_sql(DB::STUCK_COMMITS)).await {
+        let stuck = match DB::fetch(connection, DB::STUCK_COMMITS.to_owned()).await {
             Ok(sessions) => sessions.len(),
             // Locks do not depend on the permission to list sessions.
             Err(sqlx::Error::Database(_)) => 0,

@@ -4,10 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use sqlx::{ConnectOptions as _, Connection as _, Database, Executor, Pool};
+use sqlx::{ConnectOptions as _, Connection as _, Database, Pool};
 use tokio::time::timeout;
 
 use super::server::{Failed, Options, Server};
+use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::Giver;
 use crate::store::support::tls;
@@ -60,7 +61,7 @@ pub(super) struct NotConnected {
 
 impl From<String> for NotConnected {
     fn from(why: String) -> Self {
-        Self { why: Failed::Before(why), is_from_server: false }
+        Self { why: StoreError::refused(why).into(), is_from_server: false }
     }
 }
 
@@ -140,12 +141,7 @@ impl<DB: Server> Login<DB> {
             std::mem::forget(pool.clone());
         }
     }
-}
 
-impl<DB: Server> Login<DB>
-where
-    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
-{
     /// Connects to the only host, or to the first that accepts writes. It starts at the last known primary, so that
     /// an unreachable host delays only the failover.
     pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, NotConnected> {
@@ -185,8 +181,7 @@ where
             why = format!("found no primary among the hosts ({why})");
         }
         // A standby that accepts the login may yet be promoted.
-        let why =
-            if is_rejected && !has_logged_in { Failed::Misconfigured(why) } else { Failed::Before(why) };
+        let why = StoreError::refused(why).not_retryable_if(is_rejected && !has_logged_in).into();
         Err(NotConnected { why, is_from_server })
     }
 
@@ -217,13 +212,13 @@ where
     ) -> Result<Option<DB::Connection>, sqlx::Error> {
         let mut connection = DB::Connection::connect_with(options).await?;
         if let Some(greeting) = DB::GREETING
-            && let Err(error) = (&mut connection).execute(greeting).await
+            && let Err(error) = DB::fetch(&mut connection, greeting.to_owned()).await
             && !error.as_database_error().is_some_and(DB::is_greeted)
         {
             return Err(error);
         }
         if let Some(query) = DB::IS_WRITABLE.filter(|_| must_be_writable)
-            && (&mut connection).fetch_all(sqlx::raw_sql(query)).await?.is_empty()
+            && DB::fetch(&mut connection, query.to_owned()).await?.is_empty()
         {
             connection.close().await.ok();
             return Ok(None);

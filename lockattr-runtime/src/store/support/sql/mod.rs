@@ -1,6 +1,6 @@
-//! What the stores on SQL servers share: the name of the table, the connections, and records as rows.
+//! The store behind `PostgresStore` and `MySqlStore`.
 //!
-//! Each store has its own statements, because the dialects differ where it matters. The statements go out as
+//! Each dialect has its own statements, because they differ where it matters. The statements go out as
 //! text in one message, and leave nothing on the connection: no prepared statement, no setting, no open
 //! transaction. So a proxy that gives each transaction another connection of the server cannot mix them up.
 //! Settings that a dialect needs for a session are made when the connection is opened.
@@ -8,20 +8,25 @@
 //! Invariant: a user's text appears in a statement only as hexadecimal digits.
 
 mod commits;
+mod dialect;
 mod login;
+mod options;
 mod pool;
 mod rows;
 mod server;
+mod store;
 mod table;
 mod tls;
 pub(crate) mod url;
 
-pub(crate) use self::login::{Login, Settings, Target};
+pub(crate) use self::dialect::{Dialect, Reply, Version};
+pub(crate) use self::login::{Settings, Target};
+pub(crate) use self::options::SqlOptions;
 pub(crate) use self::pool::Pool;
 pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::server::{Failed, Server};
+pub(crate) use self::store::SqlStore;
 pub(crate) use self::table::Table;
 pub(crate) use self::tls::{Mode, Resolved};
-pub(crate) use super::priority::Urgency;
 pub(crate) use super::url::ignored;
-pub(crate) use super::url::{Place, check_places, parameters, unknown};
+pub(crate) use super::url::{Place, check_places};

@@ -6,6 +6,7 @@ use sqlx::Database;
 use sqlx::error::DatabaseError;
 
 use crate::error::StoreError;
+use crate::rt::future::Boxed;
 use crate::store::support::batch::Response;
 use crate::store::support::tls;
 
@@ -13,6 +14,9 @@ pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>
 
 /// What differs between the servers.
 pub(crate) trait Server: Database + Sized {
+    /// What a store keeps besides its pool and its table.
+    type State: std::fmt::Debug + Send + Sync;
+
     /// The server's name in errors.
     const PRODUCT: &'static str;
     /// The Cargo feature for TLS.
@@ -23,6 +27,12 @@ pub(crate) trait Server: Database + Sized {
     const GREETING: Option<&'static str>;
     /// Returns a row for each session whose commit has been waiting for five seconds or more.
     const STUCK_COMMITS: &'static str;
+
+    /// Sends `statements` as one message, and returns the rows of all of them.
+    fn fetch(
+        connection: &mut Self::Connection,
+        statements: String,
+    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
     /// Whether the connection can be used although the server refused the last part of the greeting.
     fn is_greeted(refusal: &dyn DatabaseError) -> bool;
@@ -41,6 +51,15 @@ pub(crate) trait Server: Database + Sized {
 
     /// Explains the connection errors that are specific to this server.
     fn of_connecting(error: &sqlx::Error) -> Option<String>;
+
+    fn unexpected() -> StoreError {
+        StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT))
+    }
+
+    /// The outcome is unknown, because the statement may have been carried out.
+    fn unreadable(error: sqlx::Error) -> StoreError {
+        StoreError::unknown(format!("cannot decode the {} server's response: {error}", Self::PRODUCT))
+    }
 
     /// Returns why connecting to `address` failed, and whether that is permanent.
     fn explain_connect(error: &sqlx::Error, address: &str) -> (String, bool) {
@@ -105,14 +124,16 @@ fn explain_io(error: &std::io::Error, product: &str, address: &str) -> (String, 
 /// How a request failed.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// The request was not sent.
-    Before(String),
-    /// The request was not sent, because the login or the connection settings are wrong.
-    Misconfigured(String),
     /// The server or the connection reported an error.
     Said(sqlx::Error),
-    /// No answer came.
-    Silent,
+    /// The request was not sent, or got no response.
+    Other(StoreError),
+}
+
+impl From<StoreError> for Failed {
+    fn from(error: StoreError) -> Self {
+        Self::Other(error)
+    }
 }
 
 impl Failed {
@@ -138,9 +159,7 @@ impl Failed {
                 StoreError::unknown(format!("the connection to {server} broke before it responded"))
             }
             Self::Said(_) => StoreError::unknown(format!("cannot decode {server}'s response")),
-            Self::Before(why) => StoreError::refused(why),
-            Self::Misconfigured(why) => StoreError::refused(why).not_retryable(),
-            Self::Silent => StoreError::unknown(format!("{server} did not respond within ten seconds")),
+            Self::Other(error) => error,
         })
     }
 }

@@ -21,9 +21,8 @@ use super::error::{
     Meaning, is_auth_disabled, is_login_required, is_outdated, is_permanent, meaning, of_request, text,
 };
 use crate::error::StoreError;
-use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
-use crate::store::support::task::queues::{self, Queues};
+use crate::store::dispatch::{self, Dispatcher, Limits};
 
 /// How long an answer may take. It is more than the core's own five seconds.
 const ANSWER: Duration = Duration::from_secs(8);
@@ -41,8 +40,7 @@ pub(super) struct Connection {
     latency_ms: AtomicU64,
     /// The member that is asked.
     current: AtomicUsize,
-    process: Process,
-    queues: Queues,
+    pub(super) dispatcher: Dispatcher,
     revocations: Arc<Semaphore>,
 }
 
@@ -107,8 +105,7 @@ impl Connection {
             connector,
             latency_ms: AtomicU64::new(0),
             current: AtomicUsize::new(0),
-            process: Process::this(),
-            queues: Queues::default(),
+            dispatcher: Dispatcher::new(Limits::MULTIPLEXED),
             revocations: Arc::new(Semaphore::new(MAX_REVOCATIONS)),
         }
     }
@@ -125,7 +122,7 @@ impl Connection {
     }
 
     pub(super) fn is_forked(&self) -> bool {
-        self.process.is_forked()
+        self.dispatcher.is_forked()
     }
 
     pub(super) fn current(&self) -> usize {
@@ -172,7 +169,7 @@ impl Connection {
             let (mut why, members) = (String::new(), this.members.len());
             let mut misconfigured = vec![false; members];
             for round in 0..2 * members {
-                queues::check_caller()?;
+                dispatch::check_caller()?;
                 let (member, asked) = (this.current(), Instant::now());
                 // If none has answered, one that can be reached gets its time.
                 let patience = if round < members { this.slow() } else { ANSWER };
@@ -205,7 +202,7 @@ impl Connection {
             }
             Err(StoreError::refused(why).not_retryable_if(!misconfigured.contains(&false)))
         };
-        self.queues.run(&self.process, asked).await
+        self.dispatcher.send(asked).await
     }
 
     /// Sends a request that may be done once at most.
@@ -227,14 +224,14 @@ impl Connection {
                 let why = why.unwrap_or_else(|_| format!("no response within {slow:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
-            queues::check_caller()?;
+            dispatch::check_caller()?;
             let mut answer = Box::pin(this.members[member].ask(&this.connector, client, &request));
             let answer = if let Ok(answer) = timeout(slow, &mut answer).await {
                 answer
             } else {
                 this.leave(member);
                 if this.members.len() > 1 {
-                    queues::yield_slot();
+                    dispatch::yield_slot();
                 }
                 let silent = |_| StoreError::unknown(format!("etcd did not respond within {ANSWER:?}"));
                 timeout(ANSWER, answer).await.map_err(silent)?
@@ -246,7 +243,7 @@ impl Connection {
                 of_request(&error)
             })
         };
-        self.queues.run(&self.process, asked).await
+        self.dispatcher.send(asked).await
     }
 
     /// A lease that lasts for at least `span`, without a key yet.

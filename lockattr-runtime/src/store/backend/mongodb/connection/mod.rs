@@ -1,7 +1,7 @@
 //! The way of a request to the server. The first one makes the client, on the keeper.
 //!
 //! Invariant: everything that the driver does for the store's own client runs on the keeper. A request that was sent
-//! goes on to its end even if its caller has stopped waiting, and no request waits for ever.
+//! goes on to its end even if its caller has stopped waiting.
 
 pub(crate) mod client;
 
@@ -13,17 +13,13 @@ use std::time::Duration;
 use mongodb::bson::Document;
 use mongodb::options::{Acknowledgment, CollectionOptions, ReadPreference, SelectionCriteria, WriteConcern};
 use mongodb::{Client, Collection};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::client::ClientCache;
 use super::error;
 use crate::error::StoreError;
-use crate::rt::fork::Process;
-use crate::rt::keeper::Keeper;
 use crate::store::adapter::cas::Lines;
+use crate::store::dispatch::{Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
-use crate::store::support::priority::{Acquisitions, Urgency};
-use crate::store::support::task::{Inherited, Pending, check_fork, unless_cancelled};
 use crate::time::Moment;
 
 /// How long an answer may take. It is more than the core's own five seconds and more than
@@ -40,37 +36,23 @@ pub(super) struct Connection {
     clients: ClientCache,
     database: String,
     collection: String,
-    pending: Pending,
-    /// Bounds the driver's own queue, in which requests cannot be cancelled.
-    all: Semaphore,
-    shared: Semaphore,
-    /// The same for releases: thousands of locks may be given back at once.
-    ending: Semaphore,
+    pub(super) dispatcher: Dispatcher,
     pub(super) groups: Lines,
     pub(super) batcher: Batcher,
-    acquiring: Acquisitions,
-    process: Process,
 }
 
 impl Connection {
     /// Connects nothing yet. A client of the application may be connected already.
     pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
-        let acquiring = Acquisitions::default();
+        // Renewals that hang on a former primary must leave room for those to the new one, which has its own pool.
+        let renewals = clients.pool_size().saturating_mul(4).clamp(4 * SHARED, 4096);
         Self {
-            // Requests that hang on a former primary must leave room for those to the new one, which has its own pool.
-            all: Semaphore::new(
-                clients.pool_size().saturating_mul(4).clamp(4 * SHARED, Semaphore::MAX_PERMITS),
-            ),
-            pending: Pending::default(),
             clients,
             database,
             collection,
-            shared: Semaphore::new(SHARED),
-            ending: Semaphore::new(SHARED),
+            dispatcher: Dispatcher::new(Limits { renewals, releases: SHARED, others: SHARED }),
             groups: Lines::default(),
-            batcher: Batcher::new(SHARED, acquiring.clone()),
-            acquiring,
-            process: Process::this(),
+            batcher: Batcher::new(SHARED),
         }
     }
 
@@ -95,7 +77,7 @@ impl Connection {
     }
 
     pub(super) fn is_forked(&self) -> bool {
-        self.process.is_forked()
+        self.dispatcher.is_forked()
     }
 
     /// Runs `work` on the keeper when it is its turn, and again if the replica set has no primary. What may have been
@@ -103,7 +85,6 @@ impl Connection {
     /// caller drops this future, the request on its way still goes on.
     pub(super) async fn ask<T, W>(
         self: &Arc<Self>,
-        urgency: Urgency,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
     ) -> Result<T, StoreError>
     where
@@ -111,55 +92,31 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let may_repeat = |error: &StoreError| {
-            !error.is_unknown() || matches!(urgency, Urgency::First | Urgency::Acquire(_))
+            !error.is_unknown() || matches!(Priority::current(), Priority::Renewal | Priority::Acquisition(_))
         };
-        let (answer, _) = until_elected(move || self.ask_once(urgency, work.clone()), may_repeat).await?;
+        let (answer, _) = until_elected(move || self.ask_once(work.clone()), may_repeat).await?;
         Ok(answer)
     }
 
     pub(super) async fn ask_once<T, W>(
         self: &Arc<Self>,
-        urgency: Urgency,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
     ) -> Result<T, StoreError>
     where
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        check_fork(self.is_forked(), Inherited::Store).map_err(StoreError::refused)?;
-        let keeper = Keeper::get().map_err(StoreError::refused)?;
         let this = Arc::clone(self);
-        let acquiring = self.acquiring.begin(urgency);
-        let answer = async move {
-            let answer = this.answer(urgency, work).await;
-            drop(acquiring);
-            answer
-        };
-        let lost = |_| StoreError::unknown("the MongoDB background thread has stopped");
-        self.pending
-            .spawn(&keeper, urgency.kind(), answer)
-            .map_err(StoreError::refused)?
-            .await
-            .map_err(lost)?
+        self.dispatcher.send(async move { this.answer(work).await }).await
     }
 
     async fn answer<T, W>(
         &self,
-        urgency: Urgency,
         work: impl FnOnce(Collection<Document>) -> W + Clone,
     ) -> Result<T, StoreError>
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        let _in_line = match urgency {
-            Urgency::First => None,
-            Urgency::Release(owner) => {
-                self.acquiring.until_ended(owner).await;
-                Some(permit(&self.ending).await?)
-            }
-            Urgency::InLine | Urgency::Acquire(_) => Some(permit(&self.shared).await?),
-        };
-        let _permit = permit(&self.all).await?;
         let in_time = async |work: W| {
             tokio::time::timeout(ANSWER, work).await.unwrap_or_else(|_| {
                 Err(StoreError::unknown(format!("MongoDB did not respond within {ANSWER:?}")))
@@ -193,16 +150,6 @@ impl Connection {
             .build();
         client.database(&self.database).collection_with_options(&self.collection, options)
     }
-}
-
-async fn permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, StoreError> {
-    let permit = unless_cancelled(tokio::time::timeout(ANSWER, semaphore.acquire())).await;
-    permit.map_err(StoreError::refused)?.ok().and_then(Result::ok).ok_or_else(|| {
-        StoreError::refused(
-            "timed out behind earlier requests to MongoDB; check whether the server is blocked or \
-             overloaded",
-        )
-    })
 }
 
 /// Asks again while the replica set elects a primary, after errors that `may_repeat` allows. The answer comes with whether

@@ -15,7 +15,6 @@ use crate::store::backend::mongodb::connection::until_elected;
 use crate::store::backend::mongodb::queries::{self, Args};
 use crate::store::backend::mongodb::{MAX_TIME, MongoDbStore, documents, error};
 use crate::store::support::batch::{self, Applied, Backend, Batch, Batcher, Response, Route, Verb};
-use crate::store::support::priority::Urgency;
 
 type Records = Collection<Document>;
 
@@ -25,7 +24,7 @@ impl Backend for MongoDbStore {
     }
 
     async fn send(&self, batch: Arc<Batch>) -> Response {
-        let (verb, urgency) = (batch.verb, batch.urgency());
+        let verb = batch.verb;
         let work = move |records: Records| async move {
             match (verb, batch.leases()) {
                 (_, []) => Ok(Vec::new()),
@@ -35,17 +34,16 @@ impl Backend for MongoDbStore {
             }
         };
         match verb {
-            Verb::Release => self.connection.ask(urgency, work).await,
+            Verb::Release => self.connection.ask(work).await,
             // `route` retries these, unless their callers have gone.
-            Verb::Acquire | Verb::Renew => self.connection.ask_once(urgency, work).await,
+            Verb::Acquire | Verb::Renew => self.connection.ask_once(work).await,
         }
     }
 
     async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
         let pipeline = move || queries::for_one(&owned, queries::give_back);
-        let before =
-            self.step(Urgency::Release(lease.owner), &lease.key, pipeline, ReturnDocument::Before).await?;
+        let before = self.step(&lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
         Ok(Found::read(&lease.key, &before)?.entry.owner == Some(lease.owner))
     }

@@ -13,35 +13,34 @@ use super::{MAX_TIME, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
+use crate::store::dispatch::Priority;
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::News;
 use crate::store::support::batch::{Applied, Route, Verb, release};
-use crate::store::support::priority::Urgency;
 use crate::time::Moment;
 
 /// When a permit last came back while other holders kept theirs. The change stream notices the release by
 /// this field.
 pub(super) const LEFT_AT: &str = "left_at";
 
-impl Records for (&MongoDbStore, Urgency) {
+impl Records for MongoDbStore {
     /// The fields of a document tell one state from the next.
     type Version = ();
 
     const WINDOW: Duration = Duration::from_millis(1);
 
     fn lines(&self) -> &Lines {
-        &self.0.connection.groups
+        &self.connection.groups
     }
 
     async fn read(&self, key: &str) -> Result<Seen<()>, StoreError> {
-        let (store, urgency) = *self;
         // If the answer needs no write, it rests on this read, so a fail-over must not undo the record.
-        let mut found = store.look(urgency, key, ReadConcern::majority()).await?;
-        if found.is_none() && matches!(urgency, Urgency::Acquire(_)) {
+        let mut found = self.look(key, ReadConcern::majority()).await?;
+        if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // The server returns its time only with a document, so there must be one.
-            store.step(urgency, key, make, ReturnDocument::After).await?;
-            found = store.look(urgency, key, ReadConcern::majority()).await?;
+            self.step(key, make, ReturnDocument::After).await?;
+            found = self.look(key, ReadConcern::majority()).await?;
         }
         let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
         Ok(Seen { record, version: (), at })
@@ -58,15 +57,13 @@ impl Records for (&MongoDbStore, Urgency) {
         if seen.at.wall.is_zero() {
             return Ok(Replaced::Overtaken);
         }
-        let (store, urgency) = *self;
         let (filter, mut update) = (still(key, &seen.record), replace(after, seen.at));
         if after.expires.is_some() && matches!(news, Some(News::Freed(_))) {
             update.insert(LEFT_AT, stored(Some(seen.at.now)));
         }
         let update = doc! {"$set": update};
-        store
-            .connection
-            .ask(urgency, |collection| async move {
+        self.connection
+            .ask(|collection| async move {
                 match collection.find_one_and_update(filter, update).max_time(MAX_TIME).await {
                     Ok(Some(_)) => Ok(Replaced::Done),
                     Ok(None) => Ok(Replaced::Overtaken),
@@ -78,9 +75,9 @@ impl Records for (&MongoDbStore, Urgency) {
     }
 
     async fn take(&self, lease: &Lease) -> Result<Taken<()>, StoreError> {
-        let Some(applied) = own(*self, Verb::Acquire, lease, queries::take).await? else {
+        let Some(applied) = own(self, Verb::Acquire, lease, queries::take).await? else {
             // The reason for a refusal is only a hint, and may be newer than what a majority has.
-            let found = self.0.look(Urgency::InLine, &lease.key, ReadConcern::local()).await?;
+            let found = self.look(&lease.key, ReadConcern::local()).await?;
             let others =
                 |found: &Found| found.entry.expires.is_some() && found.entry.owner != Some(lease.owner);
             let seen = |found: Found| Seen { record: found.entry, version: (), at: found.at };
@@ -90,18 +87,18 @@ impl Records for (&MongoDbStore, Urgency) {
     }
 
     async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        Ok(own(*self, Verb::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
+        Ok(own(self, Verb::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
     }
 
     async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        release(self.0, lease).await
+        release(self, lease).await
     }
 }
 
 /// Runs a pipeline that leaves the time of its step in the document if this owner has the key. Returns the last token, and
 /// how long the lease lasts.
 async fn own(
-    (store, urgency): (&MongoDbStore, Urgency),
+    store: &MongoDbStore,
     verb: Verb,
     lease: &Lease,
     body: fn(Args) -> Bson,
@@ -112,7 +109,7 @@ async fn own(
     };
     let owned = lease.clone();
     let pipeline = move || queries::for_one(&owned, body);
-    let document = store.step(urgency, &lease.key, pipeline, ReturnDocument::After).await;
+    let document = store.step(&lease.key, pipeline, ReturnDocument::After).await;
     let document = document.map_err(|error| if is_unknown { error::after_unknown(error) } else { error })?;
     let found = document.map(|document| Found::read(&lease.key, &document)).transpose()?;
     let own = found.filter(|found| found.entry.owner == Some(lease.owner));

@@ -7,54 +7,41 @@
 use std::sync::Arc;
 
 use sqlx::Row as _;
+use sqlx::mysql::MySql;
 
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::backend::mysql::queries::{self, CLOCK, EPOCH, bytes, since_1970, uuid};
-use crate::store::backend::mysql::{MySqlStore, done, error, unexpected, unreadable};
+use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes, since_1970, uuid};
+use crate::store::backend::mysql::{done, error};
 use crate::store::rules::entry::LARGEST_TOKEN;
-use crate::store::support::batch::{Applied, Backend, Batch, Batcher, Response, Verb};
-use crate::store::support::sql::{Table, Urgency, micros};
+use crate::store::support::batch::{Applied, Batch, Response, Verb};
+use crate::store::support::sql::{Server as _, SqlStore, Table, micros};
 
-const _: () =
-    assert!(MySqlStore::MAX_SIZE * 4 <= 1024, "positions must fit the default `group_concat_max_len`");
+/// `field` searches linearly, so a larger batch costs more per key.
+pub(super) const MAX_SIZE: usize = 96;
+const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
-impl Backend for MySqlStore {
-    /// `field` searches linearly, so a larger batch costs more per key.
-    const MAX_SIZE: usize = 96;
-
-    fn batcher(&self) -> &Batcher {
-        &self.0.connections.batcher
-    }
-
-    async fn send(&self, batch: Arc<Batch>) -> Response {
-        let (store, verb) = (self.clone(), batch.verb);
-        let text = move |leases: &[Lease]| statements(&store.0.table, verb, leases);
-        let rows = match self.0.connections.ask_batch(&batch, text).await {
+pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> Response {
+    let rows =
+        match store.ask_batch(batch, |store, verb, leases| statements(&store.table, verb, leases)).await {
             Ok(rows) => rows,
             Err(failed) => {
                 // Before MySQL 8.0 and MariaDB 10.6 there is no `skip locked`, and a pin would stall its batch.
                 if error::is_syntax(&failed) {
-                    self.batcher().disable();
+                    store.batcher.disable();
                 }
-                return failed.of_batch(|failed| error::of_request(failed, &self.0.table));
+                return failed.of_batch(|failed| error::of_request(failed, &store.table));
             }
         };
-        let Some(row) = rows.last() else { return Ok(Vec::new()) };
-        let log: &str = row.try_get("applied").map_err(unreadable)?;
-        // Variables survive a rollback, so the log of an `update` that the server has retried proves nothing.
-        if usize::try_from(done(&rows, "changed")?) != Ok(log.matches(',').count()) {
-            return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
-        }
-        let not_held: Option<&str> = row.try_get("not_held").map_err(unreadable)?;
-        let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
-        entries.map(|entry| applied(entry, batch.leases()).ok_or_else(unexpected)).collect()
+    let Some(row) = rows.last() else { return Ok(Vec::new()) };
+    let log: &str = row.try_get("applied").map_err(MySql::unreadable)?;
+    // Variables survive a rollback, so the log of an `update` that the server has retried proves nothing.
+    if usize::try_from(done(&rows, "changed")?) != Ok(log.matches(',').count()) {
+        return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
     }
-
-    async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
-        let rows = self.run(Urgency::Release(lease.owner), queries::give_back(&self.0.table, lease)).await?;
-        Ok(done(&rows, "done")? > 0)
-    }
+    let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::unreadable)?;
+    let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
+    entries.map(|entry| applied(entry, batch.leases()).ok_or_else(MySql::unexpected)).collect()
 }
 
 fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {

@@ -1,110 +1,130 @@
-//! Reads and replaces rows, for the steps of `rules::ops`.
+//! The MySQL dialect: reads and replaces rows, for the steps of `rules::ops`.
 
 mod batch;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use sqlx::Row as _;
+use sqlx::mysql::{MySql, MySqlRow};
+
 use super::queries::{self, DONE, EPOCH, bytes, columns, lock, make, since_1970, uuid};
-use super::{MySqlStore, done, error, unexpected};
+use super::{audit, done, error};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
-use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
+use crate::lease::{Lease, Owner};
+use crate::store::adapter::cas::{Seen, Taken};
+use crate::store::contract::Audit;
 use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{News, Relies};
-use crate::store::support::batch::{Route, Verb, release, route};
-use crate::store::support::sql::{Row, Table, Urgency, clock_us, micros};
+use crate::store::rules::ops::News;
+use crate::store::support::batch::{Applied, Batch, Response};
+use crate::store::support::sql::{
+    Dialect, Failed, Reply, Row, Server as _, SqlStore, Table, Version, clock_us, micros,
+};
 
-impl Records for (&MySqlStore, Urgency) {
-    /// Whether the key has a row. Its fields tell one state from the next.
-    type Version = bool;
+impl Dialect for MySql {
+    const STORE_NAME: &'static str = "mysql";
+    const MAX_BATCH: usize = batch::MAX_SIZE;
+    const DDL: fn(&Table) -> String = queries::ddl;
+    const PROBE: fn(&Table) -> String = queries::check;
+    const PAGE: fn(&Table, &str, Option<&str>, usize) -> String = queries::page;
+    const IS_LOCKED: fn(&Failed) -> bool = error::is_locked;
+    const IS_CONFLICT: fn(&Failed) -> bool = error::is_deadlock;
+    const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError = error::of_creating;
 
-    const WINDOW: Duration = Duration::from_micros(1);
-
-    fn lines(&self) -> &Lines {
-        &self.0.0.connections.groups
+    fn read(table: &Table, keys: &[&str]) -> String {
+        keys.iter().map(|key| read(table, key)).collect::<Vec<_>>().join("; ")
     }
 
-    /// A semi-synchronous primary can expose a commit that no replica has yet. Another write waits for both.
-    fn must_write(&self, _key: &str, _seen: &Seen<bool>, relies: Relies) -> bool {
-        relies == Relies::Time
+    fn decode(row: &MySqlRow) -> Reply<Row> {
+        Row::read(row)
     }
 
-    async fn read(&self, key: &str) -> Result<Seen<bool>, StoreError> {
-        let (store, urgency) = *self;
-        let rows = store.run(urgency, read(&store.0.table, key)).await?;
-        Ok(seen(Row::read(rows.first().ok_or_else(unexpected)?)?))
+    /// A row's fields tell one state from the next.
+    fn version(_: &MySqlRow, decoded: &Row) -> Reply<Version> {
+        Ok(decoded.exists().then(String::new))
+    }
+
+    async fn explain(store: &SqlStore<Self>, failed: Failed) -> StoreError {
+        error::of_request(failed, &store.table)
+    }
+
+    async fn check(store: &SqlStore<Self>) -> Reply<()> {
+        audit::check(store).await
+    }
+
+    async fn audit(store: &SqlStore<Self>) -> Reply<Audit> {
+        match store.ask(queries::AUDIT.to_owned()).await {
+            Ok(rows) => Ok(audit::Server::read(&rows)?.audit()),
+            Err(failed) if error::is_forbidden(&failed) => Ok(audit::forbidden()),
+            Err(failed) => Err(error::of_request(failed, &store.table)),
+        }
+    }
+
+    fn location(store: &SqlStore<Self>) -> Option<String> {
+        let (login, table) = (&store.pool.login, store.table.plain());
+        let options = login.hosts().pop()?;
+        let (database, table) =
+            table.split_once('.').unwrap_or((options.get_database().unwrap_or_default(), table));
+        Some(format!("mysql://{}/{database} (table {table})", login.addresses()))
+    }
+
+    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> Reply<usize> {
+        let rows = store.run(queries::idle(&store.table, retention, limit)).await?;
+        let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get("lock_key")).collect();
+        let keys = keys.map_err(Self::unreadable)?;
+        if keys.is_empty() {
+            return Ok(0);
+        }
+        let rows = store.run(queries::collect(&store.table, retention, &keys)).await?;
+        Ok(usize::try_from(done(&rows, "removed")?).unwrap_or_default())
     }
 
     async fn replace(
-        &self,
+        store: &SqlStore<Self>,
         key: &str,
-        seen: &Seen<bool>,
+        seen: &Seen<Version>,
         after: &Entry,
         _: Option<&News>,
-    ) -> Result<Replaced, StoreError> {
-        let (store, urgency) = *self;
-        let table = &store.0.table;
+    ) -> Result<bool, Failed> {
+        let table = &store.table;
         // The lease of the owner before has run out, and a transaction that pins it may last for long.
         let takes_over =
             seen.record.owner.is_some() && after.owner.is_some() && after.owner != seen.record.owner;
         let locked = if takes_over { lock(table, std::iter::once(key)) } else { String::new() };
-        match store.ask(urgency, locked + &replace(table, key, seen, after)).await {
-            Ok(rows) if done(&rows, "done")? > 0 => Ok(Replaced::Done),
-            Ok(_) => Ok(Replaced::Overtaken),
-            // Another caller creates the same record at this moment.
-            Err(failed) if error::is_deadlock(&failed) => Ok(Replaced::Overtaken),
-            Err(failed) => {
-                let is_locked = error::is_locked(&failed);
-                let error = error::of_request(failed, table);
-                if is_locked { Ok(Replaced::Pinned(error)) } else { Err(error) }
-            }
-        }
+        Ok(done(&store.ask(locked + &replace(table, key, seen, after)).await?, "done")? > 0)
     }
 
-    async fn take(&self, lease: &Lease) -> Result<Taken<bool>, StoreError> {
-        let (store, urgency) = *self;
-        let _in_progress = match route(store, Verb::Acquire, lease).await? {
-            Route::Batched(applied) => return Ok(Ok(applied.grant(lease))),
-            Route::Alone(in_progress) => in_progress,
-        };
-        let rows = match store.ask(urgency, queries::take(&store.0.table, lease)).await {
+    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
+        let rows = match store.ask(queries::take(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller creates the same record at this moment.
             Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
-            Err(failed) => return Err(error::of_request(failed, &store.0.table)),
+            Err(failed) => return Err(error::of_request(failed, &store.table)),
         };
         let last = done(&rows, "granted")?;
         if last > 0 {
-            let first = last - (i64::from(lease.tokens.max(1)) - 1);
-            let token = FencingToken::new(u64::try_from(first).unwrap_or_default());
-            return Ok(Ok(Acquired::Granted { token, remaining: lease.ttl }));
+            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
         }
         let [row, _] = &rows[..] else { return Ok(Err(None)) };
         // If the record was free, another caller was faster, and it is another one by now.
-        Ok(Err(Some(seen(Row::read(row)?)).filter(|seen| seen.record.expires.is_some())))
+        Ok(Err(Some(SqlStore::<Self>::seen(row)?).filter(|seen| seen.record.expires.is_some())))
     }
 
-    async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        let (store, urgency) = *self;
-        let _in_progress = match route(store, Verb::Renew, lease).await? {
-            Route::Batched(applied) => return Ok(Some(applied.remaining)),
-            Route::Alone(in_progress) => in_progress,
-        };
-        let rows = store.run(urgency, queries::prolong(&store.0.table, lease)).await?;
-        Ok((done(&rows, "done")? > 0).then_some(lease.ttl))
+    async fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+        Ok(done(&store.run(queries::prolong(&store.table, lease)).await?, "done")? > 0)
     }
 
-    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        release(self.0, lease).await
+    async fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+        Ok(done(&store.run(queries::give_back(&store.table, lease)).await?, "done")? > 0)
     }
-}
 
-pub(super) fn seen(row: Row) -> Seen<bool> {
-    Seen { version: row.exists(), record: row.entry, at: row.at }
+    async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> Response {
+        batch::send(store, &batch).await
+    }
 }
 
 /// The record and the server's time. If there is no record, the row has only the time.
-pub(super) fn read(table: &Table, key: &str) -> String {
+fn read(table: &Table, key: &str) -> String {
     format!(
         "select {} from (select 1) one left join {} on lock_key = {}",
         columns(),
@@ -115,7 +135,7 @@ pub(super) fn read(table: &Table, key: &str) -> String {
 
 /// Puts `after` in the place of the record that was seen; `done` in the last row says whether that was still there. If
 /// there was no record, a free one is created first, as for an acquisition.
-fn replace(table: &Table, key: &str, seen: &Seen<bool>, after: &Entry) -> String {
+fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry) -> String {
     let before = &seen.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");
@@ -125,7 +145,7 @@ fn replace(table: &Table, key: &str, seen: &Seen<bool>, after: &Entry) -> String
     } else {
         time(micros(after.idle_since))
     };
-    let making = if seen.version { String::new() } else { make(table, key, "") };
+    let making = if seen.version.is_some() { String::new() } else { make(table, key, "") };
     format!(
         "{making}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
          granted_at = {granted}, window_until = {window}, idle_since = {idle}, host = {host}, pid = {pid}, label = {new_label}, \

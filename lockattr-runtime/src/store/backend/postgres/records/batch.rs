@@ -6,45 +6,33 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use sqlx::Row as _;
-use sqlx::postgres::PgRow;
+use sqlx::postgres::{PgRow, Postgres};
 
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::backend::postgres::codec::{unexpected, unreadable};
+use crate::store::backend::postgres::error;
 use crate::store::backend::postgres::queries::{self, CLOCK, LONGEST_WAIT_TO_RENEW};
-use crate::store::backend::postgres::{PostgresStore, error};
 use crate::store::rules::entry::LARGEST_TOKEN;
-use crate::store::support::batch::{Applied, Backend, Batch, Batcher, Response, Verb};
-use crate::store::support::sql::{Table, Urgency, hexadecimal, micros};
+use crate::store::support::batch::{Applied, Batch, Response, Verb};
+use crate::store::support::sql::{Server as _, SqlStore, Table, hexadecimal, micros};
 
 /// The statistics of a lock table are often stale, and the planner would then scan it for every batch.
 const BY_INDEX: &str = "set local enable_seqscan = off; set local enable_hashjoin = off; \
                         set local enable_mergejoin = off; set local jit = off; ";
 
-impl Backend for PostgresStore {
-    fn batcher(&self) -> &Batcher {
-        &self.0.connections.batcher
-    }
-
-    async fn send(&self, batch: Arc<Batch>) -> Response {
-        let (store, verb) = (self.clone(), batch.verb);
-        let text = move |leases: &[Lease]| statement(&store.0.table, verb, leases, store.0.notifies);
-        match self.0.connections.ask_batch(&batch, text).await {
-            Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
-            Err(failed) => failed.of_batch(|failed| error::of_request(failed, &self.0.table)),
-        }
-    }
-
-    async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
-        let text = queries::give_back(&self.0.table, lease, self.0.notifies);
-        Ok(!self.run(Urgency::Release(lease.owner), text).await?.is_empty())
+pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> Response {
+    let sent = store
+        .ask_batch(batch, |store, verb, leases| statement(&store.table, verb, leases, store.state.notifies));
+    match sent.await {
+        Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
+        Err(failed) => failed.of_batch(|failed| error::of_request(failed, &store.table)),
     }
 }
 
 fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
-    let key: &str = row.try_get(0).map_err(unreadable)?;
-    let token: Option<i64> = row.try_get(1).map_err(unreadable)?;
-    let index = leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| unexpected())?;
+    let key: &str = row.try_get(0).map_err(Postgres::unreadable)?;
+    let token: Option<i64> = row.try_get(1).map_err(Postgres::unreadable)?;
+    let index = leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| Postgres::unexpected())?;
     let Some(token) = token else { return Ok((index, Applied::NOT_HELD)) };
     Ok((index, Applied::new(u64::try_from(token).unwrap_or_default(), leases[index].ttl)))
 }

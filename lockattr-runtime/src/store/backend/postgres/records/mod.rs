@@ -1,209 +1,167 @@
-//! Reads and replaces rows, for the steps of `rules::ops`.
+//! The PostgreSQL dialect: reads and replaces rows, for the steps of `rules::ops`.
 //!
 //! Invariant: a row is recognised by its `xmin`, which every write changes, whatever program made it, and by its lease,
 //! because the server reuses the id of a transaction that it lost in a crash.
 
 mod batch;
+mod many;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sqlx::Row as _;
-use sqlx::postgres::PgRow;
+use sqlx::postgres::{PgRow, Postgres};
 
-use super::codec::{unexpected, unreadable};
 use super::queries::{self, ALONE, COLUMNS, LONGEST_WAIT_TO_ACQUIRE, alone, text, uuid};
-use super::{PostgresStore, error};
+use super::{error, watch};
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Lease, Owner, Released};
-use crate::store::adapter::cas::{Lines, ROUNDS, Records, Replaced, Seen, Taken, overtaken};
-use crate::store::rules::clock::Reading;
+use crate::lease::{AcquiredMany, Lease, Owner, Released};
+use crate::store::adapter::cas::{Seen, Taken};
+use crate::store::adapter::dispatched::{self, owner};
+use crate::store::contract::{Audit, Feature, Watch};
+use crate::store::dispatch::Priority;
 use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{self, Acquire, News, Relies, Request as _};
-use crate::store::support::batch::{Route, Verb, release, route};
-use crate::store::support::sql::{Row, Table, Urgency, clock_us, micros};
+use crate::store::rules::ops::{self, News};
+use crate::store::support::batch::{Applied, Batch, Response};
+use crate::store::support::sql::{
+    Dialect, Failed, Reply, Row, Server as _, SqlStore, Table, Version, clock_us, micros,
+};
 
-/// `None` if the key has no row.
-type Version = Option<String>;
+impl Dialect for Postgres {
+    const STORE_NAME: &'static str = "postgres";
+    const DDL: fn(&Table) -> String = queries::ddl;
+    const PROBE: fn(&Table) -> String = queries::check;
+    const PAGE: fn(&Table, &str, Option<&str>, usize) -> String = queries::page;
+    const IS_LOCKED: fn(&Failed) -> bool = error::is_locked;
+    const IS_CONFLICT: fn(&Failed) -> bool = error::is_overtaken;
+    const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError = error::of_creating;
 
-impl PostgresStore {
-    /// The records of `keys`, in this order.
-    pub(super) async fn look(
-        &self,
-        urgency: Urgency,
-        keys: &[&str],
-    ) -> Result<Vec<Seen<Version>>, StoreError> {
-        if keys.is_empty() {
-            return Ok(Vec::new());
-        }
+    fn read(table: &Table, keys: &[&str]) -> String {
         // A table that is locked, as for maintenance, would otherwise keep the connection until it is free.
-        let text = patient(urgency) + &read(&self.0.table, keys);
-        self.run(urgency, text).await?.iter().map(seen).collect()
+        patient() + &read(table, keys)
     }
 
-    /// Sends statements that return a row for each record that they have replaced.
-    async fn change(&self, urgency: Urgency, text: String) -> Result<Replaced, StoreError> {
-        match self.ask(urgency, text).await {
-            Ok(rows) if rows.is_empty() => Ok(Replaced::Overtaken),
-            Ok(_) => Ok(Replaced::Done),
-            Err(failed) if error::is_overtaken(&failed) => Ok(Replaced::Overtaken),
-            Err(failed) => {
-                let is_locked = error::is_locked(&failed);
-                let error = self.explain(failed).await;
-                if is_locked { Ok(Replaced::Pinned(error)) } else { Err(error) }
-            }
+    fn decode(row: &PgRow) -> Reply<Row> {
+        Row::read(row)
+    }
+
+    fn version(row: &PgRow, _: &Row) -> Reply<Version> {
+        row.try_get("version").map_err(Self::unreadable)
+    }
+
+    async fn explain(store: &SqlStore<Self>, failed: Failed) -> StoreError {
+        let is_read_only = error::is_read_only(&failed);
+        let error = error::of_request(failed, &store.table);
+        if !is_read_only {
+            return error;
+        }
+        // The connection that said so is closed, and a new one leads to the server that is the primary now.
+        let text = format!("{}; {}", queries::SERVER, queries::READ_ONLY_SOURCE);
+        let server = store.ask(text).await.ok();
+        let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
+        match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
+            (Some(false), Some(true), Some(true)) => error::of_read_only_user(),
+            (Some(false), Some(true), Some(false)) => error::of_read_only_primary(),
+            _ => error,
         }
     }
 
-    /// Runs `rule` on the records of several keys: reads all in one request, and replaces all or none in another.
-    async fn step_all<T: Send>(
-        &self,
-        urgency: Urgency,
-        leases: &[Lease],
-        rule: impl Fn(&mut [Entry], Reading) -> Result<(T, Vec<News>), StoreError> + Sync,
-        is_grant: impl Fn(&T) -> bool + Sync,
-        while_pinned: impl Fn(&[Seen<Version>]) -> Option<T> + Sync,
-    ) -> Result<T, StoreError> {
-        let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
-        for _ in 0..ROUNDS {
-            let all = self.look(urgency, &keys).await?;
-            let at = all.last().map(|seen| seen.at).unwrap_or_default();
-            let mut records: Vec<_> = all.iter().map(|seen| seen.record.clone()).collect();
-            let (answer, news) = rule(&mut records, at)?;
-            // As in `must_write`, a lease that was granted before is written once more.
-            let writes_all = is_grant(&answer);
-            let changes = leases
-                .iter()
-                .zip(&all)
-                .zip(&records)
-                .filter(|((_, seen), after)| writes_all || seen.record != **after);
-            let texts = changes.map(|((lease, seen), after)| {
-                let tells = self.0.notifies && news.contains(&News::Freed(Arc::clone(&lease.key)));
-                // If another caller has changed one of the records, the error undoes the rest.
-                let text = format!(
-                    "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
-                     with one of several keys, so it tries again' end)::int from done; ",
-                    replace(&self.0.table, &lease.key, seen, after, tells)
-                );
-                (&lease.key, text)
-            });
-            // In this order no two callers wait for each other.
-            let texts: BTreeMap<_, _> = texts.collect();
-            if texts.is_empty() {
-                return Ok(answer);
-            }
-            let text = texts.into_values().fold(patient(urgency), |all, text| all + &text);
-            match self.change(urgency, text).await? {
-                Replaced::Done => return Ok(answer),
-                Replaced::Overtaken => {}
-                Replaced::Pinned(error) => return while_pinned(&all).ok_or(error),
-            }
-        }
-        Err(overtaken())
+    async fn check(store: &SqlStore<Self>) -> Reply<()> {
+        store.check().await
     }
 
-    pub(super) async fn acquire_all(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let urgency = leases.first().map_or(Urgency::InLine, |lease| Urgency::Acquire(lease.owner));
-        let pinned = |all: &[Seen<Version>]| {
-            let refusals =
-                leases.iter().zip(all).map(|(lease, seen)| Acquire(lease).while_pinned(&seen.record));
-            refusals.enumerate().find_map(|(index, refusal)| match refusal? {
-                Acquired::Taken { remaining, holder, .. } => {
-                    Some(AcquiredMany::Taken { index, remaining, holder })
-                }
-                _ => None,
-            })
-        };
-        let rule = |records: &mut [Entry], at| ops::acquire_many(records, leases, at);
-        let is_grant = |answer: &AcquiredMany| matches!(answer, AcquiredMany::Granted { .. });
-        self.step_all(urgency, leases, rule, is_grant, pinned).await
+    async fn audit(store: &SqlStore<Self>) -> Reply<Audit> {
+        store.audit_settings().await
     }
 
-    pub(super) async fn release_all(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        let urgency = leases.first().map_or(Urgency::InLine, |lease| Urgency::Release(lease.owner));
-        let rule = |records: &mut [Entry], at| ops::release_many(records, leases, keep, at);
-        self.step_all(urgency, leases, rule, |_| false, |_| None).await
-    }
-}
-
-fn seen(row: &PgRow) -> Result<Seen<Version>, StoreError> {
-    let version = row.try_get("version").map_err(unreadable)?;
-    let Row { entry: record, at, .. } = Row::read(row)?;
-    Ok(Seen { record, version, at })
-}
-
-impl Records for (&PostgresStore, Urgency) {
-    type Version = Version;
-
-    const WINDOW: Duration = Duration::from_micros(1);
-
-    fn lines(&self) -> &Lines {
-        &self.0.0.connections.groups
+    fn location(store: &SqlStore<Self>) -> Option<String> {
+        let login = &store.pool.login;
+        let options = login.hosts().pop()?;
+        let database = options.get_database().unwrap_or(options.get_username());
+        let schema = store.state.schema.get().map_or(String::new(), |schema| format!("{schema}."));
+        Some(format!("postgres://{}/{database} (table {schema}{})", login.addresses(), store.table.plain()))
     }
 
-    /// A lease that was granted before may not have reached the replicas. This request then waits until it has.
-    fn must_write(&self, _key: &str, _seen: &Seen<Version>, relies: Relies) -> bool {
-        relies == Relies::Time
-    }
-
-    async fn read(&self, key: &str) -> Result<Seen<Version>, StoreError> {
-        self.0.look(self.1, &[key]).await?.pop().ok_or_else(unexpected)
+    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> Reply<usize> {
+        Ok(store.run(queries::collect(&store.table, retention, limit)).await?.len())
     }
 
     async fn replace(
-        &self,
+        store: &SqlStore<Self>,
         key: &str,
         seen: &Seen<Version>,
         after: &Entry,
         news: Option<&News>,
-    ) -> Result<Replaced, StoreError> {
-        let (store, urgency) = *self;
-        let tells = store.0.notifies && matches!(news, Some(News::Freed(_)));
-        let text = patient(urgency) + &replace(&store.0.table, key, seen, after, tells);
-        store.change(urgency, text).await
+    ) -> Result<bool, Failed> {
+        let notifies = store.state.notifies && matches!(news, Some(News::Freed(_)));
+        Ok(!store.ask(patient() + &replace(&store.table, key, seen, after, notifies)).await?.is_empty())
     }
 
-    async fn take(&self, lease: &Lease) -> Result<Taken<Version>, StoreError> {
-        let (store, urgency) = *self;
-        let _in_progress = match route(store, Verb::Acquire, lease).await? {
-            Route::Batched(applied) => return Ok(Ok(applied.grant(lease))),
-            Route::Alone(in_progress) => in_progress,
-        };
-        let rows = store.run(urgency, queries::take(&store.0.table, lease)).await?;
-        let row = rows.first().ok_or_else(unexpected)?;
-        if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(unreadable)? {
-            let first = last - (i64::from(lease.tokens.max(1)) - 1);
-            let token = FencingToken::new(u64::try_from(first).unwrap_or_default());
-            return Ok(Ok(Acquired::Granted { token, remaining: lease.ttl }));
+    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
+        let rows = store.run(queries::take(&store.table, lease)).await?;
+        let row = rows.first().ok_or_else(Self::unexpected)?;
+        if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::unreadable)? {
+            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
         }
         // If the record was free or missing, another caller was faster, and it has to be read again.
-        let expires: Option<i64> = row.try_get("expires_us").map_err(unreadable)?;
-        Ok(Err(expires.map(|_| seen(row)).transpose()?))
+        let expires: Option<i64> = row.try_get("expires_us").map_err(Self::unreadable)?;
+        Ok(Err(expires.map(|_| SqlStore::<Self>::seen(row)).transpose()?))
     }
 
-    async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        let (store, urgency) = *self;
-        let _in_progress = match route(store, Verb::Renew, lease).await? {
-            Route::Batched(applied) => return Ok(Some(applied.remaining)),
-            Route::Alone(in_progress) => in_progress,
+    async fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+        Ok(!store.run(queries::prolong(&store.table, lease)).await?.is_empty())
+    }
+
+    async fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+        Ok(!store.run(queries::give_back(&store.table, lease, store.state.notifies)).await?.is_empty())
+    }
+
+    async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> Response {
+        batch::send(store, &batch).await
+    }
+
+    fn supports(store: &SqlStore<Self>, feature: Feature) -> bool {
+        match feature {
+            Feature::AtomicMany => true,
+            Feature::Watch => store.state.notifies,
+            _ => feature.is_of_records(),
+        }
+    }
+
+    fn watch(store: &SqlStore<Self>) -> Option<Watch> {
+        if !store.state.notifies || store.pool.dispatcher.is_forked() {
+            return None;
+        }
+        let (pool, table) = (Arc::clone(&store.pool), store.table.clone());
+        store.state.listener.watch(move |hints| watch::listen(Arc::clone(&pool), table.clone(), hints))
+    }
+
+    async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> Reply<AcquiredMany> {
+        let (priority, this, leases) = (Priority::Acquisition(owner(leases)), store.clone(), leases.to_vec());
+        store.pool.dispatcher.acquire_many(priority, async move { this.acquire_all(&leases).await }).await
+    }
+
+    async fn release_many(
+        store: &SqlStore<Self>,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Reply<Vec<Released>> {
+        let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
+        let release = |store: SqlStore<Self>| async move {
+            let rule = |records: &mut [Entry], at| ops::release_many(records, &leases, keep, at);
+            store.step_all(&leases, rule, |_| false, |_| None).await
         };
-        let rows = store.run(urgency, queries::prolong(&store.0.table, lease)).await?;
-        Ok((!rows.is_empty()).then_some(lease.ttl))
-    }
-
-    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        release(self.0, lease).await
+        dispatched::run(store, priority, release).await
     }
 }
 
 /// The beginning of a request for records, which may be locked.
-fn patient(urgency: Urgency) -> String {
-    if let Urgency::Acquire(_) = urgency { alone(LONGEST_WAIT_TO_ACQUIRE) } else { ALONE.to_owned() }
+fn patient() -> String {
+    if let Priority::Acquisition(_) = Priority::current() {
+        alone(LONGEST_WAIT_TO_ACQUIRE)
+    } else {
+        ALONE.to_owned()
+    }
 }
 
 /// Reads a row for each key, with the server's time. If a key has no record, its row has only the time.

@@ -13,20 +13,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sqlx::Connection as _;
-use tokio::sync::{Mutex, MutexGuard, Semaphore};
+use tokio::sync::{Mutex, MutexGuard};
 
 use self::file::{File, Handle};
 use super::error;
 use super::records::{self, Here};
 use super::watch::{Refused, notifier};
 use crate::error::StoreError;
-use crate::rt::fork::Process;
+use crate::store::dispatch::{self, Dispatcher};
 use crate::store::rules::clock::{Clock, Reading};
 use crate::store::rules::entry::Entry;
 use crate::store::rules::group;
 use crate::store::rules::ops::News;
 use crate::store::support::listener::Listener;
-use crate::store::support::task::{Pending, unless_cancelled};
 
 /// The least time that a request waits for earlier requests of its process. They use the database one after
 /// another.
@@ -38,10 +37,8 @@ pub(super) struct Connection {
     pub(super) clock: Clock,
     pub(super) boot: Box<str>,
     pub(super) patience: Duration,
-    pub(super) process: Process,
     pub(super) handle: Mutex<Option<Handle>>,
-    pub(super) pending: Pending,
-    pub(super) turns: Semaphore,
+    pub(super) dispatcher: Dispatcher,
     pub(super) refused: Refused,
     pub(super) listener: Listener,
 }
@@ -54,7 +51,7 @@ impl fmt::Debug for Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.process.is_forked() {
+        if self.dispatcher.is_forked() {
             // The connection's thread stayed in the parent process. In this process its queue may be locked
             // for ever.
             std::mem::forget(self.handle.get_mut().take());
@@ -156,9 +153,9 @@ impl Connection {
     }
 
     /// Waits for the earlier requests of this process.
-    pub(super) async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Result<T, StoreError> {
-        let turn = unless_cancelled(tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn)).await;
-        turn.map_err(StoreError::refused)?.map_err(|_| {
+    async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Result<T, StoreError> {
+        let turn = dispatch::wait(tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn)).await;
+        turn?.map_err(|_| {
             StoreError::refused(
                 "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \
                  or reduce the load",

@@ -23,7 +23,7 @@ use super::error::{is_unknown, of};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::contract::TtlRange;
-use crate::store::support::task::queues;
+use crate::store::dispatch;
 use crate::time::Moment;
 
 /// The driver's prefix for a host that uses TLS.
@@ -238,7 +238,7 @@ impl Connection {
             let client = timeout(CONNECT, client.get_or_try_init(|| self.begin(lasts))).await;
             let session = client.map_err(|_| self.silent())??;
             if timeout(CHANGE, connected(&session.client)).await.is_ok() {
-                queues::check_caller()?;
+                dispatch::check_caller()?;
                 if marker.is_some() && session.is_stale(Moment::now()) {
                     continue;
                 }

@@ -4,18 +4,13 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 
-use sqlx::Executor;
-
 use super::idle::InUse;
 use super::{MOST, Pool, SLOW_CONNECT};
 use crate::rt::future::race;
 use crate::store::support::sql::login::NotConnected;
 use crate::store::support::sql::server::Server;
 
-impl<DB: Server> Pool<DB>
-where
-    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
-{
+impl<DB: Server> Pool<DB> {
     /// Returns a new connection, or one that another request frees first. The handshake then finishes in the background.
     pub(super) async fn grow(
         self: &Arc<Self>,

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
-use crate::store::support::task;
+use crate::store::dispatch;
 
 /// The most requests in a message. The server does nothing else meanwhile.
 pub(super) const MOST: usize = 32;
@@ -53,7 +53,7 @@ impl Queue {
             self.waiting.reserve(self.waiting.len());
         }
         if self.waiting.len() >= MAX_WAITING {
-            return Err(StoreError::refused(task::FULL));
+            return Err(dispatch::overloaded());
         }
         self.waiting.push_back(request);
         Ok(())

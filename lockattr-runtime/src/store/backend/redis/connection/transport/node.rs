@@ -33,8 +33,8 @@ use crate::rt::sync::Mutex;
 use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX};
 use crate::store::backend::redis::error;
 use crate::store::contract::Wake;
+use crate::store::dispatch::check_fork;
 use crate::store::support::broadcast::Broadcast;
-use crate::store::support::task::{Inherited, check_fork};
 use crate::time::Moment;
 
 /// The pause after a failed attempt. It doubles with each further failure.
@@ -127,7 +127,7 @@ impl Node {
 
     /// A forked child has neither the threads nor the connections.
     pub(crate) fn refuse_forks(&self) -> Result<(), StoreError> {
-        check_fork(self.is_forked(), Inherited::RedisStore).map_err(StoreError::refused)
+        check_fork(self.is_forked())
     }
 
     /// The open connection, or a new one.

@@ -1,4 +1,4 @@
-//! The order of requests, for a store with several connections.
+//! The priority of an operation, and the order of one owner's operations.
 //!
 //! Invariant: a release never overtakes an acquisition of the same owner.
 
@@ -8,58 +8,60 @@ use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::Notify;
 
-use super::task::Kind;
 use crate::lease::Owner;
 use crate::rt::sync::Mutex;
 
-/// How urgent a request is, and which requests it must wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    /// It goes first, because a lease that is held depends on it.
-    First,
-    /// It can wait behind other requests.
-    InLine,
-    /// Like `InLine`, but it may give this owner a lease.
-    Acquire(Owner),
-    /// It ends what this owner holds, so it waits until no acquisition of the owner is on its way. On another
-    /// connection it could overtake an acquisition whose caller has gone, and that lease would stay.
-    Release(Owner),
+tokio::task_local! {
+    static CURRENT: Priority;
 }
 
-impl Urgency {
-    pub(crate) fn kind(self) -> Kind {
-        match self {
-            Self::First => Kind::Renewal,
-            Self::Release(_) => Kind::Release,
-            Self::InLine | Self::Acquire(_) => Kind::Other,
-        }
+/// Selects an operation's queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// A held lease depends on it. Its queue has no size limit, because the held locks bound it.
+    Renewal,
+    /// It runs even if its caller has gone, and after this owner's acquisitions. On another connection it could
+    /// overtake one whose caller has gone, and that lease would stay.
+    Release(Owner),
+    Acquisition(Owner),
+    Other,
+}
+
+impl Priority {
+    pub(crate) fn current() -> Self {
+        CURRENT.try_with(|priority| *priority).unwrap_or(Self::Other)
+    }
+
+    /// Gives this priority to the requests that `work` sends.
+    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
     }
 }
 
 /// The acquisitions that are on their way.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Acquisitions(Arc<Mutex<Underway>>);
+pub(super) struct Acquisitions(Arc<Mutex<Underway>>);
 
 /// How many each owner has, and what is notified when its last has ended.
 type Underway = HashMap<Owner, (usize, Arc<Notify>)>;
 
 /// An acquisition on its way. Dropping this ends it.
 #[derive(Debug)]
-pub(crate) struct Acquisition {
+pub(super) struct Acquisition {
     all: Acquisitions,
     owner: Owner,
 }
 
 impl Acquisitions {
     /// Registers the request if it is an acquisition.
-    pub(crate) fn begin(&self, urgency: Urgency) -> Option<Acquisition> {
-        let Urgency::Acquire(owner) = urgency else { return None };
+    pub(super) fn begin(&self, priority: Priority) -> Option<Acquisition> {
+        let Priority::Acquisition(owner) = priority else { return None };
         self.owners().entry(owner).or_default().0 += 1;
         Some(Acquisition { all: self.clone(), owner })
     }
 
     /// Waits until no acquisition of this owner is on its way.
-    pub(crate) async fn until_ended(&self, owner: Owner) {
+    pub(super) async fn until_ended(&self, owner: Owner) {
         loop {
             let ended = self.owners().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
             let Some(ended) = ended else { return };

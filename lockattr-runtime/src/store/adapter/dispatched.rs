@@ -1,0 +1,108 @@
+//! The `Store` methods of a compare-and-swap store, each dispatched as one operation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::cas::{self, Records};
+use crate::error::StoreError;
+use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Renewed, Reopened};
+use crate::store::contract::Store;
+use crate::store::contract::store::release_one_by_one;
+use crate::store::dispatch::{Dispatcher, Priority};
+use crate::store::rules::ops::{Force, Reopen};
+
+pub(crate) trait Dispatched: Store + Clone {
+    fn records(&self) -> &impl Records;
+
+    /// `None` runs operations on the caller's task.
+    fn dispatcher(&self) -> Option<&Dispatcher>;
+
+    fn acquisition_priority(owner: Owner) -> Priority {
+        Priority::Acquisition(owner)
+    }
+}
+
+/// The owner of all `leases`.
+pub(crate) fn owner(leases: &[Lease]) -> Owner {
+    leases.first().map_or_else(Owner::random, |lease| lease.owner)
+}
+
+pub(crate) async fn run<S: Dispatched, T: Send + 'static, F>(
+    store: &S,
+    priority: Priority,
+    work: impl FnOnce(S) -> F,
+) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>> + Send + 'static,
+{
+    match store.dispatcher() {
+        Some(dispatcher) => dispatcher.run(priority, work(store.clone())).await,
+        None => Box::pin(work(store.clone())).await,
+    }
+}
+
+pub(crate) async fn acquire<S: Dispatched>(store: &S, lease: &Lease) -> Result<Acquired, StoreError> {
+    let (priority, lease) = (S::acquisition_priority(lease.owner), lease.clone());
+    run(store, priority, |store| async move { cas::acquire(store.records(), &lease).await }).await
+}
+
+/// Acquires the keys one by one.
+pub(crate) async fn acquire_many<S: Dispatched>(
+    store: &S,
+    leases: &[Lease],
+) -> Result<AcquiredMany, StoreError> {
+    let (priority, this, leases) = (S::acquisition_priority(owner(leases)), store.clone(), leases.to_vec());
+    let work = Box::pin(async move { cas::acquire_one_by_one(&this, this.records(), &leases).await });
+    match store.dispatcher() {
+        Some(dispatcher) => dispatcher.acquire_many(priority, work).await,
+        None => work.await,
+    }
+}
+
+pub(crate) async fn renew(store: &impl Dispatched, lease: &Lease) -> Result<Renewed, StoreError> {
+    let lease = lease.clone();
+    run(store, Priority::Renewal, |store| async move { cas::renew(store.records(), &lease).await }).await
+}
+
+pub(crate) async fn release(
+    store: &impl Dispatched,
+    lease: &Lease,
+    keep: Option<Duration>,
+) -> Result<Released, StoreError> {
+    let (priority, lease) = (Priority::Release(lease.owner), lease.clone());
+    run(store, priority, |store| async move { cas::release(store.records(), &lease, keep).await }).await
+}
+
+/// Releases the keys one by one.
+pub(crate) async fn release_many(
+    store: &impl Dispatched,
+    leases: &[Lease],
+    keep: Option<Duration>,
+) -> Result<Vec<Released>, StoreError> {
+    let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
+    run(store, priority, |store| async move { release_one_by_one(&store, &leases, keep).await }).await
+}
+
+pub(crate) async fn force_release(
+    store: &impl Dispatched,
+    key: &str,
+    token: FencingToken,
+) -> Result<Forced, StoreError> {
+    let key: Arc<str> = key.into();
+    run(
+        store,
+        Priority::Other,
+        |store| async move { cas::step(store.records(), &key, Force(&key, token)).await },
+    )
+    .await
+}
+
+pub(crate) async fn reopen(
+    store: &impl Dispatched,
+    key: &str,
+    token: FencingToken,
+) -> Result<Reopened, StoreError> {
+    let key = key.to_owned();
+    run(store, Priority::Other, |store| async move { cas::step(store.records(), &key, Reopen(token)).await })
+        .await
+}

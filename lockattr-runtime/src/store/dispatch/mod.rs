@@ -1,0 +1,212 @@
+//! The request path of every built-in store with a driver, except Redis.
+//!
+//! An *operation* is one call of a `Store` method, with all the requests that it takes. It runs on the keeper, and queues
+//! for a slot before its first request. It keeps that slot to its end, so under overload some operations finish and the
+//! others are rejected unsent. Renewals, releases and everything else have separate slots.
+//!
+//! Invariants: a caller whose runtime is blocked holds up nobody. A request that was sent runs to its end. An operation
+//! whose caller has gone sends no further request, unless it is a release.
+
+mod operation;
+mod priority;
+#[cfg(test)]
+mod tests;
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+
+use self::operation::Operation;
+pub(crate) use self::operation::{Caller, check_caller, has_slot, mark_started, sequence, wait, yield_slot};
+use self::priority::Acquisitions;
+pub(crate) use self::priority::Priority;
+use crate::error::StoreError;
+use crate::lease::AcquiredMany;
+use crate::rt::fork::Process;
+use crate::rt::future::Boxed;
+use crate::rt::keeper::Keeper;
+use crate::rt::queue_timeout;
+
+/// The most releases that a store accepts at once, and the most other operations besides renewals.
+const MAX_PENDING: usize = 32_768;
+/// For a caller that sets no [`queue_timeout`].
+const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    static ABANDONED: ();
+}
+
+/// How many operations of each kind a store runs at once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) renewals: usize,
+    pub(crate) releases: usize,
+    pub(crate) others: usize,
+}
+
+impl Limits {
+    /// For a driver that multiplexes requests. It cannot take them back, and renewals wait behind them.
+    pub(crate) const MULTIPLEXED: Self = Self { renewals: 256, releases: 64, others: 64 };
+}
+
+#[derive(Clone)]
+pub(crate) struct Dispatcher(Arc<Shared>);
+
+struct Shared {
+    renewals: Queue,
+    releases: Queue,
+    others: Queue,
+    acquisitions: Acquisitions,
+    dispatched: AtomicU64,
+    succeeded: AtomicU64,
+    process: Process,
+    /// Replaces the process's keeper in a simulation.
+    keeper: Option<Arc<Keeper>>,
+}
+
+impl Shared {
+    fn queue(&self, priority: Priority) -> &Queue {
+        match priority {
+            Priority::Renewal => &self.renewals,
+            Priority::Release(_) => &self.releases,
+            Priority::Acquisition(_) | Priority::Other => &self.others,
+        }
+    }
+}
+
+struct Queue {
+    pending: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
+}
+
+impl Queue {
+    fn new(pending: usize, slots: usize) -> Self {
+        Self { pending: Arc::new(Semaphore::new(pending)), slots: Arc::new(Semaphore::new(slots)) }
+    }
+}
+
+impl Dispatcher {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self::with(limits, MAX_PENDING, None)
+    }
+
+    /// Runs operations on the test's own runtime, whose time can be paused.
+    #[cfg(test)]
+    pub(crate) fn simulated(limits: Limits) -> Self {
+        Self::with(limits, MAX_PENDING, Some(Arc::new(Keeper::on_current_runtime())))
+    }
+
+    fn with(limits: Limits, max_pending: usize, keeper: Option<Arc<Keeper>>) -> Self {
+        Self(Arc::new(Shared {
+            renewals: Queue::new(Semaphore::MAX_PERMITS, limits.renewals),
+            releases: Queue::new(max_pending, limits.releases),
+            others: Queue::new(max_pending, limits.others),
+            acquisitions: Acquisitions::default(),
+            dispatched: AtomicU64::new(0),
+            succeeded: AtomicU64::new(0),
+            process: Process::this(),
+            keeper,
+        }))
+    }
+
+    pub(crate) fn is_forked(&self) -> bool {
+        self.0.process.is_forked()
+    }
+
+    /// Runs `work` as one operation, or as part of the current one. It sends its requests with [`send`](Self::send).
+    pub(crate) fn run<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+        &self,
+        priority: Priority,
+        work: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> impl Future<Output = Result<T, E>> + Send {
+        let work: Boxed<'static, _> = Box::pin(priority.scope(work));
+        async move { if operation::belongs_to(&self.0) { work.await } else { self.spawn(priority, work)?.await } }
+    }
+
+    /// Sends one request, once the current operation has its slot. Outside of an operation, it is one by itself.
+    pub(crate) fn send<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> impl Future<Output = Result<T, E>> + Send {
+        let (shared, request): (_, Boxed<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
+        let admitted = async move {
+            operation::admit(&shared.queue(Priority::current()).slots).await?;
+            request.await.inspect(|_| _ = shared.succeeded.fetch_add(1, Ordering::Relaxed))
+        };
+        async move { self.run(Priority::current(), admitted).await }
+    }
+
+    /// Like [`run`](Self::run), but a failure tells the locker if none of the keys can have been granted.
+    pub(crate) async fn acquire_many(
+        &self,
+        priority: Priority,
+        work: impl Future<Output = Result<AcquiredMany, StoreError>> + Send + 'static,
+    ) -> Result<AcquiredMany, StoreError> {
+        let work = async {
+            match work.await {
+                Err(error) if operation::has_started() => Ok(Err(error)),
+                response => response.map(Ok),
+            }
+        };
+        self.run(priority, work).await.map_err(StoreError::for_all_keys)?
+    }
+
+    fn spawn<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+        &self,
+        priority: Priority,
+        work: Boxed<'static, Result<T, E>>,
+    ) -> Result<impl Future<Output = Result<T, E>> + use<T, E>, StoreError> {
+        let shared = Arc::clone(&self.0);
+        check_fork(self.is_forked())?;
+        let keeper = shared.keeper.clone().map_or_else(Keeper::get, Ok).map_err(StoreError::refused)?;
+        let is_release = matches!(priority, Priority::Release(_));
+        let pending = Arc::clone(&shared.queue(priority).pending).try_acquire_owned();
+        let pending = pending.map_err(|_| overloaded().with_retry_after(QUEUE_FULL_BACKOFF))?;
+        let acquisition = shared.acquisitions.begin(priority);
+        let timeout = queue_timeout::current().or((!is_release).then_some(DEFAULT_QUEUE_TIMEOUT));
+        let (mut is_waiting, caller) = (!is_release).then(|| watch::channel(())).unzip();
+        let operation = Operation::new(&shared, caller, timeout.map(|timeout| keeper.now() + timeout));
+        let mut task = keeper.spawn(operation.scope(async move {
+            let _guards = (pending, acquisition);
+            if let Priority::Release(owner) = priority {
+                shared.acquisitions.until_ended(owner).await;
+            }
+            work.await
+        }));
+        Ok(poll_fn(move |cx| {
+            if ABANDONED.try_with(|()| ()).is_ok() {
+                drop(is_waiting.take());
+            }
+            Pin::new(&mut task).poll(cx).map(|ended| ended.map_err(StoreError::unknown)?)
+        }))
+    }
+}
+
+/// Awaits a store call whose caller has gone: what is still queued is cancelled, and what was sent reports its outcome.
+pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
+    ABANDONED.scope((), call)
+}
+
+/// Rejects a request in a forked child, which has neither its parent's threads nor its connections.
+///
+/// Call it before taking any mutex or semaphore: the fork may have left them locked.
+pub(crate) fn check_fork(is_forked: bool) -> Result<(), StoreError> {
+    if is_forked {
+        return Err(StoreError::refused(
+            "this process was forked after the store was opened; open it again in the child",
+        ));
+    }
+    Ok(())
+}
+
+pub(crate) fn overloaded() -> StoreError {
+    StoreError::refused(
+        "the store is overloaded: too many requests of this process are waiting for it; limit how many tasks acquire \
+         locks at once",
+    )
+}

@@ -1,0 +1,171 @@
+//! The state of the operation that the current task runs: its slot, its deadline and its caller.
+
+use std::cell::Cell;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::{Priority, Shared, overloaded};
+use crate::error::StoreError;
+use crate::rt::future::race;
+
+/// An operation that has timed out in the queue has waited already, so it may return at once.
+const REQUEUE_AFTER: Duration = Duration::from_millis(10);
+
+tokio::task_local! {
+    static CURRENT: Operation;
+}
+
+pub(super) struct Operation {
+    dispatcher: Arc<Shared>,
+    sequence: u64,
+    /// How many of the dispatcher's requests had succeeded when this one arrived.
+    succeeded_before: u64,
+    slot: Cell<Option<OwnedSemaphorePermit>>,
+    is_admitted: Cell<bool>,
+    has_started: Cell<bool>,
+    /// Closed once the caller has gone. A release has none.
+    caller: Option<watch::Receiver<()>>,
+    /// When to reject the operation if it has not started.
+    deadline: Option<Instant>,
+}
+
+impl Operation {
+    pub(super) fn new(
+        dispatcher: &Arc<Shared>,
+        caller: Option<watch::Receiver<()>>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        Self {
+            dispatcher: Arc::clone(dispatcher),
+            sequence: dispatcher.dispatched.fetch_add(1, Ordering::Relaxed),
+            succeeded_before: dispatcher.succeeded.load(Ordering::Relaxed),
+            slot: Cell::new(None),
+            is_admitted: Cell::new(false),
+            has_started: Cell::new(false),
+            caller,
+            deadline,
+        }
+    }
+
+    pub(super) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
+    }
+
+    fn timed_out(&self) -> StoreError {
+        if self.dispatcher.succeeded.load(Ordering::Relaxed) > self.succeeded_before {
+            return overloaded().with_retry_after(REQUEUE_AFTER);
+        }
+        StoreError::refused(
+            "timed out behind earlier requests that have no response; check whether the store is blocked or overloaded",
+        )
+    }
+}
+
+/// Outside of an operation, as in a watch, nothing is queued or cancelled.
+fn with<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
+    CURRENT.try_with(read).unwrap_or_default()
+}
+
+pub(super) fn belongs_to(dispatcher: &Arc<Shared>) -> bool {
+    with(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
+}
+
+/// Waits for the operation's slot before its first request. Before a later one, checks that its caller is still there.
+pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
+    if has_slot() {
+        return check_caller();
+    }
+    let slot = wait(Arc::clone(slots).acquire_owned()).await?;
+    with(|operation| {
+        operation.slot.set(slot.ok());
+        operation.is_admitted.set(true);
+    });
+    mark_started();
+    Ok(())
+}
+
+pub(crate) fn has_slot() -> bool {
+    with(|operation| operation.is_admitted.get())
+}
+
+/// Lets the next operation start while this one waits for a connection that may be dead.
+pub(crate) fn yield_slot() {
+    with(|operation| drop(operation.slot.take()));
+}
+
+/// Notes that the operation may have had an effect, after which it no longer times out in a queue.
+pub(crate) fn mark_started() {
+    with(|operation| operation.has_started.set(true));
+}
+
+pub(super) fn has_started() -> bool {
+    with(|operation| operation.has_started.get())
+}
+
+/// The operation's position in arrival order.
+pub(crate) fn sequence() -> u64 {
+    with(|operation| operation.sequence)
+}
+
+/// Waits for the operation's `turn`. Fails once its caller has gone, or at its deadline.
+///
+/// An operation that need not wait always proceeds. A locker cannot know that an acquisition was never sent, and keeps
+/// releasing it until it would have expired, whereas one release settles an acquisition that was granted.
+pub(crate) async fn wait<T>(turn: impl Future<Output = T>) -> Result<T, StoreError> {
+    let mut turn = pin!(turn);
+    if let Poll::Ready(turn) = poll_fn(|cx| Poll::Ready(turn.as_mut().poll(cx))).await {
+        return Ok(turn);
+    }
+    let gone = pin!(async {
+        let Some(mut caller) = Caller::current().0 else { return pending().await };
+        caller.changed().await.ok();
+        cancelled()
+    });
+    let timeout = pin!(async {
+        let Some(deadline) = with(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
+        else {
+            return pending().await;
+        };
+        sleep_until(deadline).await;
+        CURRENT.with(Operation::timed_out)
+    });
+    match race(race(gone, timeout), turn).await {
+        Ok(Ok(error) | Err(error)) => Err(error),
+        Err(turn) => Ok(turn),
+    }
+}
+
+/// Fails if the caller has gone. Call it before sending, after any wait for a connection.
+pub(crate) fn check_caller() -> Result<(), StoreError> {
+    Caller::current().check()
+}
+
+fn cancelled() -> StoreError {
+    StoreError::refused("the request was cancelled before it was sent")
+}
+
+/// The caller of an operation, for a task that sends a request on its behalf.
+pub(crate) struct Caller(Option<watch::Receiver<()>>);
+
+impl Caller {
+    pub(crate) fn current() -> Self {
+        // An acquisition releases its earlier keys when a later one is busy.
+        let is_release = matches!(Priority::current(), Priority::Release(_));
+        Self(with(|operation| operation.caller.clone().filter(|_| !is_release)))
+    }
+
+    pub(crate) fn check(&self) -> Result<(), StoreError> {
+        if self.0.as_ref().is_some_and(|caller| caller.has_changed().is_err()) {
+            Err(cancelled())
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! What a SQL backend provides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Failed, Row, Server, SqlStore, Table};
+use crate::error::StoreError;
+use crate::lease::{AcquiredMany, Lease, Released};
+use crate::store::adapter::cas::{Seen, Taken};
+use crate::store::adapter::dispatched;
+use crate::store::contract::{Audit, Feature, Watch};
+use crate::store::rules::entry::Entry;
+use crate::store::rules::ops::News;
+use crate::store::support::batch::{Batch, Response};
+
+/// `None` if the key has no row. Otherwise what the dialect compares besides the row's fields.
+pub(crate) type Version = Option<String>;
+pub(crate) type Reply<T> = Result<T, StoreError>;
+
+/// What differs between PostgreSQL and MySQL above the connection.
+pub(crate) trait Dialect: Server {
+    const STORE_NAME: &'static str;
+    const MAX_BATCH: usize = 256;
+
+    const DDL: fn(&Table) -> String;
+    /// A statement that fails if the table is missing, has another shape or may not be read.
+    const PROBE: fn(&Table) -> String;
+    const PAGE: fn(&Table, &str, Option<&str>, usize) -> String;
+    /// Whether another transaction has locked the row or the table.
+    const IS_LOCKED: fn(&Failed) -> bool;
+    /// Whether the server has aborted the statement in favour of a concurrent one.
+    const IS_CONFLICT: fn(&Failed) -> bool;
+    const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError;
+
+    /// Statements that return a row for each key, with the server's time.
+    fn read(table: &Table, keys: &[&str]) -> String;
+    fn decode(row: &Self::Row) -> Reply<Row>;
+    fn version(row: &Self::Row, decoded: &Row) -> Reply<Version>;
+
+    fn explain(store: &SqlStore<Self>, failed: Failed) -> impl Future<Output = StoreError> + Send;
+
+    /// Checks that the server accepts writes and has a compatible table.
+    fn check(store: &SqlStore<Self>) -> impl Future<Output = Reply<()>> + Send;
+    fn audit(store: &SqlStore<Self>) -> impl Future<Output = Reply<Audit>> + Send;
+    fn location(store: &SqlStore<Self>) -> Option<String>;
+    fn collect(
+        store: &SqlStore<Self>,
+        retention: Duration,
+        limit: usize,
+    ) -> impl Future<Output = Reply<usize>> + Send;
+
+    /// See `Records` and `batch::Backend` for these five.
+    fn replace(
+        store: &SqlStore<Self>,
+        key: &str,
+        seen: &Seen<Version>,
+        after: &Entry,
+        news: Option<&News>,
+    ) -> impl Future<Output = Result<bool, Failed>> + Send;
+    fn acquire_alone(
+        store: &SqlStore<Self>,
+        lease: &Lease,
+    ) -> impl Future<Output = Reply<Taken<Version>>> + Send;
+    fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> impl Future<Output = Reply<bool>> + Send;
+    fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> impl Future<Output = Reply<bool>> + Send;
+    fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> impl Future<Output = Response> + Send;
+
+    fn supports(_store: &SqlStore<Self>, feature: Feature) -> bool {
+        feature.is_of_records()
+    }
+
+    fn watch(_store: &SqlStore<Self>) -> Option<Watch> {
+        None
+    }
+
+    fn acquire_many(
+        store: &SqlStore<Self>,
+        leases: &[Lease],
+    ) -> impl Future<Output = Reply<AcquiredMany>> + Send {
+        dispatched::acquire_many(store, leases)
+    }
+
+    fn release_many(
+        store: &SqlStore<Self>,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> impl Future<Output = Reply<Vec<Released>>> + Send {
+        dispatched::release_many(store, leases, keep)
+    }
+}

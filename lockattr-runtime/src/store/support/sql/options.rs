@@ -1,0 +1,45 @@
+//! The options that both dialects have.
+
+use super::Table;
+use crate::store::support::credentials::Giver;
+use crate::store::support::scheme::normalize;
+use crate::store::support::url::{parameters, unknown};
+
+#[derive(Clone, Debug)]
+pub(crate) struct SqlOptions {
+    pub(crate) table: Table,
+    pub(crate) migrate: bool,
+    pub(crate) credentials: Option<Giver>,
+    quote: char,
+}
+
+impl SqlOptions {
+    pub(crate) fn new(quote: char) -> Self {
+        Self { table: Table::default(quote), migrate: false, credentials: None, quote }
+    }
+
+    pub(crate) fn set_table(&mut self, name: &str) -> Result<(), String> {
+        self.table = Table::new(name, self.quote)?;
+        Ok(())
+    }
+
+    /// Applies the URL's `lockattr_` parameters, and returns it without them. `notify` is `None` if the dialect has no
+    /// notifications, and `accepted` lists the parameters for an error.
+    pub(crate) fn apply(
+        &mut self,
+        url: &str,
+        mut notify: Option<&mut bool>,
+        accepted: &str,
+    ) -> Result<String, String> {
+        let (for_driver, ours) = parameters(&normalize(url))?;
+        for (name, value) in ours {
+            match (name.as_str(), value.parse(), &mut notify) {
+                ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
+                ("lockattr_notify", Ok(flag), Some(notify)) => **notify = flag,
+                ("lockattr_table", ..) => self.set_table(&value)?,
+                _ => return Err(unknown(url, &name, accepted)),
+            }
+        }
+        Ok(for_driver)
+    }
+}

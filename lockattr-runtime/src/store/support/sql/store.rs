@@ -1,0 +1,296 @@
+//! One row per key, in a table of the application's database.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::login::Login;
+use super::pool::MOST;
+use super::{Dialect, Failed, Pool, Reply, Row, Server, Settings, SqlOptions, Table, Version};
+use crate::error::{LockError, Step};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+};
+use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
+use crate::store::adapter::dispatched::{self, Dispatched};
+use crate::store::adapter::waitlist;
+use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::dispatch::{Dispatcher, Priority};
+use crate::store::rules::entry::Entry;
+use crate::store::rules::ops::{News, Relies};
+use crate::store::support::batch::{self, Backend, Batch, Batcher, Response, Route, Verb};
+
+pub(crate) struct SqlStore<D: Server>(Arc<Shared<D>>);
+
+pub(crate) struct Shared<D: Server> {
+    pub(crate) pool: Arc<Pool<D>>,
+    pub(crate) table: Table,
+    pub(crate) state: D::State,
+    pub(crate) batcher: Batcher,
+    groups: Lines,
+}
+
+impl<D: Dialect> SqlStore<D> {
+    /// Does not connect yet.
+    pub(crate) fn new(options: SqlOptions, settings: Settings<D>, state: D::State) -> Self {
+        let pool = Arc::new(Pool::new(Login::new(settings, options.credentials)));
+        Self(Arc::new(Shared {
+            pool,
+            table: options.table,
+            state,
+            batcher: Batcher::new(MOST),
+            groups: Lines::default(),
+        }))
+    }
+
+    /// Creates the table if `migrate` allows it, and checks the server. An error names `place`.
+    pub(crate) async fn prepare(&self, migrate: bool, place: &str) -> Result<(), LockError> {
+        let prepared = async {
+            if migrate {
+                self.create().await?;
+            }
+            self.table.show();
+            D::check(self).await
+        };
+        prepared.await.map_err(|source| LockError::of_store(place, Step::Connect, D::STORE_NAME, source))
+    }
+
+    async fn create(&self) -> Reply<()> {
+        // Check first: a user without the right to create tables may use an existing one.
+        let Err(failed) = self.ask(D::PROBE(&self.table)).await else { return Ok(()) };
+        if D::IS_LOCKED(&failed) {
+            return Err(D::explain(self, failed).await);
+        }
+        let Err(failed) = self.ask(D::DDL(&self.table)).await else { return Ok(()) };
+        // If two processes create the table at once, one of them fails, and the table is there.
+        self.ask(D::PROBE(&self.table)).await.map(drop).map_err(|_| D::EXPLAIN_CREATION(failed, &self.table))
+    }
+
+    pub(crate) async fn ask(&self, statements: String) -> Result<Vec<D::Row>, Failed> {
+        self.pool.send(|| Some(statements)).await
+    }
+
+    /// Like [`ask`](Self::ask), for a caller that treats all failures alike.
+    pub(crate) async fn run(&self, statements: String) -> Reply<Vec<D::Row>> {
+        match self.ask(statements).await {
+            Ok(rows) => Ok(rows),
+            Err(failed) => Err(D::explain(self, failed).await),
+        }
+    }
+
+    /// Interprets the result of a conditional write.
+    pub(crate) async fn replaced(&self, has_matched: Result<bool, Failed>) -> Reply<Replaced> {
+        match has_matched {
+            Ok(true) => Ok(Replaced::Done),
+            Ok(false) => Ok(Replaced::Overtaken),
+            Err(failed) if D::IS_CONFLICT(&failed) => Ok(Replaced::Overtaken),
+            Err(failed) if D::IS_LOCKED(&failed) => Ok(Replaced::Pinned(D::explain(self, failed).await)),
+            Err(failed) => Err(D::explain(self, failed).await),
+        }
+    }
+
+    /// Fills `batch` once there is a connection for it, and sends its statements unless it is empty.
+    pub(crate) async fn ask_batch(
+        &self,
+        batch: &Arc<Batch>,
+        statements: fn(&Self, Verb, &[Lease]) -> String,
+    ) -> Result<Vec<D::Row>, Failed> {
+        let (store, batch) = (self.clone(), Arc::clone(batch));
+        self.pool
+            .send(move || {
+                (!batch.leases().is_empty()).then(|| statements(&store, batch.verb, batch.leases()))
+            })
+            .await
+    }
+
+    /// The records of `keys`, in this order.
+    pub(crate) async fn read_all(&self, keys: &[&str]) -> Reply<Vec<Seen<Version>>> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.run(D::read(&self.table, keys)).await?.iter().map(Self::seen).collect()
+    }
+
+    pub(crate) fn seen(row: &D::Row) -> Reply<Seen<Version>> {
+        let decoded = D::decode(row)?;
+        Ok(Seen { version: D::version(row, &decoded)?, record: decoded.entry, at: decoded.at })
+    }
+}
+
+impl<D: Dialect> Records for SqlStore<D> {
+    type Version = Version;
+
+    const WINDOW: Duration = Duration::from_micros(1);
+
+    fn lines(&self) -> &Lines {
+        &self.groups
+    }
+
+    /// A lease that was granted before may not have reached the synchronous replicas. Another write waits for both.
+    fn must_write(&self, _key: &str, _seen: &Seen<Version>, relies: Relies) -> bool {
+        relies == Relies::Time
+    }
+
+    async fn read(&self, key: &str) -> Reply<Seen<Version>> {
+        self.read_all(&[key]).await?.pop().ok_or_else(D::unexpected)
+    }
+
+    async fn replace(
+        &self,
+        key: &str,
+        seen: &Seen<Version>,
+        after: &Entry,
+        news: Option<&News>,
+    ) -> Reply<Replaced> {
+        self.replaced(D::replace(self, key, seen, after, news).await).await
+    }
+
+    async fn take(&self, lease: &Lease) -> Reply<Taken<Version>> {
+        match batch::route(self, Verb::Acquire, lease).await? {
+            Route::Batched(applied) => Ok(Ok(applied.grant(lease))),
+            Route::Alone(_in_progress) => D::acquire_alone(self, lease).await,
+        }
+    }
+
+    async fn prolong(&self, lease: &Lease) -> Reply<Option<Duration>> {
+        match batch::route(self, Verb::Renew, lease).await? {
+            Route::Batched(applied) => Ok(Some(applied.remaining)),
+            Route::Alone(_in_progress) => Ok(D::renew_alone(self, lease).await?.then_some(lease.ttl)),
+        }
+    }
+
+    async fn give_back(&self, lease: &Lease) -> Reply<Option<Released>> {
+        batch::release(self, lease).await
+    }
+}
+
+impl<D: Dialect> Backend for SqlStore<D> {
+    const MAX_SIZE: usize = D::MAX_BATCH;
+
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
+
+    async fn send(&self, batch: Arc<Batch>) -> Response {
+        D::send_batch(self, batch).await
+    }
+
+    async fn release_alone(&self, lease: &Lease) -> Reply<bool> {
+        D::release_alone(self, lease).await
+    }
+}
+
+impl<D: Dialect> Dispatched for SqlStore<D> {
+    fn records(&self) -> &impl Records {
+        self
+    }
+
+    fn dispatcher(&self) -> Option<&Dispatcher> {
+        Some(&self.pool.dispatcher)
+    }
+}
+
+impl<D: Dialect> Store for SqlStore<D> {
+    fn name(&self) -> &'static str {
+        D::STORE_NAME
+    }
+
+    fn location(&self) -> Option<String> {
+        D::location(self)
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        D::supports(self, feature)
+    }
+
+    fn offsets_windows(&self) -> bool {
+        true
+    }
+
+    fn has_waitlist(&self) -> bool {
+        true
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Reply<WaitlistStatus> {
+        let lease = lease.clone();
+        let update = |store: Self| async move {
+            let seen = store.read_all(&[&lease.key, &waitlist::key_of(&lease.key)]).await?;
+            waitlist::update(&store, &lease, request, seen).await
+        };
+        dispatched::run(self, Priority::Other, update).await
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Reply<Acquired> {
+        dispatched::acquire(self, lease).await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Reply<Renewed> {
+        dispatched::renew(self, lease).await
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Reply<Released> {
+        dispatched::release(self, lease, keep).await
+    }
+
+    async fn acquire_many(&self, leases: &[Lease]) -> Reply<AcquiredMany> {
+        D::acquire_many(self, leases).await
+    }
+
+    async fn release_many(&self, leases: &[Lease], keep: Option<Duration>) -> Reply<Vec<Released>> {
+        D::release_many(self, leases, keep).await
+    }
+
+    async fn inspect(&self, key: &str) -> Reply<Option<Record>> {
+        let seen = self.read(key).await?;
+        Ok(seen.version.is_some().then(|| seen.record.shown(key.into(), seen.at)))
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Reply<Vec<Record>> {
+        let rows = self.run(D::PAGE(&self.table, prefix, after, limit)).await?;
+        rows.iter().map(|row| D::decode(row).map(Row::into_record)).collect()
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Reply<Forced> {
+        dispatched::force_release(self, key, token).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Reply<Reopened> {
+        dispatched::reopen(self, key, token).await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Reply<usize> {
+        D::collect(self, retention, limit).await
+    }
+
+    fn watch(&self) -> Option<Watch> {
+        D::watch(self)
+    }
+
+    async fn audit(&self) -> Reply<Audit> {
+        Ok(self.pool.login.audit(D::audit(self).await?))
+    }
+}
+
+impl<D: Server> Clone for SqlStore<D> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<D: Server> Deref for SqlStore<D> {
+    type Target = Shared<D>;
+
+    fn deref(&self) -> &Shared<D> {
+        &self.0
+    }
+}
+
+impl<D: Server> fmt::Debug for SqlStore<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SqlStore")
+            .field("table", &self.table)
+            .field("state", &self.state)
+            .finish_non_exhaustive()
+    }
+}
