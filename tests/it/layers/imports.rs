@@ -26,6 +26,11 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
         let item = code[..=at].lines().rfind(|line| line.starts_with(|c: char| !c.is_whitespace()));
         let inline = item.and_then(|item| item.split_once("mod ")?.1.strip_suffix(" {"));
         for path in paths(&code[at..]) {
+            // An exported macro is named at the crate root, but belongs to the contract.
+            if path == ["crate", "__forward_store"] {
+                imports.push(Import { from: module.to_owned(), to: "store::contract::forward".to_owned() });
+                continue;
+            }
             let mut to: Vec<&str> = module.split("::").chain(inline).collect();
             for segment in &path {
                 match segment.as_str() {

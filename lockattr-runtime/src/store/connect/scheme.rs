@@ -1,6 +1,6 @@
 //! The schemes of URLs, and what to write instead of what others give out.
 
-use super::stores::{Driver, STORES, StoreEntry};
+use super::stores::{Driver, STORES, StoreEntry, setup};
 use crate::error::LockError;
 use crate::store::support::scheme::normalize;
 
@@ -13,10 +13,6 @@ const PORTS: [(&str, &str); 6] = [
     ("6379", "redis"),
     ("27017", "mongodb"),
 ];
-
-pub(super) fn setup(reason: impl Into<String>) -> LockError {
-    LockError::Setup { reason: reason.into() }
-}
 
 /// The URL's scheme, in lower case, and what follows its colon. Fails if no store has that scheme.
 pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::scheme::setup;
 use crate::error::LockError;
 use crate::rt::future::Boxed;
 use crate::store::backend;
@@ -103,6 +102,10 @@ const REDIS: Driver = driver!(
     |url, _| backend::redis::RedisOptions::open_url(url),
     backend::redis::RedisStore::connect(url).await
 );
+
+pub(super) fn setup(reason: impl Into<String>) -> LockError {
+    LockError::Setup { reason: reason.into() }
+}
 
 /// A quorum gets here only as a member of another one.
 fn memory(url: &str, rest: &str) -> Result<backend::memory::MemoryStore, LockError> {
