@@ -347,13 +347,16 @@ async fn a_list_does_not_fetch_free_records_through_the_index() {
     server
         .tell("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'reader'")
         .await;
-    let counts = "select seq_tup_read, idx_tup_fetch from pg_stat_user_tables where seq_tup_read + idx_tup_fetch >= 50000";
+    let pages = "select heap_blks_read + heap_blks_hit as pages from pg_statio_user_tables join pg_stat_user_tables \
+                 using (relid) where seq_tup_read + idx_tup_fetch >= 50000";
     let rows = loop {
-        let rows = server.tell(counts).await;
+        let rows = server.tell(pages).await;
         if !rows.is_empty() {
             break rows;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    assert!(rows[0].get::<i64, _>("idx_tup_fetch") < 100);
+    // Inserting has touched a page for each record. An index scan would do so again.
+    let pages: i64 = rows[0].get("pages");
+    assert!(pages < 50_000 + 10_000, "{pages}");
 }

@@ -227,12 +227,12 @@ pub(super) fn is_kept(table: &Table, leases: &[Lease]) -> String {
     )
 }
 
-/// `offset 0` makes the server filter before it sorts. In index order, it would fetch a page for every free record.
+/// In index order, the server would fetch a page for every free record. Other scans read each page once.
 pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text(after)));
     format!(
-        "{ALONE}select {COLUMNS} from (select * from {} l where l.expires_at is not null and l.lock_key >= {prefix} \
-         and starts_with(l.lock_key, {prefix}){after} and l.expires_at > {CLOCK} offset 0) l \
+        "{ALONE}set local enable_indexscan = off; select {COLUMNS} from {} l where l.expires_at is not null \
+         and l.lock_key >= {prefix} and starts_with(l.lock_key, {prefix}){after} and l.expires_at > {CLOCK} \
          order by l.lock_key limit {limit}",
         table.quoted(),
         prefix = text(prefix),
