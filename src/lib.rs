@@ -9,9 +9,9 @@ pub mod guide;
 pub mod store;
 
 pub use lockattr_runtime::{
-    Blocking, FenceGate, Guard, Held, Leader, LockBuilder, LockError, LockOptions, Locked, Locker, LossCause,
-    OnLost, Scope, StaleToken, Step, Ticket, UsedWindow, Wait, current, holds, install, installed, lease,
-    shutdown, shutdown_blocking, unit,
+    Blocking, FenceGate, Guard, Held, Leader, Leadership, LockBuilder, LockError, LockOptions, Locked,
+    Locker, LossCause, OnLost, Scope, StaleToken, Step, Ticket, UsedWindow, Wait, current, holds, install,
+    installed, lease, shutdown, shutdown_blocking, unit,
 };
 
 #[doc = include_str!("guide/links.md")]

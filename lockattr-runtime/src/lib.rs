@@ -26,8 +26,8 @@ pub use error::{LockError, Locked, LossCause, Step, UsedWindow};
 pub use fence::{FenceGate, StaleToken};
 pub use held::Held;
 pub use lock::{
-    Blocking, Check, CheckOutcome, Guard, Leader, LockBuilder, Locker, Scope, SelfTest, Ticket, current,
-    holds, shutdown, shutdown_blocking, unit,
+    Blocking, Check, CheckOutcome, Guard, Leader, Leadership, LockBuilder, Locker, Scope, SelfTest, Ticket,
+    current, holds, shutdown, shutdown_blocking, unit,
 };
 #[doc(hidden)]
 pub use macro_support::private as __private;

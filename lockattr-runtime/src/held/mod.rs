@@ -166,6 +166,9 @@ impl Held {
 
     /// Waits until the lock is lost or released.
     ///
+    /// **In a body that a loss cancels, code after this call does not run.** Clean up in `Drop`, or use
+    /// [`OnLost::Continue`](crate::OnLost::Continue). For a leader flag, use [`campaign`](crate::LockBuilder::campaign).
+    ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. If the lock is already lost or released, it completes immediately.

@@ -24,7 +24,7 @@ mod model;
 mod tests;
 
 pub use blocking::{Blocking, shutdown_blocking};
-pub use builder::{Leader, LockBuilder};
+pub use builder::{Leader, Leadership, LockBuilder};
 #[cfg(feature = "testing")]
 pub use guard::Guard;
 pub use locker::Locker;

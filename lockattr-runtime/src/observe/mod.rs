@@ -134,6 +134,10 @@ pub(crate) fn acquisition_failed(
     }
 }
 
+pub(crate) fn campaign_failed(locked: &Locked, store: &'static str, error: &LockError) {
+    tracing::error!(template = locked.template(), store, %error, "leader election stopped");
+}
+
 /// An acquisition's future was dropped before it ended.
 pub(crate) fn acquire_cancelled(locked: &Locked, store: &'static str, waited: Duration) {
     debug!(template = locked.template(), store, ?waited, "acquisition cancelled");

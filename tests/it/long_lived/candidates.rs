@@ -131,4 +131,6 @@ async fn a_rejected_login_ends_the_campaign() {
     ask(&["ACL", "DELUSER", "app"]);
     let error = locker.lock("k").lead(async |_| ()).await.unwrap_err();
     assert!(matches!(error, lockattr::LockError::Store { .. }) && !error.is_retryable(), "{error}");
+    let error = locker.lock("k").campaign().unwrap().changed().await.unwrap_err();
+    assert!(matches!(error, lockattr::LockError::Store { .. }) && !error.is_retryable(), "{error}");
 }

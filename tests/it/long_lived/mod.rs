@@ -3,6 +3,7 @@
 #[cfg(all(unix, feature = "redis"))]
 mod candidates;
 mod leaders;
+mod leadership;
 mod tickets;
 
 use std::time::Duration;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::LockBuilder;
-use crate::error::LockError;
+use crate::error::{LockError, LossCause};
 use crate::held::Held;
 use crate::lease::{Holder, RecordState};
 use crate::lock::engine::shared::Shared;
@@ -65,6 +65,8 @@ impl Deref for Leader {
 impl LockBuilder {
     /// Campaigns for leadership, and runs a clone of `body` whenever this process is elected.
     ///
+    /// For a flag instead of a closure, use [`campaign`](Self::campaign).
+    ///
     /// If the lock is lost, the body is cancelled at its next await point and the campaign resumes. Outages are
     /// retried with backoff, and [`wait`](Self::wait) is ignored. The campaign ends, releasing the lock, when:
     ///
@@ -98,16 +100,13 @@ impl LockBuilder {
     /// # Cancel safety
     ///
     /// Same as [`run`](Self::run).
-    #[doc(alias = "campaign", alias = "elect", alias = "leader_election")]
+    #[doc(alias = "elect", alias = "leader_election")]
     // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure borrows.
     pub async fn lead<T>(
         mut self,
         body: impl AsyncFnOnce(Leader) -> T + Clone,
     ) -> Result<Option<T>, LockError> {
-        if let Some(option) = conflicting_option(&self.options) {
-            let reason = format!("leader election does not support `{option}`; remove it");
-            return Err(LockError::InvalidOptions { locked: self.locked(), reason });
-        }
+        self.check_campaign()?;
         (self.options.wait, self.options.is_campaign) = (Wait::Forever, true);
         let shared = &self.locker.shared;
         let (started, mut failures) = (shared.env.now(), 0_u32);
@@ -118,8 +117,14 @@ impl LockBuilder {
                 Ok(guard) => {
                     give_up_at = None;
                     let elected = shared.env.now();
-                    if let Some(output) = run_term(shared, guard, body.clone()).await {
-                        return Ok(Some(output));
+                    match run_term(shared, guard, body.clone()).await {
+                        Ok(output) => return Ok(Some(output)),
+                        // A term limit is not a failure.
+                        Err(Some(LossCause::MaxHold)) => {
+                            failures = 0;
+                            continue;
+                        }
+                        Err(_) => {}
                     }
                     if shared.env.now().since(elected) > self.options.expires {
                         failures = 0;
@@ -147,6 +152,12 @@ impl LockBuilder {
             }
         }
     }
+
+    pub(super) fn check_campaign(&self) -> Result<(), LockError> {
+        let Some(option) = conflicting_option(&self.options) else { return Ok(()) };
+        let reason = format!("leader election does not support `{option}`; remove it");
+        Err(LockError::InvalidOptions { locked: self.locked(), reason })
+    }
 }
 
 impl Locker {
@@ -166,12 +177,12 @@ impl Locker {
     }
 }
 
-/// Returns `None` if the lock was lost or a shutdown cancelled the body.
+/// Fails with the cause of a loss, or with `None` if a shutdown cancelled the body.
 async fn run_term<T>(
     shared: &Arc<Shared>,
     mut guard: Guard,
     body: impl AsyncFnOnce(Leader) -> T,
-) -> Option<T> {
+) -> Result<T, Option<LossCause>> {
     let mut grace_ended = shared.grace_ended.subscribe();
     let leader = Leader { held: guard.held(), shared: Arc::clone(shared), handles_shutdown: Arc::default() };
     let outcome = {
@@ -185,8 +196,10 @@ async fn run_term<T>(
         until(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
     };
     // A body may return because of the loss, as when a fenced write is rejected. That is not a resignation.
-    let was_lost = guard.release().await.is_err_and(|error| error.is_lost());
-    outcome?.ok().filter(|_| !was_lost)
+    match guard.release().await {
+        Err(LockError::Lost { cause, .. }) => Err(Some(cause)),
+        _ => outcome.and_then(Result::ok).ok_or(None),
+    }
 }
 
 async fn closing(shared: &Shared) {

@@ -1,12 +1,14 @@
 //! The request for a lock that callers build.
 
 mod leader;
+mod leadership;
 mod taking;
 
 use std::panic::Location;
 use std::time::Duration;
 
 pub use self::leader::Leader;
+pub use self::leadership::Leadership;
 use super::locker::Locker;
 use crate::error::Locked;
 use crate::options::{LockOptions, OnLost, Wait};

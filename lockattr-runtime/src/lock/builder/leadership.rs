@@ -1,0 +1,154 @@
+//! Leadership as a value: a background campaign, and the handle that observes it.
+
+use std::future::pending;
+use std::pin::pin;
+
+use tokio::sync::watch;
+
+use super::{Leader, LockBuilder};
+use crate::error::LockError;
+use crate::held::Held;
+use crate::lease::FencingToken;
+use crate::lock::engine::renewal;
+use crate::observe;
+use crate::rt::future::until;
+
+/// A handle to a background leader election, created by [`LockBuilder::campaign`].
+///
+/// Dropping the last clone ends the campaign and releases the lock in the background. Before the process exits, call
+/// [`Locker::shutdown`](crate::Locker::shutdown) to wait for that.
+#[derive(Clone, Debug)]
+#[must_use = "dropping the handle ends the campaign"]
+pub struct Leadership {
+    state: watch::Receiver<State>,
+    /// What `changed` returned last.
+    seen: Option<FencingToken>,
+}
+
+#[derive(Debug)]
+enum State {
+    Following,
+    Leading(Held),
+    Ended(LockError),
+}
+
+impl Leadership {
+    /// Returns `true` if this process leads.
+    ///
+    /// This checks the lease's deadline, so it is `false` right after a long pause. A pause can also follow the
+    /// check, so send the [`token`](Self::token) with writes that must not come from a former leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.token().is_some()
+    }
+
+    /// Returns the fencing token of the current term, or `None` if this process does not lead.
+    #[must_use]
+    pub fn token(&self) -> Option<FencingToken> {
+        match &*self.state.borrow() {
+            State::Leading(held) if held.is_held() => Some(held.token()),
+            _ => None,
+        }
+    }
+
+    /// Returns the error that has ended the campaign, if any. See [`changed`](Self::changed).
+    #[must_use]
+    pub fn error(&self) -> Option<LockError> {
+        match &*self.state.borrow() {
+            State::Ended(error) => Some(error.clone()),
+            _ => None,
+        }
+    }
+
+    /// Waits until the [`token`](Self::token) differs from what this handle returned last, and returns it.
+    ///
+    /// A new handle starts as a follower. A caller that is slow may see one term follow another without a `None`.
+    ///
+    /// # Errors
+    ///
+    /// Once the campaign has ended, returns the permanent error of [`lead`](LockBuilder::lead), or
+    /// [`LockError::ShuttingDown`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn changed(&mut self) -> Result<Option<FencingToken>, LockError> {
+        let mut is_running = true;
+        loop {
+            let token = self.token();
+            if std::mem::replace(&mut self.seen, token) != token {
+                return Ok(token);
+            }
+            if let Some(error) = self.error() {
+                return Err(error);
+            }
+            if !is_running {
+                return Err(LockError::Setup {
+                    reason: "the campaign has panicked; check the log".to_owned(),
+                });
+            }
+            is_running = self.state.changed().await.is_ok();
+        }
+    }
+}
+
+impl LockBuilder {
+    /// Campaigns for leadership in the background, and returns a handle that tells whether this process leads.
+    ///
+    /// The campaign follows the rules of [`lead`](Self::lead), and needs no runtime. As with a guard, the lease is renewed
+    /// even while the application is stuck.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), lockattr::LockError> {
+    /// # let locker = lockattr::Locker::connect("memory:").await?;
+    /// let mut leadership = locker.lock("scheduler").campaign()?;
+    /// let token = leadership.changed().await?;
+    /// assert!(leadership.is_leader() && token == leadership.token());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::InvalidOptions`] for an option that `lead` rejects. Later errors are logged, and reported
+    /// by [`Leadership::changed`].
+    #[doc(alias = "is_leader")]
+    pub fn campaign(self) -> Result<Leadership, LockError> {
+        self.check_campaign()?;
+        let env = self.locker.shared.env.clone();
+        if env.is_forked() {
+            return Err(LockError::Forked { locked: self.locked() });
+        }
+        renewal::start(&self.locker.shared)?;
+        let (sender, state) = watch::channel(State::Following);
+        env.spawn(Box::pin(self.publish(sender)));
+        Ok(Leadership { state, seen: None })
+    }
+
+    async fn publish(self, state: watch::Sender<State>) {
+        let (locked, store, sender) = (self.locked(), self.locker.shared.store.name(), state.clone());
+        let campaign = pin!(self.lead(async move |leader: Leader| {
+            sender.send_replace(State::Leading(Held::clone(&leader)));
+            let _term = Term(sender);
+            pending::<()>().await;
+        }));
+        let error = match until(pin!(state.closed()), campaign).await {
+            None => return,
+            Some(Ok(_)) => LockError::ShuttingDown { locked },
+            Some(Err(error)) => {
+                observe::campaign_failed(&locked, store, &error);
+                error
+            }
+        };
+        state.send_replace(State::Ended(error));
+    }
+}
+
+/// Announces the end of a term when its body is cancelled, which is before the lock is released.
+struct Term(watch::Sender<State>);
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        self.0.send_replace(State::Following);
+    }
+}
