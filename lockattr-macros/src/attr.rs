@@ -49,7 +49,7 @@ macro_rules! arguments {
 const DURATION: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
 const NAME: &str = "a variable name such as `lock`";
 const FLAG: &str = "`true` or `false`";
-const FLAGS: [&str; 2] = ["renew", "reentrant"];
+const FLAGS: [&str; 3] = ["renew", "reentrant", "rerun_failed"];
 
 arguments! {
     key = "key": "a template such as `\"account:{id}\"`, or an expression",
@@ -65,6 +65,7 @@ arguments! {
     max_hold = "max_hold": DURATION,
     once_per = "once_per": DURATION,
     window_offset = "window_offset": DURATION,
+    rerun_failed = "rerun_failed": FLAG,
     mode = "mode": "`read` or `write`",
     permits = "permits": "an integer such as `5`, or an expression",
     reentrant = "reentrant": FLAG,

@@ -115,6 +115,10 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
     }
 }
 
+fn reruns_failed(plan: &Plan) -> bool {
+    plan.settings.iter().any(|setting| setting.name == "rerun_failed")
+}
+
 /// The statement that binds `held = name`.
 fn lease(plan: &Plan) -> Option<TokenStream> {
     let (private, lease) = (private(plan), plan.lease.as_ref()?);
@@ -130,6 +134,9 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
     } else {
         quote_spanned!(span=> #private::release(__lockattr_guard).await;)
     };
+    let report = reruns_failed(plan).then(
+        || quote_spanned!(at(&plan.item.sig.output)=> #private::report(&__lockattr_guard, &__lockattr_out);),
+    );
     // A locked function may return a future, which clippy would report as a forgotten await.
     let allow = (!plan.needs_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
     let end = if plan.never_returns() {
@@ -150,6 +157,7 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
             let __lockattr_out = #private::body(&mut __lockattr_guard, __lockattr_body).await;
             __lockattr_out
         };
+        #report
         #release
         #end
     }
@@ -159,7 +167,8 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
 fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let (private, lease, detached) = (private(plan), lease(plan), plan.detached);
-    let run = quote_spanned!(span=> #private::run_blocking(__lockattr_guard, #detached, #body));
+    let function = if reruns_failed(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
+    let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));
     let check = match &plan.item.sig.output {
         ReturnType::Type(_, ty) if !plan.never_returns() => {
             quote_spanned!(at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)

@@ -53,6 +53,8 @@ pub struct LockOptions {
     pub once_per: Option<Duration>,
     /// The offset of the `once_per` windows from the Unix epoch. Defaults to zero.
     pub window_offset: Duration,
+    /// Whether only a successful run uses the `once_per` window and starts `min_hold`. Defaults to `false`.
+    pub rerun_failed: bool,
     /// Whether to acquire a shared read lock. Defaults to `false`.
     pub read: bool,
     /// The number of semaphore permits, at least 1. Defaults to `None`, an exclusive lock.
@@ -76,6 +78,7 @@ impl Default for LockOptions {
             max_hold: None,
             once_per: None,
             window_offset: Duration::ZERO,
+            rerun_failed: false,
             read: false,
             permits: None,
             reentrant: false,

@@ -7,7 +7,9 @@ use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Id, Parser, Subcommand, ValueEnum};
+use clap::{
+    ArgGroup, ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Id, Parser, Subcommand, ValueEnum,
+};
 use clap_complete::Shell;
 use lockattr::Wait;
 use lockattr::lease::FencingToken;
@@ -178,6 +180,8 @@ pub(crate) enum Inner {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("limits").args(["once_per", "min_hold"]).multiple(true))]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Run {
     /// Key to lock. Repeat to acquire several keys, all or none
     #[arg(short, long = "key", value_name = "KEY", required = true)]
@@ -213,6 +217,11 @@ pub(crate) struct Run {
     /// UTC
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per")]
     pub(crate) window_offset: Option<Duration>,
+
+    /// Count only a run that exits with 0 for --once-per and --min-hold. After a failure or a crash, a waiting host or
+    /// a retry runs the command again
+    #[arg(long, requires = "limits")]
+    pub(crate) rerun_failed: bool,
 
     /// Use the key as a semaphore with N permits. All callers must use the same count
     #[arg(long, value_name = "N")]

@@ -73,6 +73,7 @@ impl From<Acquire> for Run {
             min_hold: None,
             once_per: None,
             window_offset: None,
+            rerun_failed: false,
             permits,
             label,
             on_lost: OnLost::Kill,

@@ -84,6 +84,9 @@ async fn attempt(
     let (locker, guard) = lock(options, store, &mut signals, say, facts).await?;
     let (held, taken) = (guard.held(), Moment::now());
     let ended = hold(&held, options, store, &mut signals, say).await;
+    if ended.as_ref().is_ok_and(|ended| !ended.is_stopped && ended.status.exit_status() == Some(0)) {
+        guard.mark_success();
+    }
     let lost = give_back(&locker, guard, options, &mut signals, say).await;
     facts.held = Some(Moment::now().since(taken));
     let Ended { status, lost: known, is_stopped } = ended.map_err(|error| {

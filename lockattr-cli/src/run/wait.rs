@@ -110,7 +110,8 @@ pub(super) async fn is_settled(locker: &Locker, limit: Duration) -> bool {
 }
 
 fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
-    let mut request = locker.lock_many(&options.keys).expires(options.expires);
+    let mut request =
+        locker.lock_many(&options.keys).expires(options.expires).rerun_failed(options.rerun_failed);
     if let Some(min_hold) = options.min_hold {
         request = request.min_hold(min_hold);
     }

@@ -174,6 +174,7 @@ suite! {
     windows {
         a_window_has_one_grant_even_after_release needs once_per;
         a_crash_uses_up_its_window needs once_per;
+        only_an_expired_provisional_lease_reopens_its_window needs once_per;
         the_next_window_has_another_grant needs once_per;
         an_offset_moves_the_windows_or_is_refused needs once_per;
         a_request_without_a_window_does_not_care needs once_per;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::bench::{Bench, PATIENCE, refuse, rival, take, take_over, until_free};
-use crate::lease::{AcquiredMany, FencingToken, Lease, Released, Reopened};
+use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Reopened};
 use crate::store::Store;
 use crate::{LockError, Locker};
 
@@ -33,6 +33,32 @@ pub(super) async fn a_crash_uses_up_its_window<S: Store>(bench: &Bench<S>) {
     take(store, &lease).await;
     until_free(store, &lease.key).await;
     refuse(store, &rival(&lease)).await;
+}
+
+pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    if !store.supports_rerun_failed() {
+        let request = Locker::new(bench.another().await).lock("nightly").once_per(wide()).rerun_failed(true);
+        let error = request.acquire().await.unwrap_err();
+        assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
+        return;
+    }
+    let provisional = |like: &Lease| Lease { owner: Owner::random().provisional(), ..like.clone() };
+    let [plain, job, broken] =
+        ["plain", "job", "broken"].map(|name| Lease { once_per: Some(wide()), ..bench.brief(name) });
+    take(store, &plain).await;
+    take(store, &provisional(&job)).await;
+    let token = take(store, &provisional(&broken)).await;
+    assert_eq!(store.force_release(&broken.key, token).await.unwrap(), Forced::Released);
+    until_free(store, &plain.key).await;
+    until_free(store, &job.key).await;
+    for request in [provisional(&plain), provisional(&broken), rival(&job)] {
+        refuse(store, &request).await;
+    }
+    let standby = provisional(&job);
+    take_over(&bench.another().await, &standby).await;
+    store.release(&standby, None).await.unwrap();
+    refuse(store, &provisional(&job)).await;
 }
 
 pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>) {

@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::panic::Location;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -28,7 +28,9 @@ pub(crate) struct HeldState {
     /// Where the caller requested the lock.
     pub(crate) place: &'static Location<'static>,
     /// How long the key stays taken at least, even if the lock is released sooner.
-    pub(crate) least: Option<Duration>,
+    least: Option<Duration>,
+    /// Set while a run with `rerun_failed` has not reported its success.
+    pub(crate) awaits_success: AtomicBool,
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
     /// What else the store may hold for the owner: earlier requests may still arrive.
@@ -91,6 +93,7 @@ impl HeldState {
             store,
             place,
             least,
+            awaits_success: AtomicBool::new(false),
             names,
             leases,
             state,
@@ -105,6 +108,16 @@ impl HeldState {
             is_kept: Mutex::default(),
             renewal_error: Mutex::default(),
         }
+    }
+
+    /// Whether the run counts as failed if it ends now.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.awaits_success.load(Ordering::Acquire)
+    }
+
+    /// The minimum hold that applies if the run ends now.
+    pub(crate) fn min_hold(&self) -> Option<Duration> {
+        self.least.filter(|_| !self.has_failed())
     }
 
     /// The owner of its leases.

@@ -45,6 +45,19 @@ impl Owner {
     pub const fn as_uuid(&self) -> &Uuid {
         &self.0
     }
+
+    /// Returns `true` for the owner of a run that uses its `once_per` window only if it succeeds. See
+    /// [`Store::supports_rerun_failed`](crate::store::Store::supports_rerun_failed).
+    ///
+    /// Such an owner is a UUID of version 8, and all others have version 4, so every record format can hold the mark.
+    #[must_use]
+    pub const fn is_provisional(&self) -> bool {
+        self.0.get_version_num() == 8
+    }
+
+    pub(crate) fn provisional(self) -> Self {
+        Self(uuid::Builder::from_custom_bytes(self.0.into_bytes()).into_uuid())
+    }
 }
 
 impl fmt::Debug for Owner {

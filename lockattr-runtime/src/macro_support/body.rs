@@ -14,6 +14,7 @@ use tracing::Instrument as _;
 use super::alone::Alone;
 use super::keys::Keys;
 use super::options::Options;
+use super::outcome::JobOutput;
 use crate::error::{LockError, Locked};
 use crate::held::Held;
 use crate::lock::{self, Guard, LockBuilder, Locker};
@@ -83,7 +84,26 @@ fn or_installed(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockE
 
 /// Calls the body of a plain `fn` under its lock, and releases the lock.
 pub fn run_blocking<T>(guard: Guard, is_detached: bool, body: impl FnOnce() -> T) -> T {
-    if is_detached { guard.in_scope(body) } else { guard.run_blocking(body) }
+    if is_detached { guard.in_scope(body) } else { guard.run_blocking(|guard| guard.in_scope(body)) }
+}
+
+/// Like [`run_blocking`], for `rerun_failed`.
+pub fn run_blocking_job<T: JobOutput>(guard: Guard, is_detached: bool, body: impl FnOnce() -> T) -> T {
+    let run = |guard: &Guard| {
+        let output = guard.in_scope(body);
+        if output.is_success() {
+            guard.mark_success();
+        }
+        output
+    };
+    if is_detached { run(&guard) } else { guard.run_blocking(run) }
+}
+
+/// Reports the outcome of an async body to `rerun_failed`.
+pub fn report<T: JobOutput>(guard: &Guard, output: &Result<T, LockError>) {
+    if output.as_ref().is_ok_and(T::is_success) {
+        guard.mark_success();
+    }
 }
 
 /// Whether `error` says that the lock is in use, so that `on_busy` decides on the result.

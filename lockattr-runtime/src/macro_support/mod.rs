@@ -18,7 +18,8 @@ mod probe;
 pub mod private {
     pub use super::asserted::assert_locked;
     pub use super::body::{
-        Body, Site, body, detach, enter, enter_blocking, held, is_taken, release, run_blocking,
+        Body, Site, body, detach, enter, enter_blocking, held, is_taken, release, report, run_blocking,
+        run_blocking_job,
     };
     pub use super::keys::{
         KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,
@@ -26,11 +27,11 @@ pub mod private {
     pub use super::locker::{AsLocker, installed, locker};
     pub use super::options::{
         LockDuration, LockPermits, Options, continue_on_loss, expires, max_hold, min_hold, no_renewal,
-        once_per, permits, read, reentrant, wait, wait_forever, window_offset,
+        once_per, permits, read, reentrant, rerun_failed, wait, wait_forever, window_offset,
     };
     pub use super::outcome::{
-        ErrorOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, handler, mapped,
-        panicked, skipped,
+        ErrorOutput, JobOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, handler,
+        mapped, panicked, skipped,
     };
     pub use super::probe::{HasFuture, NoFuture, Probe, ReturnsFuture, Value, probe, reject_future};
 }

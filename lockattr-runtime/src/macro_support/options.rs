@@ -79,6 +79,11 @@ pub fn reentrant(options: &mut Options) {
     options.options.reentrant = true;
 }
 
+/// Sets `rerun_failed`.
+pub fn rerun_failed(options: &mut Options) {
+    options.options.rerun_failed = true;
+}
+
 /// Sets `mode = read`.
 pub fn read(options: &mut Options) {
     options.options.read = true;

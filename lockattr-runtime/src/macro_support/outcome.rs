@@ -86,6 +86,29 @@ impl<T: SkipOutput, E> SkipOutput for Result<T, E> {
     }
 }
 
+/// A return type that tells whether a run has succeeded.
+#[diagnostic::on_unimplemented(
+    message = "`rerun_failed` cannot tell whether `{Self}` is a success",
+    label = "expected a `Result` or `()`",
+    note = "return `Err` for a run that should be repeated"
+)]
+pub trait JobOutput {
+    /// Whether the run counts.
+    fn is_success(&self) -> bool;
+}
+
+impl JobOutput for () {
+    fn is_success(&self) -> bool {
+        true
+    }
+}
+
+impl<T, E> JobOutput for Result<T, E> {
+    fn is_success(&self) -> bool {
+        self.is_ok()
+    }
+}
+
 /// The error as the function's output.
 #[must_use]
 pub fn failed<T: LockOutput>(error: LockError) -> T {

@@ -207,7 +207,8 @@ impl Environment for SimMachine {
     }
 
     fn owner(&self) -> Owner {
-        Owner::from_uuid(Uuid::from_u64_pair(self.chance(), self.chance()))
+        let bytes = Uuid::from_u64_pair(self.chance(), self.chance()).into_bytes();
+        Owner::from_uuid(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
     fn is_forked(&self) -> bool {

@@ -67,6 +67,12 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
     if flag(args.reentrant.as_ref(), errors) == Some(true) {
         settings.push(Setting { name: "reentrant", amount: None });
     }
+    if let (Some(true), Some(given)) = (flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
+        if args.once_per.is_none() && args.min_hold.is_none() {
+            errors.on(&given.name, "`rerun_failed` requires `once_per` or `min_hold`");
+        }
+        settings.push(Setting { name: "rerun_failed", amount: None });
+    }
     if one_of(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
         settings.push(Setting { name: "continue_on_loss", amount: None });
     }

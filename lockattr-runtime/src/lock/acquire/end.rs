@@ -14,6 +14,7 @@ use crate::lock::guard::Guard;
 use crate::lock::state::retry::Reason;
 use crate::observe;
 use crate::options::Wait;
+use std::sync::atomic::Ordering;
 
 impl Acquisition<'_> {
     /// Makes the guard for a lease that the store granted, or that another task passed on.
@@ -27,6 +28,7 @@ impl Acquisition<'_> {
         }
         let (options, locked) = (request.options, request.names[0].clone());
         let hold = lease.begin(grant, request.names, request.place, options.min_hold);
+        hold.awaits_success.store(options.rerun_failed, Ordering::Release);
         // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
         if shared.is_closing() {
             Claim::cancel(shared, &hold);

@@ -141,6 +141,8 @@ impl<'a> Request<'a> {
 
     /// The leases for one owner, each with a block of `tokens`.
     pub(crate) fn leases(&self, owner: Owner, tokens: u16) -> Arc<[Lease]> {
+        let is_provisional = self.options.rerun_failed && self.options.once_per.is_some();
+        let owner = if is_provisional { owner.provisional() } else { owner };
         self.keys
             .iter()
             .map(|key| {
@@ -227,6 +229,11 @@ fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usi
     let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
     let offset = options.window_offset;
     let Some(window) = options.once_per else {
+        if options.rerun_failed && options.min_hold.is_none() {
+            return Err(invalid(
+                "`rerun_failed` requires `once_per` or `min_hold`; set one of them".to_owned(),
+            ));
+        }
         if offset.is_zero() {
             return Ok(());
         }
@@ -249,6 +256,8 @@ fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usi
         "`once_per`"
     } else if !offset.is_zero() && !store.offsets_windows() {
         "`window_offset`"
+    } else if options.rerun_failed && !store.supports_rerun_failed() {
+        "`rerun_failed`"
     } else {
         return Ok(());
     };

@@ -148,9 +148,10 @@ impl Blocking {
     ///
     /// Same as [`acquire`](Self::acquire). A failed release is logged and does not affect the result.
     pub fn run<T>(&self, request: LockBuilder, body: impl FnOnce(Held) -> T) -> Result<T, LockError> {
+        request.reject_rerun_failed()?;
         let guard = self.acquire(request)?;
         let held = guard.held();
-        Ok(guard.run_blocking(|| body(held)))
+        Ok(guard.run_blocking(|guard| guard.in_scope(|| body(held))))
     }
 
     /// Like [`run`](Self::run), but makes a single attempt and returns `None` if the lock is busy.
@@ -169,8 +170,8 @@ impl Blocking {
 
 impl Guard {
     /// Calls `body` under the lock, and then waits for the release. A panic waits too, because it may end the process.
-    pub(crate) fn run_blocking<T>(self, body: impl FnOnce() -> T) -> T {
-        let outcome = catch_unwind(AssertUnwindSafe(|| self.in_scope(body)));
+    pub(crate) fn run_blocking<T>(self, body: impl FnOnce(&Self) -> T) -> T {
+        let outcome = catch_unwind(AssertUnwindSafe(|| body(&self)));
         let env = Arc::clone(&self.hold().env);
         // A failure is logged where it happens.
         let _ = wait_for(&env, self.locked().clone(), self.release());

@@ -130,8 +130,8 @@ impl LockBuilder {
 
     /// Grants the key at most once per window of this length, from 1 ms to 366 days. Disabled by default.
     ///
-    /// The window is used even if the work fails or the holder crashes. Another request in the same window
-    /// waits for the next one, or fails immediately if its `wait` is too short for that.
+    /// The window is used even if the work fails or the holder crashes, unless [`rerun_failed`](Self::rerun_failed) is
+    /// set. Another request in the same window waits for the next one, or fails immediately if its `wait` is too short for that.
     ///
     /// Windows follow the store's wall clock and are aligned to the Unix epoch, so a 24-hour window starts at
     /// midnight UTC unless [`window_offset`](Self::window_offset) is set. This option requires a single key.
@@ -179,6 +179,35 @@ impl LockBuilder {
     /// ```
     pub fn window_offset(mut self, offset: Duration) -> Self {
         self.options.window_offset = offset;
+        self
+    }
+
+    /// Sets whether only a successful run uses its [`once_per`](Self::once_per) window and starts its
+    /// [`min_hold`](Self::min_hold). Defaults to `false`, and requires one of the two.
+    ///
+    /// Report success by returning `Ok` from [`run_fallible`](Self::run_fallible), or with
+    /// [`Guard::mark_success`](crate::Guard::mark_success). Everything else is a failure: an error, a panic, cancellation,
+    /// a loss that stops the body, and a crash. A caller that [waits](Self::wait) takes over after a failure.
+    ///
+    /// Runs never overlap. A successful run is repeated only if its success could not be recorded before another
+    /// caller took over the expired lease. A [forced release](crate::Locker::force_release) leaves the window used, and
+    /// after a crash, so does a caller without this option.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::{Locker, LockError, store::MemoryStore};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+    /// let locker = Locker::new(MemoryStore::new());
+    /// let delivery = || locker.lock("webhook:7").min_hold(Duration::from_secs(3600)).rerun_failed(true);
+    /// assert!(delivery().run_fallible(async |_| Err::<(), _>("timed out")).await?.is_err());
+    /// assert!(delivery().run_fallible(async |_| Ok::<_, &str>(())).await?.is_ok());
+    /// assert!(delivery().try_acquire().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "retry", alias = "standby")]
+    pub fn rerun_failed(mut self, rerun_failed: bool) -> Self {
+        self.options.rerun_failed = rerun_failed;
         self
     }
 

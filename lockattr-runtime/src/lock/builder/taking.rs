@@ -76,11 +76,49 @@ impl LockBuilder {
     /// undone, so this method is only as cancel safe as `body`.
     #[doc(alias = "with_lock")]
     pub async fn run<T>(self, body: impl AsyncFnOnce(Held) -> T) -> Result<T, LockError> {
+        self.reject_rerun_failed()?;
+        self.run_reporting(body, |_| true).await
+    }
+
+    /// Like [`run`](Self::run), but tells [`rerun_failed`](Self::rerun_failed) whether `body` returned `Ok`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`run`](Self::run).
+    pub async fn run_fallible<T, E>(
+        self,
+        body: impl AsyncFnOnce(Held) -> Result<T, E>,
+    ) -> Result<Result<T, E>, LockError> {
+        self.run_reporting(body, Result::is_ok).await
+    }
+
+    /// `run` cannot inspect its body's output, and either guess would skip or repeat jobs silently.
+    pub(crate) fn reject_rerun_failed(&self) -> Result<(), LockError> {
+        if !self.options.rerun_failed {
+            return Ok(());
+        }
+        let reason =
+            "`rerun_failed` needs the outcome of the run; use `run_fallible`, or a guard and `mark_success`";
+        Err(LockError::InvalidOptions { locked: self.locked(), reason: reason.to_owned() })
+    }
+
+    async fn run_reporting<T>(
+        self,
+        body: impl AsyncFnOnce(Held) -> T,
+        is_success: fn(&T) -> bool,
+    ) -> Result<T, LockError> {
         let mut guard = self.acquire().await?;
         let done = {
             let mut body = std::pin::pin!(body(guard.held()));
             std::future::poll_fn(|cx| guard.poll_body(body.as_mut(), cx)).await
         };
+        if done.as_ref().is_ok_and(is_success) {
+            guard.mark_success();
+        }
         // A failure is logged where it happens.
         let _ = guard.release().await;
         done

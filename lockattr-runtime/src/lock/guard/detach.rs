@@ -40,8 +40,8 @@ impl Guard {
     ///
     /// On any error the guard is dropped, which releases its lock once any `min_hold` has passed.
     ///
-    /// - [`LockError::InvalidOptions`] if the lock has multiple keys, `min_hold` or `max_hold`, is reentered, or has
-    ///   a longer `expires` than the store can keep without renewal.
+    /// - [`LockError::InvalidOptions`] if the lock has multiple keys, `min_hold`, `max_hold` or `rerun_failed`, is
+    ///   reentered, or has a longer `expires` than the store can keep without renewal.
     /// - [`LockError::Lost`] if the lock was already lost.
     /// - [`LockError::Store`] if the store fails.
     ///
@@ -81,8 +81,10 @@ impl Guard {
             REENTERED.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()
-        } else if self.hold.least.is_some() || self.hold.step(|term| term.has_max_hold()) {
+        } else if self.hold.min_hold().is_some() || self.hold.step(|term| term.has_max_hold()) {
             "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
+        } else if self.hold.has_failed() {
+            "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()
         } else if self.is_shortened {
             let (store, limit) = (self.shared.store.name(), self.hold.leases[0].ttl);
             format!(

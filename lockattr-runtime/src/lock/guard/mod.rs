@@ -23,6 +23,7 @@ use crate::held::{Held, HeldState, first};
 use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
+use std::sync::atomic::Ordering;
 
 /// An RAII guard that holds a lock on one or more keys until it is released or dropped.
 ///
@@ -178,6 +179,16 @@ impl Guard {
     /// This method is cancel safe, so it can be a branch of `tokio::select!` in a loop.
     pub async fn lost(&self) {
         self.held().lost().await;
+    }
+
+    /// Reports that the work has succeeded, so that releasing or dropping this guard uses the `once_per` window and
+    /// starts `min_hold`.
+    ///
+    /// This has no effect without [`rerun_failed`](crate::LockBuilder::rerun_failed), or on a reentered lock.
+    pub fn mark_success(&self) {
+        if self.number == 0 {
+            self.hold.awaits_success.store(false, Ordering::Release);
+        }
     }
 
     /// Polls `body` under the lock.

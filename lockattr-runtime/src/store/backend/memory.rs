@@ -155,6 +155,10 @@ impl Store for MemoryStore {
         true
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        true
+    }
+
     /// No request comes later than this within a process, and its memory is to follow the keys in use.
     fn retention(&self) -> Duration {
         Duration::from_secs(3600)

@@ -26,6 +26,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn ttl_range(&self) -> TtlRange;
     fn supports(&self, feature: Feature) -> bool;
     fn offsets_windows(&self) -> bool;
+    fn supports_rerun_failed(&self) -> bool;
     fn retention(&self) -> Duration;
     fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>>;
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>>;
@@ -77,7 +78,8 @@ struct Erased<S> {
 }
 
 impl<S: Store> ErasedStore for Erased<S> {
-    crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows retention has_waitlist watch);
+    crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows
+            supports_rerun_failed retention has_waitlist watch);
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {

@@ -5,7 +5,8 @@
 #[macro_export]
 macro_rules! __forward_store {
     ($field:tt: *) => {
-        $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows retention has_waitlist watch
+        $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
+            supports_rerun_failed retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list force_release reopen collect audit);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
@@ -36,6 +37,9 @@ macro_rules! __forward_store {
     };
     (@ $field:tt offsets_windows) => {
         $crate::__forward_store!(@sync $field offsets_windows() -> bool);
+    };
+    (@ $field:tt supports_rerun_failed) => {
+        $crate::__forward_store!(@sync $field supports_rerun_failed() -> bool);
     };
     (@ $field:tt retention) => {
         $crate::__forward_store!(@sync $field retention() -> ::std::time::Duration);

@@ -73,6 +73,16 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Returns `true` if the store supports [`rerun_failed`](crate::LockBuilder::rerun_failed) with `once_per`. Defaults
+    /// to `false`, so the locker rejects such requests.
+    ///
+    /// The store must honor [`Lease::is_unused`]. It must also ignore the window when a
+    /// [provisional](crate::lease::Owner::is_provisional) owner requests a key whose lease has expired, unreleased, under
+    /// another provisional owner.
+    fn supports_rerun_failed(&self) -> bool {
+        false
+    }
+
     /// Returns the default for [`Locker::retention`](crate::Locker::retention), which is seven days unless
     /// overridden.
     fn retention(&self) -> Duration {

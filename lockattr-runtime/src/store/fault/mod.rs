@@ -119,7 +119,8 @@ impl<S: Store> FaultStore<S> {
 
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for FaultStore<S> {
-    crate::__forward_store!(inner: name location default_prefix ttl_range offsets_windows retention);
+    crate::__forward_store!(inner: name location default_prefix ttl_range offsets_windows
+            supports_rerun_failed retention);
 
     fn supports(&self, feature: Feature) -> bool {
         !self.faults.hides(feature) && self.inner.supports(feature)

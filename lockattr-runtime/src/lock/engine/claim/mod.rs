@@ -27,7 +27,7 @@ pub(crate) struct Claim {
     refused: Moment,
     /// The lock that had the lease, until the store has answered its release.
     ended: Option<Arc<HeldState>>,
-    /// A `once_per` lease under which no body has started, so releasing it reopens its window. Once a body has started
+    /// A `once_per` lease whose release reopens its window: no body has started, or a provisional run has failed. Otherwise
     /// this stays false even after the release, because a failover may bring the lease back.
     is_unused: bool,
     /// A release was sent. What later ones find may be its effect.
@@ -54,6 +54,7 @@ impl Claim {
     pub(crate) fn left_by(shared: &Arc<Shared>, hold: &HeldState) -> Self {
         let mut lease = Self::with(shared, Arc::clone(&hold.leases), hold.locked().clone(), hold.state);
         lease.given_up();
+        lease.is_unused = hold.has_failed() && hold.owner().is_provisional();
         lease
     }
 

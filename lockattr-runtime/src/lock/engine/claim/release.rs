@@ -54,7 +54,7 @@ impl Claim {
             }
             Err(error) => observe::release_failed(&self.locked, self.shared.store.name(), error),
         }
-        if is_first && self.is_unused && answer.is_err() {
+        if is_first && self.is_unused && answer.is_err() && !self.leases[0].owner.is_provisional() {
             // A caller that was dropped or shut down gets no error that could say this.
             tracing::warn!(
                 template = self.locked.template(),
@@ -68,7 +68,9 @@ impl Claim {
     /// Repeats the release of `hold`, whose task is stalled. That task still reports the outcome, and retries a failure.
     pub(crate) async fn repeat_release(shared: Arc<Shared>, hold: Arc<HeldState>) {
         drop(hold.renewing.lock().await);
-        let request = pin!(send(&shared, &hold.leases, minimum_hold(&shared, &hold)));
+        let ended = |lease: &Lease| if hold.has_failed() { lease.unused() } else { lease.clone() };
+        let leases: Vec<Lease> = hold.leases.iter().map(ended).collect();
+        let request = pin!(send(&shared, &leases, minimum_hold(&shared, &hold)));
         match shared.within(RELEASE_TIMEOUT, request).await {
             Some(Ok(Released::Released)) => {
                 hold.leases.iter().for_each(|lease| shared.queue.hint(&lease.key));
@@ -118,13 +120,15 @@ impl Claim {
         let _settled = Settled(&shared.leases, self.leases[0].owner);
         if let Some(hold) = self.ended.clone().filter(|hold| hold.last_standing() == Standing::Held) {
             // The store cannot keep a released key, so the lease is renewed for the rest of the minimum hold.
-            shared.env.sleep_until(hold.entered() + hold.least.unwrap_or_default()).await;
+            shared.env.sleep_until(hold.entered() + hold.min_hold().unwrap_or_default()).await;
             hold.close();
             shared.leases.send_back(hold.owner());
             self.given_up();
         }
         let since = shared.env.now();
-        let window = self.leases[0].once_per.filter(|_| self.is_unused);
+        // A provisional lease reopens its window by expiring.
+        let window =
+            self.leases[0].once_per.filter(|_| self.is_unused && !self.leases[0].owner.is_provisional());
         let mut reopen_until = window.map(|window| since + window.min(REOPEN_FOR));
         for attempt in 1.. {
             // A failure was logged.
@@ -150,7 +154,8 @@ impl Claim {
 
 /// The minimum hold that the store is to enforce. After a loss there is none.
 fn minimum_hold(shared: &Shared, hold: &HeldState) -> Option<Duration> {
-    hold.least.filter(|_| hold.last_standing() == Standing::Closed && shared.store.supports(Feature::Keep))
+    hold.min_hold()
+        .filter(|_| hold.last_standing() == Standing::Closed && shared.store.supports(Feature::Keep))
 }
 
 /// Releases all of `leases`, in one request if there is one lease. Returns the worst of the store's answers.

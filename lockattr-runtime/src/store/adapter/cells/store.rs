@@ -144,6 +144,10 @@ impl<C: Cells> Store for CellStore<C> {
         true
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        true
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         dispatched::acquire(self, lease).await
     }

@@ -230,6 +230,10 @@ impl Store for MongoDbStore {
         true
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        true
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         dispatched::acquire(self, lease).await
     }

@@ -129,6 +129,10 @@ impl Store for RedisStore {
         true
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        true
+    }
+
     fn acquire(&self, lease: &Lease) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
         locks::acquire(&self.0, lease)
     }

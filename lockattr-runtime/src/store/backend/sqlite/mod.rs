@@ -141,6 +141,10 @@ impl Store for SqliteStore {
         true
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        true
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let (lease, connection) = (lease.clone(), Arc::clone(&self.0));
         let outlasts = lease.once_per.is_some();

@@ -141,6 +141,10 @@ pub(crate) fn refusal(record: &Entry, lease: &Lease, at: Reading) -> Option<Acqu
     if !blocked.is_zero() {
         return Some(Acquired::Taken { remaining: blocked, holder, queued: false });
     }
+    // A provisional lease that has expired belongs to a run that did not report its success.
+    if lease.owner.is_provisional() && record.owner.is_some_and(|owner| owner.is_provisional()) {
+        return None;
+    }
     // A key that was never granted has used up no window.
     let remaining = window_left(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
     lease.remark(Remark::WindowUsed(group::holder(&record.holder)));

@@ -208,6 +208,10 @@ impl<D: Dialect> Store for SqlStore<D> {
         true
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        true
+    }
+
     fn has_waitlist(&self) -> bool {
         true
     }

@@ -53,7 +53,9 @@ for i = 1, #KEYS do
       if ahead < 0 or ahead >= math.min(once, 3600000000) then ahead = 0 end
       local time = now + ahead
       local rest = once - (time - offset) % once + ahead
-      if last[1] and math.floor((last[1] - offset) / once) == math.floor((time - offset) / once) then
+      -- Both owners are provisional (UUID version 8), and the lease has expired: `refusal` in rules/ops.
+      local rerun = expires > 0 and last[2] and r[2] and r[2]:sub(13, 13) == '8' and owner:sub(13, 13) == '8'
+      if last[1] and not rerun and math.floor((last[1] - offset) / once) == math.floor((time - offset) / once) then
         refusal = {0, i, rest, '', 0, last[2] or ''}
         break
       end
