@@ -27,6 +27,7 @@ missing_packages() {
     if ! has mariadbd; then echo mariadb-server; fi
     if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then echo postgresql; fi
     if ! has pgbouncer; then echo pgbouncer; fi
+    if [ ! -d /usr/share/zoneinfo/Europe ]; then echo tzdata; fi
     if ! has pgrep; then echo procps; fi
     if ! { has_mongodb && has_kubernetes && has cargo-nextest; } && ! has micromamba; then
         if ! has curl; then echo curl ca-certificates; fi

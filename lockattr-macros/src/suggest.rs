@@ -66,11 +66,15 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["at_most", "max_duration", "max_time"], "use `max_hold = 60` to limit the hold time to 60 seconds"),
     (&["hold", "hold_for"], "use `min_hold = 5` for a minimum hold time, or `max_hold = 60` for a maximum"),
     (
-        &["every", "window", "period", "once", "cron", "schedule"],
+        &["every", "window", "period", "once"],
         "use `once_per = \"15m\"` to run at most once per 15-minute window",
     ),
     (
-        &["offset", "once_per_offset", "window_start", "starts_at", "start", "timezone"],
+        &["cron", "schedule", "tz", "zone"],
+        "use `once_per = \"30 2 * * *\", time_zone = \"UTC\"` to run once per scheduled time",
+    ),
+    (
+        &["offset", "once_per_offset", "window_start", "starts_at", "start"],
         "use `once_per = \"1d\", window_offset = \"12h\"` to start each window at noon UTC",
     ),
     (

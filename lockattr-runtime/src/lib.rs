@@ -17,6 +17,8 @@ mod options;
 mod pin;
 mod registry;
 mod rt;
+#[cfg(feature = "cron")]
+mod schedule;
 pub mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -35,6 +37,8 @@ pub use options::{LockOptions, OnLost, Wait};
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub use pin::PinTransaction;
 pub use registry::{install, installed};
+#[cfg(feature = "cron")]
+pub use schedule::{InvalidSchedule, Schedule};
 #[cfg(feature = "testing")]
 pub use testing::sim::SimMachine;
 pub use time::Moment;

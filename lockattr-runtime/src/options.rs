@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "cron")]
+use crate::schedule::Schedule;
+
 /// How long to wait for a busy lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -53,6 +56,9 @@ pub struct LockOptions {
     pub once_per: Option<Duration>,
     /// The offset of the `once_per` windows from the Unix epoch. Defaults to zero.
     pub window_offset: Duration,
+    /// The schedule for whose times the key is granted once each, instead of `once_per`. Defaults to `None`.
+    #[cfg(feature = "cron")]
+    pub once_per_schedule: Option<Schedule>,
     /// Whether only a successful run uses the `once_per` window and starts `min_hold`. Defaults to `false`.
     pub rerun_failed: bool,
     /// Whether to acquire a shared read lock. Defaults to `false`.
@@ -78,6 +84,8 @@ impl Default for LockOptions {
             max_hold: None,
             once_per: None,
             window_offset: Duration::ZERO,
+            #[cfg(feature = "cron")]
+            once_per_schedule: None,
             rerun_failed: false,
             read: false,
             permits: None,
@@ -85,5 +93,26 @@ impl Default for LockOptions {
             label: None,
             is_campaign: false,
         }
+    }
+}
+
+#[cfg(feature = "cron")]
+impl LockOptions {
+    /// Replaces a schedule with its current window, within which the wait has to end.
+    pub(crate) fn resolve_schedule(&mut self) -> Result<(), String> {
+        let Some(schedule) = self.once_per_schedule.take() else { return Ok(()) };
+        if self.once_per.is_some() || !self.window_offset.is_zero() {
+            return Err(
+                "a schedule sets its own windows; remove the `once_per` duration and `window_offset`"
+                    .to_owned(),
+            );
+        }
+        let window = schedule.window().map_err(|error| error.to_string())?;
+        (self.once_per, self.window_offset) = (Some(window.length), window.offset);
+        self.wait = Wait::AtMost(match self.wait {
+            Wait::AtMost(limit) => limit.min(window.max_wait),
+            Wait::Forever => window.max_wait,
+        });
+        Ok(())
     }
 }

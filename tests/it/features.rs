@@ -27,6 +27,7 @@ const FEATURES: [(&str, &[&str]); 21] = [
     ("sqlite", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("sqlite-system", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("zookeeper", &["zookeeper-client", "async-io"]),
+    ("cron", &["croner", "jiff"]),
     ("metrics", &["metrics"]),
     ("testing", &["tokio-macros"]),
 ];

@@ -1,11 +1,13 @@
 //! The options of the command. Their texts are those of `--help` and of the manual pages.
 #![allow(clippy::doc_markdown, reason = "these texts are read on a terminal")]
 
+mod once_per;
 mod ticket;
 
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{
     ArgGroup, ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Id, Parser, Subcommand, ValueEnum,
@@ -14,6 +16,7 @@ use clap_complete::Shell;
 use lockattr::Wait;
 use lockattr::lease::FencingToken;
 
+pub(crate) use self::once_per::OncePer;
 pub(crate) use self::ticket::{Acquire, TicketArguments};
 
 const EXAMPLES: &str = "\
@@ -75,6 +78,11 @@ impl Arguments {
             arguments.store.prefix = arguments.store.prefix.filter(|prefix| !prefix.is_empty());
         }
         arguments.warnings = matches.subcommand().map(|(_, options)| months(options)).unwrap_or_default();
+        if let Command::Run(run) = &mut arguments.command {
+            once_per::resolve(run)
+                .map_err(|reason| clap::Error::raw(ErrorKind::ValueValidation, reason + "\n"))?;
+            arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::warning));
+        }
         Ok(arguments)
     }
 }
@@ -208,10 +216,14 @@ pub(crate) struct Run {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) min_hold: Option<Duration>,
 
-    /// Run at most once per time window, across all hosts. A 1d window starts at midnight UTC. Use `lockattr reopen
-    /// KEY` to retry a failed run
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub(crate) once_per: Option<Duration>,
+    /// Run once across all hosts: per time of the job's cron schedule, such as '30 2 * * *' or @daily, or per time window.
+    /// A 1d window starts at midnight UTC
+    #[arg(long, value_name = "SCHEDULE|TIME", value_parser = once_per::parse)]
+    pub(crate) once_per: Option<OncePer>,
+
+    /// Time zone of the --once-per schedule, such as Europe/Helsinki. Defaults to the system's
+    #[arg(long, value_name = "ZONE", requires = "once_per")]
+    pub(crate) time_zone: Option<String>,
 
     /// Shift the --once-per windows, for jobs scheduled on a window boundary. With 12h, a 1d window starts at noon
     /// UTC
@@ -281,7 +293,9 @@ pub(crate) struct ChildArguments {
 fn months(options: &ArgMatches) -> Vec<String> {
     let has_months = |id: &&Id| {
         let id = id.as_str();
-        let is_time = options.try_get_one::<Duration>(id).is_ok() || options.try_get_one::<Wait>(id).is_ok();
+        let is_time = options.try_get_one::<Duration>(id).is_ok()
+            || options.try_get_one::<Wait>(id).is_ok()
+            || id == "once_per";
         let mut values = options.get_raw(id).into_iter().flatten().filter_map(OsStr::to_str);
         is_time && values.any(|text| text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M"))
     };
@@ -330,7 +344,7 @@ mod tests {
             assert_eq!(warnings(&format!("--{option}=5m")), [""; 0]);
             for time in ["5M", "5 M", "1h5M30s", "0.5M"] {
                 let warnings = warnings(&format!("--{option}={time}"));
-                assert!(matches!(&warnings[..], [one] if one.contains(option)), "{warnings:?}");
+                assert!(warnings[0].contains(option) && warnings[0].contains("`M`"), "{warnings:?}");
             }
         }
         for (text, seconds) in [("5m", 300), ("5min", 300), ("1M", 2_630_016), ("2 months", 5_260_032)] {

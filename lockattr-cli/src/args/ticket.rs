@@ -72,6 +72,7 @@ impl From<Acquire> for Run {
             lock_delay,
             min_hold: None,
             once_per: None,
+            time_zone: None,
             window_offset: None,
             rerun_failed: false,
             permits,

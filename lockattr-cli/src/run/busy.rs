@@ -10,12 +10,25 @@ use crate::text::{holder, limit, quoted, taken, time};
 /// The record only improves the message, so an unresponsive store must not delay the exit for long.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn used_window(key: &str, used: &UsedWindow) -> String {
+pub(super) const NEAR_BOUNDARY: &str = "warning: this run was skipped close to a --once-per window boundary, where the job \
+    can run twice and then miss a run; pass its cron schedule to --once-per, or set --window-offset";
+
+/// Only windows of a minute or more, because a job in a shorter one is often near a boundary by chance.
+pub(super) fn is_near_boundary(used: &UsedWindow) -> bool {
+    let distance = used.next_in.min(used.length.saturating_sub(used.next_in));
+    used.length >= Duration::from_secs(60) && distance < (used.length / 20).min(Duration::from_secs(30))
+}
+
+pub(super) fn used_window(key: &str, used: &UsedWindow, is_scheduled: bool) -> String {
+    let when = if is_scheduled {
+        "for this scheduled time".to_owned()
+    } else {
+        format!("in this {} window", limit(used.length))
+    };
+    let by = by(used.last_holder.as_deref(), key);
     format!(
-        "{} was already acquired{} in this {} window; the next window starts in {}",
+        "{} was already acquired{by} {when}; the next window starts in {}",
         quoted(key),
-        by(used.last_holder.as_deref(), key),
-        limit(used.length),
         time(used.next_in)
     )
 }

@@ -29,7 +29,7 @@ use self::signals::Signals;
 use self::supervise::{Ended, hold};
 use self::terminal::Terminal;
 use self::wait::{UNDO, Unlocked, acquire, connect, is_settled};
-use crate::args::{Run, StoreArguments};
+use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::store::place_of;
 use crate::text::{quoted, time};
@@ -125,7 +125,7 @@ async fn lock(
     facts.waited = Moment::now().since(asked);
     let guard = match acquired {
         Ok(guard) => guard,
-        Err(unlocked) => return Err(not_locked(unlocked, &locker, options, facts).await),
+        Err(unlocked) => return Err(not_locked(unlocked, &locker, options, facts, say).await),
     };
     let held = guard.held();
     facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
@@ -167,13 +167,17 @@ async fn give_back(
     None
 }
 
-async fn not_locked(unlocked: Unlocked, locker: &Locker, options: &Run, facts: &Facts) -> Ending {
+async fn not_locked(unlocked: Unlocked, locker: &Locker, options: &Run, facts: &Facts, say: Say) -> Ending {
     match unlocked {
         Unlocked::Signal(signal) => Ending::interrupted(signal),
         Unlocked::Error(LockError::Busy { locked, holder: by, used_window, .. }) => {
             let key = locked.key();
             let text = if let Some(used) = used_window {
-                busy::used_window(key, &used)
+                let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
+                if !is_scheduled && busy::is_near_boundary(&used) {
+                    say.line(busy::NEAR_BOUNDARY);
+                }
+                busy::used_window(key, &used, is_scheduled)
             } else {
                 let reason = busy::reason(locker, key, by.as_deref(), options.lock_delay).await;
                 format!("{} is {reason}; waited {}", quoted(key), time(facts.waited))

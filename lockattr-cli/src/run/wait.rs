@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use super::report::{Say, patiently};
 use super::signals::Signals;
 use super::terminal::Terminal;
-use crate::args::{Run, StoreArguments};
+use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::Failure;
 use crate::store::{NO_WAIT, open};
 use crate::text::{DIM, holders, limit, quoted, styled, taken, time};
@@ -115,9 +115,11 @@ fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
     if let Some(min_hold) = options.min_hold {
         request = request.min_hold(min_hold);
     }
-    if let Some(window) = options.once_per {
-        request = request.once_per(window);
-    }
+    request = match &options.once_per {
+        Some(OncePer::Window(length)) => request.once_per(*length),
+        Some(OncePer::Schedule(schedule)) => request.once_per_schedule(schedule.clone()),
+        Some(OncePer::Expression(_)) | None => request,
+    };
     if let Some(offset) = options.window_offset {
         request = request.window_offset(offset);
     }
@@ -172,8 +174,8 @@ async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
         if let Some(taken) = taken(&record, key) {
             return (key, taken);
         }
-        if let (Some(window), Some(_)) = (options.once_per, record.window_remaining) {
-            return (key, format!("which was already acquired in this {} window", limit(window)));
+        if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
+            return (key, format!("which was already acquired in this {} window", limit(*window)));
         }
         let why = if options.lock_delay.is_zero() {
             "which is not held: the store is slow, or another waiter is ahead".to_owned()

@@ -16,6 +16,7 @@ mod libpq;
 mod loss;
 mod operators;
 mod releases;
+mod schedules;
 mod secrets;
 mod shared;
 mod signals;

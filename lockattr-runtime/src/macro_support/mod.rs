@@ -12,6 +12,7 @@ mod locker;
 mod options;
 mod outcome;
 mod probe;
+mod schedule;
 
 /// For generated code only; may change in any release.
 #[doc(hidden)]
@@ -27,11 +28,12 @@ pub mod private {
     pub use super::locker::{AsLocker, installed, locker};
     pub use super::options::{
         LockDuration, LockPermits, Options, continue_on_loss, expires, max_hold, min_hold, no_renewal,
-        once_per, permits, read, reentrant, rerun_failed, wait, wait_forever, window_offset,
+        permits, read, reentrant, rerun_failed, wait, wait_forever, window_offset,
     };
     pub use super::outcome::{
         ErrorOutput, JobOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, handler,
         mapped, panicked, skipped,
     };
     pub use super::probe::{HasFuture, NoFuture, Probe, ReturnsFuture, Value, probe, reject_future};
+    pub use super::schedule::{CronExpression, LockWindow, once_per, schedule, time_zone};
 }

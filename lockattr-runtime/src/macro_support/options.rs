@@ -10,8 +10,9 @@ use crate::options::{LockOptions, OnLost, Wait};
 /// The options of one call, set so far.
 #[derive(Debug, Default)]
 pub struct Options {
-    options: LockOptions,
-    wrong: Option<&'static str>,
+    pub(super) options: LockOptions,
+    pub(super) time_zone: Option<Box<str>>,
+    pub(super) invalid: Option<String>,
 }
 
 impl Options {
@@ -22,18 +23,15 @@ impl Options {
     }
 
     pub(super) fn checked(self, keys: &[Locked]) -> Result<LockOptions, LockError> {
-        match (self.wrong, keys.first()) {
-            (Some(name), Some(locked)) => Err(LockError::InvalidOptions {
-                locked: locked.clone(),
-                reason: format!("`{name}` is negative; use zero or more seconds"),
-            }),
+        match (self.invalid, keys.first()) {
+            (Some(reason), Some(locked)) => Err(LockError::InvalidOptions { locked: locked.clone(), reason }),
             _ => Ok(self.options),
         }
     }
 
-    fn duration<D: LockDuration + ?Sized>(&mut self, name: &'static str, given: &D) -> Duration {
+    pub(super) fn duration<D: LockDuration + ?Sized>(&mut self, name: &'static str, given: &D) -> Duration {
         given.lock_duration().unwrap_or_else(|| {
-            self.wrong.get_or_insert(name);
+            self.invalid.get_or_insert_with(|| format!("`{name}` is negative; use zero or more seconds"));
             Duration::ZERO
         })
     }
@@ -92,11 +90,6 @@ pub fn read(options: &mut Options) {
 /// Sets `permits`.
 pub fn permits<N: LockPermits + ?Sized>(options: &mut Options, given: &N) {
     options.options.permits = Some(given.lock_permits());
-}
-
-/// Sets `once_per`.
-pub fn once_per<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.options.once_per = Some(options.duration("once_per", given));
 }
 
 /// Sets `window_offset`.

@@ -15,6 +15,7 @@ mod busy;
 mod errors;
 mod flow;
 mod hygiene;
+mod jobs;
 mod key_expressions;
 mod keys;
 mod macro_rules;

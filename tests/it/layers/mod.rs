@@ -9,7 +9,7 @@ use std::path::Path;
 use self::imports::{Import, of_runtime, parse, repository, sources};
 
 /// Plain data, which every layer may import. A value module imports only those before it.
-const VALUES: [&str; 6] = ["time", "key", "options", "lease", "fence", "error"];
+const VALUES: [&str; 7] = ["time", "key", "schedule", "options", "lease", "fence", "error"];
 
 /// Each layer, and the other layers that it may import. A module belongs to the longest name that contains it.
 const LAYERS: &[(&str, &[&str])] = &[

@@ -40,7 +40,7 @@ async fn the_flag_is_false_after_a_pause_before_any_task_has_run() {
     let machine = SimMachine::new(1);
     let mut leadership = Locker::simulated(store(), &machine).lock("k").expires(SECOND).campaign().unwrap();
     assert!(leadership.changed().await.unwrap().is_some());
-    machine.suspend(SECOND * 2);
+    machine.jump(SECOND * 2);
     assert!(!leadership.is_leader());
 }
 

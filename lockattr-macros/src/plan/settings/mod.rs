@@ -1,5 +1,6 @@
 //! The options of the plan: durations within their limits, flags and words, as calls of the runtime.
 
+mod schedule;
 mod sharing;
 
 use std::time::Duration;
@@ -16,7 +17,7 @@ const LONGEST: Duration = Duration::from_secs(24 * 3600);
 const LONGEST_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Setting> {
-    let mut settings = Vec::new();
+    let mut settings = schedule::settings(args, errors);
     let bounds = |name: &str, known: Duration| match name {
         "expires" if known.is_zero() => Some("`expires` must be greater than zero"),
         "expires" if known < SHORTEST => Some("`expires` must be at least 100 ms, to leave time for renewal"),
@@ -42,6 +43,9 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
         let Some(expr) = expr(given.as_ref()) else { continue };
         if name == "wait" && value::text(expr).is_some_and(|text| text.value() == "forever") {
             settings.push(Setting { name: "wait_forever", amount: None });
+            continue;
+        }
+        if name == "once_per" && schedule::is_schedule(expr) {
             continue;
         }
         match value::time(name, expr) {

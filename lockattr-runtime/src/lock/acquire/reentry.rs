@@ -28,11 +28,15 @@ impl Locker {
     pub(crate) async fn enter(
         &self,
         keys: Vec<Locked>,
-        options: LockOptions,
+        #[cfg_attr(not(feature = "cron"), expect(unused_mut))] mut options: LockOptions,
         place: &'static Location<'static>,
     ) -> Result<Guard, LockError> {
         let shared = &self.shared;
         let name = keys.first().cloned().unwrap_or_else(|| Locked::plain(""));
+        #[cfg(feature = "cron")]
+        options
+            .resolve_schedule()
+            .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
         let started = shared.env.now();
         let mut unfinished = Unfinished { shared, name: &name, started, armed: true };
         let span = observe::acquiring(&name, shared.store.name());

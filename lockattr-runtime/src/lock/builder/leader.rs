@@ -217,6 +217,8 @@ fn conflicting_option(options: &LockOptions) -> Option<&'static str> {
         (options.on_lost != OnLost::Cancel, "on_lost"),
         (options.min_hold.is_some(), "min_hold"),
         (options.once_per.is_some(), "once_per"),
+        #[cfg(feature = "cron")]
+        (options.once_per_schedule.is_some(), "once_per_schedule"),
     ]
     .into_iter()
     .find_map(|(is_set, name)| is_set.then_some(name))

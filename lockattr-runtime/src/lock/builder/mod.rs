@@ -151,9 +151,31 @@ impl LockBuilder {
     /// assert!(yearly().await?.is_none());
     /// # Ok(()) }
     /// ```
-    #[doc(alias = "cron")]
     pub fn once_per(mut self, window: Duration) -> Self {
         self.options.once_per = Some(window);
+        self
+    }
+
+    /// Like [`once_per`](Self::once_per), but grants the key once for each time of the job's own cron schedule.
+    ///
+    /// This triggers nothing. A call belongs to the latest scheduled time, or to the next one if that is at most 30
+    /// seconds away, and at most a quarter of the interval. All hosts must use the same schedule and time zone, and keep
+    /// their clocks within that allowance of the store's. A [`wait`](Self::wait) ends before the next scheduled time.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use lockattr::{Locker, Schedule, store::MemoryStore};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let locker = Locker::new(MemoryStore::new());
+    /// let invoices = locker.lock("invoices").once_per_schedule(Schedule::with_time_zone("@monthly", "UTC")?);
+    /// assert!(invoices.clone().try_acquire().await?.is_some());
+    /// assert!(invoices.try_acquire().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "cron")]
+    #[doc(alias = "cron")]
+    pub fn once_per_schedule(mut self, schedule: crate::schedule::Schedule) -> Self {
+        self.options.once_per_schedule = Some(schedule);
         self
     }
 

@@ -1,0 +1,56 @@
+//! The value of `--once-per`.
+
+use std::time::Duration;
+
+use lockattr::Schedule;
+
+use super::{Run, duration};
+
+/// What `1month` means in a duration.
+const AVERAGE_MONTH_SECONDS: u64 = 2_630_016;
+
+#[derive(Clone, Debug)]
+pub(crate) enum OncePer {
+    Window(Duration),
+    /// Until [`resolve`] has combined it with `--time-zone`.
+    Expression(String),
+    Schedule(Schedule),
+}
+
+impl OncePer {
+    pub(super) fn warning(&self) -> Option<String> {
+        let Self::Window(length) = self else { return None };
+        (length.as_secs() > 0 && length.as_secs().is_multiple_of(AVERAGE_MONTH_SECONDS)).then(|| {
+            "a month in --once-per is 30.44 days, so some monthly runs are skipped; pass the job's schedule instead, \
+             such as @monthly"
+                .to_owned()
+        })
+    }
+}
+
+pub(super) fn parse(text: &str) -> Result<OncePer, String> {
+    match duration(text) {
+        Ok(length) => Ok(OncePer::Window(length)),
+        Err(_) if text.contains(['@', '*']) || text.split_whitespace().count() >= 4 => {
+            Ok(OncePer::Expression(text.to_owned()))
+        }
+        Err(expected) => Err(expected + ", or a quoted cron schedule such as '30 2 * * *'"),
+    }
+}
+
+/// Parses a schedule before the store is contacted.
+pub(super) fn resolve(run: &mut Run) -> Result<(), String> {
+    let schedule = match (&run.once_per, &run.time_zone) {
+        (Some(OncePer::Expression(_)), _) if run.window_offset.is_some() => {
+            return Err("a schedule sets its own windows; remove --window-offset".to_owned());
+        }
+        (Some(OncePer::Expression(text)), Some(zone)) => Schedule::with_time_zone(text, zone),
+        (Some(OncePer::Expression(text)), None) => Schedule::new(text),
+        (_, Some(_)) => {
+            return Err("--time-zone requires a schedule, such as --once-per '30 2 * * *'".to_owned());
+        }
+        (_, None) => return Ok(()),
+    };
+    run.once_per = Some(OncePer::Schedule(schedule.map_err(|error| error.to_string())?));
+    Ok(())
+}

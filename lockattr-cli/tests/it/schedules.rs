@@ -1,0 +1,163 @@
+//! `--once-per` with a schedule, and `--rerun-failed`.
+
+use std::fs;
+use std::process::{Child, Command, Stdio};
+use std::time::UNIX_EPOCH;
+
+use rustix::process::Signal;
+
+use crate::servers::Server;
+use crate::servers::clock::{Clock, preload};
+use crate::servers::redis::Redis;
+use crate::support::{User, code, eventually, send_to, text};
+
+const JOB: &str = "-k job --once-per 366d --rerun-failed";
+
+fn runs(user: &User) -> usize {
+    fs::read_to_string(user.file("runs")).unwrap_or_default().lines().count()
+}
+
+fn ended(command: &mut Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    (code(output.status), text(&output))
+}
+
+/// Makes the clock of the commands that `preload` prepares read `time`.
+fn set_clock(user: &User, time: &str) {
+    let time = humantime::parse_rfc3339(time).unwrap().duration_since(UNIX_EPOCH).unwrap();
+    let (mut clock, now) = (Clock::new(&user.file("")).unwrap(), UNIX_EPOCH.elapsed().unwrap());
+    clock.forward(time).unwrap();
+    clock.back(now).unwrap();
+}
+
+/// Starts the job on three hosts at each of `times`, and returns how many have run it each time.
+fn runs_at(schedule: &str, times: &[&str]) -> Vec<usize> {
+    let user = User::new();
+    let start = || {
+        let mut command = user.lockattr("run -k job -E 0 --time-zone Europe/Helsinki -c");
+        preload(command.args(["echo >> runs", "--once-per", schedule]), &user.file("")).spawn().unwrap()
+    };
+    let count = |time: &&str| {
+        set_clock(&user, time);
+        let before = runs(&user);
+        for mut host in [start(), start(), start()] {
+            assert!(host.wait().unwrap().success());
+        }
+        runs(&user) - before
+    };
+    times.iter().map(count).collect()
+}
+
+#[test]
+fn a_nightly_job_runs_once_across_both_clock_changes() {
+    // The first two are on the same day in UTC.
+    let spring =
+        ["2027-03-28T00:30:00Z", "2027-03-28T23:29:50Z", "2027-03-28T23:30:10Z", "2027-03-29T23:30:00Z"];
+    assert_eq!(runs_at("30 2 * * *", &spring), [1, 1, 0, 1]);
+    let skipped = ["2027-03-27T01:30:00Z", "2027-03-28T01:00:00Z", "2027-03-28T01:30:00Z"];
+    assert_eq!(runs_at("30 3 * * *", &skipped), [1, 1, 0]);
+    let repeated = ["2027-10-31T00:30:00Z", "2027-10-31T01:30:00Z", "2027-11-01T01:30:00Z"];
+    assert_eq!(runs_at("0 30 3 * * *", &repeated), [1, 0, 1]);
+}
+
+#[test]
+fn a_monthly_job_runs_once_in_each_month_of_a_leap_year() {
+    let times =
+        ["2028-01-31T22:00:00Z", "2028-02-28T22:00:00Z", "2028-02-29T22:00:00Z", "2028-03-31T21:00:00Z"];
+    assert_eq!(runs_at("@monthly", &times), [1, 0, 1, 1]);
+}
+
+#[test]
+fn the_time_zone_defaults_to_the_systems_and_a_wait_ends_with_the_interval() {
+    let user = User::new();
+    set_clock(&user, "2027-06-01T12:00:00Z");
+    let job = || {
+        let mut command = user.shell("-k job --once-per @daily -w forever", "true");
+        ended(preload(command.env("TZ", "Asia/Tokyo"), &user.file("")))
+    };
+    assert_eq!(job().0, 0);
+    let (code, text) = job();
+    assert!(code == 1 && text.contains("this scheduled time") && text.contains("starts in 2h"), "{text}");
+}
+
+#[test]
+fn a_duration_warns_near_a_boundary_and_for_months() {
+    let user = User::new();
+    let job = |length: &str| {
+        ended(preload(
+            &mut user.shell(&format!("-k job -n -E 0 --once-per {length}"), "true"),
+            &user.file(""),
+        ))
+    };
+    set_clock(&user, "2027-06-01T12:30:00Z");
+    assert_eq!([job("1h"), job("1h")], [(0, String::new()), (0, String::new())]);
+    assert!(job("1month").1.contains("@monthly"));
+    set_clock(&user, "2027-06-01T12:59:45Z");
+    let (code, text) = job("1h");
+    assert!(code == 0 && text.contains("boundary"), "{text}");
+}
+
+#[test]
+fn misuse_is_rejected_before_the_store_is_opened() {
+    let user = User::new();
+    for (options, expected) in [
+        (&["--once-per", "61 * * * *"][..], "invalid schedule"),
+        (&["--once-per", "0 0 29 2 *"], "366 days"),
+        (&["--once-per", "@daily", "--time-zone", "Mars/Olympus"], "unknown time zone"),
+        (&["--once-per", "@daily", "--window-offset", "1h"], "remove --window-offset"),
+        (&["--once-per", "1d", "--time-zone", "UTC"], "requires a schedule"),
+        (&["--rerun-failed"], "--once-per"),
+    ] {
+        let (code, text) = ended(user.shell("-k job", "true").args(options));
+        assert!(code == 64 && text.contains(expected), "{text}");
+    }
+    assert!(!user.file("lockattr").exists());
+}
+
+fn standby(user: &User) -> Child {
+    user.shell(&format!("{JOB} -w 40s -E 0"), "echo >> runs").stderr(Stdio::null()).spawn().unwrap()
+}
+
+#[test]
+fn one_standby_takes_over_after_a_failure_or_a_kill() {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let server = Server::start(Redis::default()).unwrap();
+        for user in [User::new(), User::of(&server.url())] {
+            assert_eq!(ended(&mut user.shell(&format!("{JOB} --min-hold 1h"), "exit 3")).0, 3);
+            let mut primary = user.hold(&format!("{JOB} -n --expires 3s"), "started; exec sleep 1000");
+            let standbys = [standby(&user), standby(&user), standby(&user)];
+            send_to(&primary, signal);
+            primary.wait().unwrap();
+            for mut standby in standbys {
+                assert!(standby.wait().unwrap().success());
+            }
+            assert_eq!(runs(&user), 1);
+        }
+    }
+}
+
+#[test]
+fn a_run_that_an_outage_stops_is_repeated() {
+    let mut server = Server::start(Redis::durable()).unwrap();
+    let user = User::of(&server.url());
+    let mut primary = user.hold(&format!("{JOB} --expires 3s"), "started; exec sleep 1000");
+    server.kill().unwrap();
+    assert_eq!(code(primary.wait().unwrap()), 75);
+    server.start_again().unwrap();
+    for _ in 0..2 {
+        assert!(standby(&user).wait().unwrap().success());
+    }
+    assert_eq!(runs(&user), 1);
+}
+
+#[test]
+fn breaking_a_run_leaves_its_window_used() {
+    let user = User::new();
+    let mut primary = user.hold(&format!("{JOB} --expires 3s"), "started; exec sleep 1000");
+    let token = user.show("job")["token"].to_string();
+    assert_eq!(ended(user.lockattr("break job --token").arg(token.trim_matches('"'))).0, 0);
+    assert_eq!(code(primary.wait().unwrap()), 75);
+    eventually("the key is free", || user.state("job") == "free");
+    assert!(standby(&user).wait().unwrap().success());
+    assert_eq!(runs(&user), 0);
+}

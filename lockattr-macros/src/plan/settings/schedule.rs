@@ -1,0 +1,44 @@
+//! A cron schedule in `once_per`, and its time zone.
+
+use syn::Expr;
+
+use super::super::{Setting, expr};
+use crate::attr::Args;
+use crate::diag::Errors;
+use crate::value::{self, Amount};
+
+const NAMES: [&str; 7] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
+
+/// Whether `expr` is a literal that is meant as a schedule. A duration has a unit in each field.
+pub(super) fn is_schedule(expr: &Expr) -> bool {
+    value::text(expr).map(syn::LitStr::value).is_some_and(|text| {
+        text.contains(['@', '*'])
+            || (text.split_whitespace().count() >= 5 && value::time("once_per", expr).is_err())
+    })
+}
+
+/// Checks only the shape. The fields are parsed at run time, so that no user has to compile the parser twice.
+pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
+    let Some(schedule) = expr(args.once_per.as_ref()).filter(|expr| is_schedule(expr)) else {
+        if let Some(given) = &args.time_zone {
+            errors.on(
+                &given.name,
+                "`time_zone` requires a literal schedule, such as `once_per = \"30 2 * * *\"`",
+            );
+        }
+        return Vec::new();
+    };
+    let text = value::text(schedule).map(syn::LitStr::value).unwrap_or_default().to_ascii_lowercase();
+    if !NAMES.contains(&text.trim()) && !matches!(text.split_whitespace().count(), 5 | 6) {
+        let expected = "five or six fields such as `\"30 2 * * *\"`, or a name such as `\"@daily\"`";
+        errors.on(schedule, format!("invalid schedule; expected {expected}"));
+    }
+    if let Some(given) = &args.window_offset {
+        errors.on(&given.name, "a schedule sets its own windows; remove `window_offset`");
+    }
+    let given = [("time_zone", expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
+    let setting = |(name, expr): (_, Option<&Expr>)| {
+        Some(Setting { name, amount: Some(Amount::Given(Box::new(expr?.clone()))) })
+    };
+    given.into_iter().filter_map(setting).collect()
+}

@@ -1,0 +1,77 @@
+//! The attribute's `once_per`, which is a duration or a schedule.
+
+use super::options::{LockDuration, Options};
+#[cfg(feature = "cron")]
+use crate::schedule::Schedule;
+
+/// The types that an expression may give for `once_per`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a `once_per` window",
+    label = "expected a `Duration`, an integer number of seconds or a `Schedule`",
+    note = "a string is only accepted as a literal"
+)]
+pub trait LockWindow {
+    /// Sets the window.
+    fn apply(&self, options: &mut Options);
+}
+
+#[diagnostic::do_not_recommend]
+impl<D: LockDuration + ?Sized> LockWindow for D {
+    fn apply(&self, options: &mut Options) {
+        options.options.once_per = Some(options.duration("once_per", self));
+    }
+}
+
+#[cfg(feature = "cron")]
+impl LockWindow for Schedule {
+    fn apply(&self, options: &mut Options) {
+        options.options.once_per_schedule = Some(self.clone());
+    }
+}
+
+#[cfg(feature = "cron")]
+impl LockWindow for &Schedule {
+    fn apply(&self, options: &mut Options) {
+        (**self).apply(options);
+    }
+}
+
+/// Sets `once_per`.
+pub fn once_per<W: LockWindow + ?Sized>(options: &mut Options, given: &W) {
+    given.apply(options);
+}
+
+/// A literal cron expression. Without the feature, nothing implements this.
+#[diagnostic::on_unimplemented(
+    message = "a schedule in `once_per` requires lockattr's `cron` feature",
+    label = "this is a cron schedule",
+    note = "add `features = [\"cron\"]` to the lockattr dependency"
+)]
+pub trait CronExpression {
+    /// Sets the schedule.
+    fn apply(&self, options: &mut Options);
+}
+
+#[cfg(feature = "cron")]
+impl CronExpression for &str {
+    fn apply(&self, options: &mut Options) {
+        let schedule = match &options.time_zone {
+            Some(zone) => Schedule::with_time_zone(self, zone),
+            None => Schedule::new(self),
+        };
+        match schedule {
+            Ok(schedule) => options.options.once_per_schedule = Some(schedule),
+            Err(error) => options.invalid = Some(error.to_string()),
+        }
+    }
+}
+
+/// Sets `once_per` to a literal schedule, after [`time_zone`].
+pub fn schedule(options: &mut Options, given: &impl CronExpression) {
+    given.apply(options);
+}
+
+/// Sets `time_zone`.
+pub fn time_zone(options: &mut Options, given: &(impl AsRef<str> + ?Sized)) {
+    options.time_zone = Some(given.as_ref().into());
+}

@@ -1,0 +1,187 @@
+//! Cron schedules, and the `once_per` window of each scheduled time.
+//!
+//! A store only knows a window's length and offset, so the client derives both from the current interval.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Year};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+
+/// How early a run may start and still count for a scheduled time.
+const MAX_EARLY: Duration = Duration::from_secs(30);
+const MAX_GAP: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_EXPRESSION_BYTES: usize = 1024;
+
+/// The cron schedule of a job, for [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
+///
+/// An expression has the five fields of a crontab line, or six with the seconds first as in tokio-cron-scheduler, or is
+/// a name such as `@daily`. If both day fields are restricted, five fields match either day and six match both.
+///
+/// A time that a clock change skips counts from the moment of the change. A repeated hour counts once for a job with a
+/// fixed time, and twice for one with `*` or a step in its time fields.
+#[derive(Clone)]
+pub struct Schedule(Arc<Inner>);
+
+struct Inner {
+    /// The scheduled times are the union of the two: one repeats wildcard jobs in a repeated hour, and the other keeps
+    /// their times in a skipped one.
+    crons: [Cron; 2],
+    zone: TimeZone,
+}
+
+/// The error for a cron expression or time zone that a [`Schedule`] cannot use.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSchedule(String);
+
+/// The `once_per` window of one scheduled time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Window {
+    pub(crate) length: Duration,
+    pub(crate) offset: Duration,
+    /// How long a caller may wait without reaching the next window, even by a store's clock that is ahead.
+    pub(crate) max_wait: Duration,
+}
+
+impl Schedule {
+    /// Parses a cron expression in the system's time zone, as cron does.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the expression is invalid or has more than 366 days between runs, or if `TZ` names an unknown zone.
+    pub fn new(expression: &str) -> Result<Self, InvalidSchedule> {
+        let zone = match TimeZone::try_system() {
+            Ok(zone) => zone,
+            // Like libc in a container without `/etc/localtime`.
+            Err(_) if std::env::var_os("TZ").is_none() => TimeZone::UTC,
+            Err(_) => {
+                return Err(InvalidSchedule(
+                    "`TZ` names an unknown time zone; correct it, or install tzdata".into(),
+                ));
+            }
+        };
+        Self::parse(expression, zone)
+    }
+
+    /// Parses a cron expression in an IANA time zone, such as `Europe/Helsinki` or `UTC`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`new`](Self::new), and fails if the system's time zone database lacks the zone.
+    pub fn with_time_zone(expression: &str, time_zone: &str) -> Result<Self, InvalidSchedule> {
+        let zone = TimeZone::get(time_zone).map_err(|_| {
+            InvalidSchedule(format!(
+                "unknown time zone {time_zone:?}; use a name such as `Europe/Helsinki` or `UTC`, and check that tzdata is \
+                 installed"
+            ))
+        })?;
+        Self::parse(expression, zone)
+    }
+
+    fn parse(expression: &str, zone: TimeZone) -> Result<Self, InvalidSchedule> {
+        if expression.len() > MAX_EXPRESSION_BYTES {
+            return Err(InvalidSchedule(format!(
+                "a cron expression must be at most {MAX_EXPRESSION_BYTES} bytes"
+            )));
+        }
+        let invalid =
+            |reason: &dyn fmt::Display| InvalidSchedule(format!("invalid schedule {expression:?}: {reason}"));
+        let expression = if expression.trim() == "@midnight" { "@daily" } else { expression };
+        let matches_both_days = match expression.split_whitespace().collect::<Vec<_>>()[..] {
+            [name] if name.starts_with('@') => false,
+            // In cron, a step such as `*/2` does not count as a restriction.
+            [_, _, day, _, weekday] => day.starts_with('*') || weekday.starts_with('*'),
+            [_, _, _, _, _, _] => true,
+            _ => {
+                return Err(invalid(
+                    &"expected five or six fields such as `30 2 * * *`, or a name such as `@daily`",
+                ));
+            }
+        };
+        let parse = |rule| {
+            let parser =
+                CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).fixed_time_rule(rule);
+            parser.dom_and_dow(matches_both_days).build().parse(expression).map_err(|error| invalid(&error))
+        };
+        let crons = [parse(FixedTimeRule::NoWildcard)?, parse(FixedTimeRule::All)?];
+        let schedule = Self(Arc::new(Inner { crons, zone }));
+        schedule.window()?;
+        Ok(schedule)
+    }
+
+    /// The window of the scheduled time that a run belongs to if it starts now.
+    pub(crate) fn window(&self) -> Result<Window, InvalidSchedule> {
+        self.window_at(Timestamp::now()).ok_or_else(|| {
+            InvalidSchedule(format!(
+                "the schedule `{self}` has more than 366 days between two runs, or never runs"
+            ))
+        })
+    }
+
+    fn window_at(&self, now: Timestamp) -> Option<Window> {
+        let next = self.after(now)?;
+        let latest = self.before(next)?;
+        let (current, next) =
+            if now < next - early(latest, next) { (latest, next) } else { (next, self.after(next)?) };
+        let start = current - early(self.before(current)?, current);
+        let end = next - early(current, next);
+        let length = between(start, end);
+        let offset = between(Timestamp::UNIX_EPOCH, start).as_millis() % length.as_millis();
+        let offset = Duration::from_millis(offset.try_into().ok()?);
+        let max_wait = between(now, end).saturating_sub(early(current, next));
+        (between(current, next) <= MAX_GAP).then_some(Window { length, offset, max_wait })
+    }
+
+    fn after(&self, time: Timestamp) -> Option<Timestamp> {
+        let time = self.zoned(time)?;
+        let [one, other] = self.0.crons.each_ref().map(|cron| cron.find_next_occurrence(&time, false).ok());
+        Some(one?.timestamp().min(other?.timestamp()))
+    }
+
+    fn before(&self, time: Timestamp) -> Option<Timestamp> {
+        let time = self.zoned(time)?;
+        let [one, other] =
+            self.0.crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());
+        Some(one?.timestamp().max(other?.timestamp()))
+    }
+
+    fn zoned(&self, time: Timestamp) -> Option<ZonedDateTime> {
+        Some(Timestamp::from_second(time.as_second()).ok()?.to_zoned_datetime(self.0.zone.clone()))
+    }
+}
+
+/// How early a run for the time `current` may start. Most of a short interval is left to runs that are late.
+fn early(previous: Timestamp, current: Timestamp) -> Duration {
+    (between(previous, current) / 4).min(MAX_EARLY)
+}
+
+fn between(earlier: Timestamp, later: Timestamp) -> Duration {
+    later.duration_since(earlier).unsigned_abs()
+}
+
+impl PartialEq for Schedule {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.crons == other.0.crons && self.0.zone == other.0.zone
+    }
+}
+
+impl Eq for Schedule {}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.crons[0].as_str())
+    }
+}
+
+impl fmt::Debug for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Schedule").field(&self.0.crons[0].as_str()).field(&self.0.zone.iana_name()).finish()
+    }
+}

@@ -1,0 +1,118 @@
+//! `rerun_failed`, and schedules in `once_per`.
+
+use std::future::pending;
+use std::time::Duration;
+
+use lockattr::store::MemoryStore;
+use lockattr::{LockError, Locker, distributed_lock};
+use tokio::time::{sleep, timeout};
+
+type Outcome = Result<Option<()>, Box<dyn std::error::Error + Send + Sync>>;
+
+#[derive(Clone, Copy, Debug)]
+enum End {
+    Succeed,
+    Fail,
+    Panic,
+    Hang,
+}
+
+async fn work(end: End) -> Outcome {
+    match end {
+        End::Succeed => Ok(Some(())),
+        End::Fail => Err("failed".into()),
+        End::Panic => panic!("failed"),
+        End::Hang => pending().await,
+    }
+}
+
+#[distributed_lock(key = "job", once_per = "366d", rerun_failed, max_hold = 2, wait = 5, on_busy = skip, locker = locker)]
+async fn yearly(locker: Locker, end: End) -> Outcome {
+    work(end).await
+}
+
+#[distributed_lock(keys = ["a", "b"], min_hold = "1h", rerun_failed, wait = 1, on_busy = skip, locker = locker)]
+async fn two_keys(locker: Locker, end: End) -> Outcome {
+    work(end).await
+}
+
+#[distributed_lock(key = "hook", permits = 1, min_hold = "1h", rerun_failed, wait = 1, on_busy = skip, locker = locker)]
+async fn permit(locker: Locker, end: End) -> Outcome {
+    work(end).await
+}
+
+async fn only_success_counts<F: Future<Output = Outcome> + Send + 'static>(job: fn(Locker, End) -> F) {
+    let locker = Locker::new(MemoryStore::new());
+    assert!(job(locker.clone(), End::Fail).await.is_err());
+    assert!(tokio::spawn(job(locker.clone(), End::Panic)).await.unwrap_err().is_panic());
+    assert!(timeout(Duration::from_millis(100), job(locker.clone(), End::Hang)).await.is_err());
+    let callers: Vec<_> = (0..30).map(|_| tokio::spawn(job(locker.clone(), End::Succeed))).collect();
+    let mut runs = 0;
+    for caller in callers {
+        runs += usize::from(caller.await.unwrap().unwrap().is_some());
+    }
+    assert_eq!(runs, 1);
+}
+
+#[tokio::test]
+async fn errors_panics_and_cancellations_do_not_count() {
+    tokio::join!(only_success_counts(yearly), only_success_counts(two_keys), only_success_counts(permit));
+}
+
+#[tokio::test]
+async fn a_waiter_takes_over_from_a_run_that_has_lost_its_lock() {
+    let locker = Locker::new(MemoryStore::new());
+    let stuck = tokio::spawn(yearly(locker.clone(), End::Hang));
+    while locker.leader("job").await.unwrap().is_none() {
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(yearly(locker, End::Succeed).await.unwrap(), Some(()));
+    assert!(stuck.await.unwrap().is_err());
+}
+
+#[test]
+fn a_blocking_function_reports_its_outcome() {
+    #[distributed_lock(key = "job", once_per = "366d", rerun_failed, on_busy = skip, locker = locker)]
+    fn job(locker: &Locker, outcome: Outcome) -> Outcome {
+        outcome
+    }
+    let locker = Locker::new(MemoryStore::new());
+    assert!(job(&locker, Err("failed".into())).is_err());
+    assert_eq!([(); 2].map(|()| job(&locker, Ok(Some(()))).unwrap()), [Some(()), None]);
+}
+
+#[tokio::test]
+async fn the_builder_rejects_a_run_without_an_outcome() {
+    let locker = Locker::new(MemoryStore::new());
+    let job = || locker.lock("job").rerun_failed(true);
+    let yearly = || job().once_per(Duration::from_secs(366 * 86_400));
+    let detached = yearly().acquire().await.unwrap().detach().await.map(drop);
+    for result in [detached, job().acquire().await.map(drop), yearly().run(async |_| ()).await] {
+        assert!(matches!(result, Err(LockError::InvalidOptions { .. })), "{result:?}");
+    }
+    let guard = yearly().wait(Duration::from_secs(5)).acquire().await.unwrap();
+    guard.mark_success();
+    guard.release().await.unwrap();
+    assert!(yearly().try_acquire().await.unwrap().is_none());
+}
+
+#[cfg(feature = "cron")]
+#[tokio::test]
+async fn a_schedule_is_a_literal_or_a_value() {
+    use lockattr::Schedule;
+
+    #[distributed_lock(key = "job", once_per = "0 0 1 1 *", time_zone = zone, wait = "forever", locker = locker)]
+    async fn literal(locker: &Locker, zone: &str) -> Result<(), LockError> {
+        Ok(())
+    }
+    #[distributed_lock(key = "job", once_per = schedule, locker = locker)]
+    async fn configured(locker: &Locker, schedule: &Schedule) -> Result<(), LockError> {
+        Ok(())
+    }
+    let locker = Locker::new(MemoryStore::new());
+    assert!(matches!(literal(&locker, "Mars/Olympus").await, Err(LockError::InvalidOptions { .. })));
+    literal(&locker, "UTC").await.unwrap();
+    assert!(literal(&locker, "UTC").await.unwrap_err().is_busy());
+    let schedule = Schedule::with_time_zone("@yearly", "UTC").unwrap();
+    assert!(configured(&locker, &schedule).await.unwrap_err().is_busy());
+}
