@@ -176,7 +176,10 @@ impl Connection {
         match timeout(CONNECT, Box::pin(connector.connect(&self.hosts))).await {
             Ok(Ok(client)) => Ok(client),
             Ok(Err(Error::NoHosts | Error::Timeout)) | Err(_) => Err(self.silent()),
-            Ok(Err(error)) if is_unknown(&error) => Err(StoreError::refused(error)),
+            // A server that closes the connection at once may cause an I/O error instead.
+            Ok(Err(error)) if is_unknown(&error) => Err(StoreError::refused(format!(
+                "{error}; check that this host has not reached `maxClientCnxns`"
+            ))),
             Ok(Err(error)) => Err(of(&error)),
         }
     }
