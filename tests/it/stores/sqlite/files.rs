@@ -251,7 +251,8 @@ async fn a_renewal_does_not_wait_behind_all_other_requests() {
     let (renewed, ended) = tokio::join!(store.renew(&held), shell.execute("rollback"));
     ended.unwrap();
     assert!(matches!(renewed.unwrap(), Renewed::Renewed { .. }));
-    let granted = store.list("", None, 4_000).await.unwrap().len();
+    // The store's own `list` would queue behind the others.
+    let granted = shell.fetch_all("select 1 from lockattr_lock").await.unwrap().len();
     assert!(granted < 2_500, "{granted} requests came first");
     assert!(others.join_all().await.into_iter().all(|granted| granted));
 }
