@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The features, each with the crates that it brings. None of these crates comes without a feature.
-const FEATURES: [(&str, &[&str]); 21] = [
+const FEATURES: [(&str, &[&str]); 22] = [
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
     ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
     ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),

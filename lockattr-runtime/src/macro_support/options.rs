@@ -10,7 +10,7 @@ use crate::options::{LockOptions, OnLost, Wait};
 /// The options of one call, set so far.
 #[derive(Debug, Default)]
 pub struct Options {
-    pub(super) options: LockOptions,
+    pub(super) lock: LockOptions,
     pub(super) time_zone: Option<Box<str>>,
     pub(super) invalid: Option<String>,
 }
@@ -25,7 +25,7 @@ impl Options {
     pub(super) fn checked(self, keys: &[Locked]) -> Result<LockOptions, LockError> {
         match (self.invalid, keys.first()) {
             (Some(reason), Some(locked)) => Err(LockError::InvalidOptions { locked: locked.clone(), reason }),
-            _ => Ok(self.options),
+            _ => Ok(self.lock),
         }
     }
 
@@ -39,62 +39,62 @@ impl Options {
 
 /// Sets `expires`.
 pub fn expires<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.options.expires = options.duration("expires", given);
+    options.lock.expires = options.duration("expires", given);
 }
 
 /// Sets `wait` to a limit.
 pub fn wait<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.options.wait = Wait::AtMost(options.duration("wait", given));
+    options.lock.wait = Wait::AtMost(options.duration("wait", given));
 }
 
 /// Sets `wait` to no limit.
 pub fn wait_forever(options: &mut Options) {
-    options.options.wait = Wait::Forever;
+    options.lock.wait = Wait::Forever;
 }
 
 /// Sets `renew = false`.
 pub fn no_renewal(options: &mut Options) {
-    options.options.renew = false;
+    options.lock.renew = false;
 }
 
 /// Sets `on_lost = continue`.
 pub fn continue_on_loss(options: &mut Options) {
-    options.options.on_lost = OnLost::Continue;
+    options.lock.on_lost = OnLost::Continue;
 }
 
 /// Sets `min_hold`.
 pub fn min_hold<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.options.min_hold = Some(options.duration("min_hold", given));
+    options.lock.min_hold = Some(options.duration("min_hold", given));
 }
 
 /// Sets `max_hold`.
 pub fn max_hold<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.options.max_hold = Some(options.duration("max_hold", given));
+    options.lock.max_hold = Some(options.duration("max_hold", given));
 }
 
 /// Sets `reentrant`.
 pub fn reentrant(options: &mut Options) {
-    options.options.reentrant = true;
+    options.lock.reentrant = true;
 }
 
 /// Sets `rerun_failed`.
 pub fn rerun_failed(options: &mut Options) {
-    options.options.rerun_failed = true;
+    options.lock.rerun_failed = true;
 }
 
 /// Sets `mode = read`.
 pub fn read(options: &mut Options) {
-    options.options.read = true;
+    options.lock.read = true;
 }
 
 /// Sets `permits`.
 pub fn permits<N: LockPermits + ?Sized>(options: &mut Options, given: &N) {
-    options.options.permits = Some(given.lock_permits());
+    options.lock.permits = Some(given.lock_permits());
 }
 
 /// Sets `window_offset`.
 pub fn window_offset<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.options.window_offset = options.duration("window_offset", given);
+    options.lock.window_offset = options.duration("window_offset", given);
 }
 
 /// The types that an expression may give as a duration.

@@ -18,14 +18,14 @@ pub trait LockWindow {
 #[diagnostic::do_not_recommend]
 impl<D: LockDuration + ?Sized> LockWindow for D {
     fn apply(&self, options: &mut Options) {
-        options.options.once_per = Some(options.duration("once_per", self));
+        options.lock.once_per = Some(options.duration("once_per", self));
     }
 }
 
 #[cfg(feature = "cron")]
 impl LockWindow for Schedule {
     fn apply(&self, options: &mut Options) {
-        options.options.once_per_schedule = Some(self.clone());
+        options.lock.once_per_schedule = Some(self.clone());
     }
 }
 
@@ -60,7 +60,7 @@ impl CronExpression for &str {
             None => Schedule::new(self),
         };
         match schedule {
-            Ok(schedule) => options.options.once_per_schedule = Some(schedule),
+            Ok(schedule) => options.lock.once_per_schedule = Some(schedule),
             Err(error) => options.invalid = Some(error.to_string()),
         }
     }

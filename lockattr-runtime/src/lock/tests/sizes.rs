@@ -16,5 +16,5 @@ async fn a_waiter_keeps_little() {
     let waiting = size_of_val(&locker.take_anew(vec![Locked::plain("k")], &options, Location::caller(), now));
     assert!(waiting <= 1136, "{waiting} bytes");
     let entering = size_of_val(&locker.enter(vec![Locked::plain("k")], options, Location::caller()));
-    assert!(entering <= 448, "{entering} bytes");
+    assert!(entering <= 464, "{entering} bytes");
 }

@@ -92,6 +92,10 @@ impl Store for Broken {
         self.1 != Fault::KnowsNoOffsets && self.0.offsets_windows()
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        self.0.supports_rerun_failed()
+    }
+
     fn retention(&self) -> Duration {
         self.0.retention()
     }
