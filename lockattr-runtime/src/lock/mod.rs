@@ -25,7 +25,6 @@ mod tests;
 
 pub use blocking::{Blocking, shutdown_blocking};
 pub use builder::{Leader, Leadership, LockBuilder};
-#[cfg(feature = "testing")]
 pub use guard::Guard;
 pub use locker::Locker;
 pub(crate) use on_busy::is_taken;
