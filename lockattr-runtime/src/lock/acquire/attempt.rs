@@ -1,13 +1,17 @@
 //! One attempt at a lease: the request, and what its answer means for the next attempt, for the error, and for the
 //! waiters behind this one.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Holder, Lease, Mode, Remark, Waiting};
 use crate::lock::engine::shared::Shared;
-use crate::lock::state::retry::{Answer, News};
+use crate::lock::state::retry::{Answer, News, max_attempt_timeout};
 use crate::lock::state::waiters::{Obstacle, Seen, Window};
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
@@ -27,16 +31,42 @@ pub(super) async fn send(
 ) -> (Said, bool) {
     let [lease] = leases else {
         let request = shared.throttle.apply(&shared.env, limit, shared.store.acquire_many(leases));
-        return (shared.within(limit, queue_timeout::scope(max_queued, request)).await, false);
+        return (response(shared, leases, limit, queue_timeout::scope(max_queued, request)).await, false);
     };
     let request = match waiting {
         Some(waiting) => shared.store.join(lease, waiting),
         None => shared.store.acquire(lease),
     };
     let request = queue_timeout::scope(max_queued, shared.throttle.apply(&shared.env, limit, request));
-    let said = shared.within(limit, request).await;
+    let said = response(shared, leases, limit, request).await;
     let is_queued = matches!(said, Some(Ok(Acquired::Taken { queued: true, .. })));
     (said.map(|answer| answer.map(AcquiredMany::from)), is_queued)
+}
+
+/// Awaits `request` for `limit`, and longer if the store is answering other attempts. Otherwise a short `wait` would
+/// abandon calls that a busy store is about to complete, and add their releases to its load.
+fn response<'a, T>(
+    shared: &'a Shared,
+    leases: &'a [Lease],
+    limit: Duration,
+    mut request: impl Future<Output = Result<T, StoreError>> + Unpin,
+) -> impl Future<Output = Option<Result<T, StoreError>>> {
+    let (sent, before) = (shared.env.now(), shared.answered.load(Ordering::Relaxed));
+    let (mut timer, mut is_extended) = (shared.env.sleep_until(sent + limit), false);
+    poll_fn(move |cx| {
+        if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
+            shared.answered.fetch_add(response.is_ok().into(), Ordering::Relaxed);
+            return Poll::Ready(Some(response));
+        }
+        while timer.as_mut().poll(cx).is_ready() {
+            if std::mem::replace(&mut is_extended, true) || shared.answered.load(Ordering::Relaxed) == before
+            {
+                return Poll::Ready(None);
+            }
+            timer = shared.env.sleep_until(sent + max_attempt_timeout(leases[0].ttl));
+        }
+        Poll::Pending
+    })
 }
 
 /// What the store has answered so far, for the error, the log and the waiters behind this one.

@@ -194,7 +194,7 @@ impl<'a> Acquisition<'a> {
         let said = {
             let request = pin!({
                 let limit = shared.timeout(self.retry.attempt_timeout(sent), lease.leases());
-                send(shared, lease.leases(), waiting, limit, self.retry.queue_timeout(sent, limit))
+                send(shared, lease.leases(), waiting, limit, self.retry.queue_timeout(sent))
             });
             match self.ticket.as_ref().filter(|_| self.takes_turns) {
                 Some(ticket) => until(pin!(ticket.until(|| lease.has_turn())), request).await?,

@@ -51,6 +51,8 @@ pub(crate) struct Shared {
     /// Recently detached owners, whose grants the store's queue may still announce.
     pub(crate) detached: Mutex<BTreeSet<Owner>>,
     pub(crate) collected: AtomicU64,
+    /// How many attempts the store has answered.
+    pub(crate) answered: AtomicU64,
     /// Whether the task of `engine::renewal` runs, and that of `engine::wakeups`.
     pub(crate) kept_up: AtomicBool,
     pub(crate) watching: AtomicBool,
@@ -82,6 +84,7 @@ impl Shared {
             grace_ended: watch::Sender::new(false),
             detached: Mutex::default(),
             collected: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
             kept_up: AtomicBool::new(false),
             watching: AtomicBool::new(false),
             gone: Arc::default(),

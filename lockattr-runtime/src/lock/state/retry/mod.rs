@@ -109,8 +109,6 @@ pub(crate) struct Retry {
     failures: u32,
     /// The last attempt has failed.
     has_just_failed: bool,
-    /// The store has throttled an attempt, or rejected it for overload.
-    is_throttled: bool,
     spent: u32,
     /// The last answer was "spent".
     was_spent: bool,
@@ -136,7 +134,6 @@ impl Retry {
             attempts: 0,
             failures: 0,
             has_just_failed: false,
-            is_throttled: false,
             spent: 0,
             was_spent: false,
             in_own_way: now,
@@ -176,30 +173,25 @@ impl Retry {
         (self.started <= asked && asked <= now && term.is_fresh(now)).then(|| term.passed_on(self.terms, now))
     }
 
-    /// How long an attempt sent at `now` may take. The last one gets at least a second.
+    /// How long an attempt sent at `now` may take if the store is silent. The last one gets at least a second.
     pub(crate) fn attempt_timeout(&self, now: Moment) -> Duration {
-        let most = (self.terms.ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
-        if self.deadline == self.started || self.is_throttled {
+        let most = max_attempt_timeout(self.terms.ttl);
+        if self.deadline == self.started {
             return most;
         }
         most.min(now.until(self.deadline).max(Duration::from_secs(1)))
     }
 
-    /// How much of its `timeout` an attempt sent at `now` may spend in the store's queue.
-    pub(crate) fn queue_timeout(&self, now: Moment, timeout: Duration) -> Duration {
-        let most = queue_timeout::within(timeout);
-        if self.is_throttled {
-            most.min(now.until(Backoff::new(self.started, self.deadline).throttled_until()).max(most / 16))
-        } else {
-            most
-        }
+    /// How long an attempt sent at `now` may wait in the store's queue.
+    pub(crate) fn queue_timeout(&self, now: Moment) -> Duration {
+        let most = queue_timeout::within(max_attempt_timeout(self.terms.ttl));
+        now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(most / 16, most)
     }
 
     /// Takes the answer, received at `now`, to an attempt that was sent at `sent`, and says what to do next.
     pub(crate) fn answered(&mut self, sent: Moment, now: Moment, answer: Answer, random: u64) -> Next {
         let had_failed =
             std::mem::replace(&mut self.has_just_failed, matches!(answer, Answer::Failed { .. }));
-        self.is_throttled &= self.has_just_failed;
         let step = match answer {
             Answer::Granted { remaining } => {
                 let term = Validity::granted(self.terms, sent, now, remaining, random);
@@ -265,7 +257,6 @@ impl Retry {
     /// Like [`answered`](Self::answered), for an attempt that the store has throttled with `error`.
     pub(crate) fn throttled(&mut self, now: Moment, error: &StoreError, undone: bool, random: u64) -> Next {
         self.answered(now, now, Answer::Failed { undone }, random);
-        self.is_throttled = true;
         match Backoff::new(self.started, self.deadline).retry_at(error, now, random) {
             Some(at) => Next::Again { at, fresh: undone },
             None => Next::GiveUp(Reason::Store),
@@ -294,6 +285,11 @@ impl Retry {
         }
         Next::Again { at: (now + pause).min(self.deadline.max(now)), fresh }
     }
+}
+
+/// How long an attempt may take if the store is answering others, or if the caller does not wait.
+pub(crate) fn max_attempt_timeout(ttl: Duration) -> Duration {
+    (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5))
 }
 
 /// The pause of a waiter that the store tells about the key: about a second, and not the same for all.
