@@ -84,12 +84,12 @@ async fn attempt(
     let (locker, guard) = lock(options, store, &mut signals, say, facts).await?;
     let (held, taken) = (guard.held(), Moment::now());
     let ended = hold(&held, options, store, &mut signals, say).await;
-    if ended.as_ref().is_ok_and(|ended| !ended.is_stopped && ended.status.exit_status() == Some(0)) {
+    if ended.as_ref().is_ok_and(Ended::is_success) {
         guard.mark_success();
     }
     let lost = give_back(&locker, guard, options, &mut signals, say).await;
     facts.held = Some(Moment::now().since(taken));
-    let Ended { status, lost: known, is_stopped } = ended.map_err(|error| {
+    let Ended { status, lost: known, is_stopped, .. } = ended.map_err(|error| {
         Ending::from(Failure { code: NOT_EXECUTABLE, text: format!("failed to start the command: {error}") })
     })?;
     let mut ending = Ending::of_command(status);
@@ -150,7 +150,13 @@ async fn give_back(
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     match guard.release().await {
         Ok(()) => say.detail(&format!("released {}", names(options))),
-        Err(LockError::Lost { cause, .. }) => return Some(supervise::why_lost(cause.to_string(), &held)),
+        Err(LockError::Lost { cause, .. }) => {
+            if options.rerun_failed {
+                // The release in the background records the outcome, unless another host has taken over.
+                signals.or(is_settled(locker, UNDO)).await.ok();
+            }
+            return Some(supervise::why_lost(cause.to_string(), &held));
+        }
         Err(error) => {
             let limit =
                 Moment::now().until(expiry).min(if error.is_retryable() { RELEASE_RETRY } else { UNDO });

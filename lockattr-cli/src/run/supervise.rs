@@ -37,6 +37,14 @@ pub(super) struct Ended {
     pub(super) lost: Option<String>,
     /// Whether the command was ended for that.
     pub(super) is_stopped: bool,
+    was_cancelled: bool,
+}
+
+impl Ended {
+    /// A command that was asked to stop may exit with 0 although its work is unfinished.
+    pub(super) fn is_success(&self) -> bool {
+        self.status.exit_status() == Some(0) && !self.is_stopped && !self.was_cancelled
+    }
 }
 
 /// Runs the command until all processes of its job have ended.
@@ -66,11 +74,12 @@ pub(super) async fn hold(
         watchdog,
         lease: Duration::ZERO,
         lost: None,
+        was_cancelled: false,
         end: End::Open,
         next_close_look: Moment::now(),
     };
     let (status, is_stopped) = running.watch(child, signals).await;
-    Ok(Ended { status, lost: running.lost, is_stopped })
+    Ok(Ended { status, lost: running.lost, is_stopped, was_cancelled: running.was_cancelled })
 }
 
 /// This program again, which becomes the command.
@@ -110,6 +119,7 @@ struct Running<'a> {
     /// How long the lock lasts after a renewal, which may be less than was asked for: ZooKeeper has a limit.
     lease: Duration,
     lost: Option<String>,
+    was_cancelled: bool,
     end: End,
     next_close_look: Moment,
 }
@@ -131,7 +141,10 @@ impl Running<'_> {
             tokio::select! {
                 // Signals first: one may be there to end a command that asks for the terminal again and again.
                 biased;
-                signal = signals.next() => self.pass_on(signal),
+                signal = signals.next() => {
+                    self.was_cancelled |= ended.is_none() && [Signal::INT, Signal::TERM].contains(&signal);
+                    self.pass_on(signal);
+                }
                 event = child.next() => match event {
                     // A signal that was passed on may have resumed it since.
                     Event::Stopped(signal) if self.job.group.is_stopped() => self.stopped(signal).await,

@@ -90,6 +90,7 @@ pub(super) async fn acquire(
     // The store may have granted the last request. Its release is on the way.
     if !is_settled(locker, UNDO).await
         && options.once_per.is_some()
+        && !options.rerun_failed
         && matches!(unlocked, Unlocked::Signal(_))
     {
         say.line(&format!(

@@ -124,7 +124,10 @@ fn one_standby_takes_over_after_a_failure_or_a_kill() {
         let server = Server::start(Redis::default()).unwrap();
         for user in [User::new(), User::of(&server.url())] {
             assert_eq!(ended(&mut user.shell(&format!("{JOB} --min-hold 1h"), "exit 3")).0, 3);
-            let mut primary = user.hold(&format!("{JOB} -n --expires 3s"), "started; exec sleep 1000");
+            let mut primary = user.hold(
+                &format!("{JOB} -n --expires 3s"),
+                "trap 'exit 0' TERM; started; while :; do sleep 0.1; done",
+            );
             let standbys = [standby(&user), standby(&user), standby(&user)];
             send_to(&primary, signal);
             primary.wait().unwrap();
@@ -148,6 +151,20 @@ fn a_run_that_an_outage_stops_is_repeated() {
         assert!(standby(&user).wait().unwrap().success());
     }
     assert_eq!(runs(&user), 1);
+}
+
+#[test]
+fn a_success_after_a_loss_is_recorded_if_nobody_has_taken_over() {
+    let user = User::new();
+    let script = "started; until [ -e done ]; do sleep 0.1; done";
+    let mut primary = user.hold(&format!("{JOB} --expires 1s --on-lost warn"), script);
+    send_to(&primary, Signal::STOP);
+    eventually("the lease expires", || user.state("job") != "held");
+    fs::write(user.file("done"), "").unwrap();
+    send_to(&primary, Signal::CONT);
+    assert_eq!(code(primary.wait().unwrap()), 75);
+    assert!(standby(&user).wait().unwrap().success());
+    assert_eq!(runs(&user), 0);
 }
 
 #[test]

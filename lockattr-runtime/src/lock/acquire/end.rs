@@ -95,7 +95,8 @@ impl Acquisition<'_> {
         let is_in_doubt = source.is_unknown()
             || self.is_window_in_doubt
             || self.lease.as_ref().is_some_and(Claim::may_waste_window);
-        if is_in_doubt && self.request.options.once_per.is_some() {
+        // A provisional lease reopens its window by expiring.
+        if is_in_doubt && self.request.options.once_per.is_some() && !self.request.options.rerun_failed {
             return self.store_failed(Arc::new(window_may_be_used(&source)));
         }
         self.store_failed(source)

@@ -47,10 +47,7 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
 
 /// Closes `hold`, and returns what the next task would begin with. `None` if the lease has to go back in any case.
 fn next(shared: &Shared, hold: &HeldState) -> Option<Grant> {
-    let may_pass = hold.min_hold().is_none()
-        && !hold.has_failed()
-        && !hold.pinned.load(Ordering::Acquire)
-        && !shared.is_closing();
+    let may_pass = hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
     let relay = hold.relay.filter(|_| may_pass)?.next(&hold.leases[0].key, now, &shared.others)?;
     let term = hold.step(|term| term.clone());
