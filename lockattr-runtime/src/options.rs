@@ -98,9 +98,9 @@ impl Default for LockOptions {
 
 #[cfg(feature = "cron")]
 impl LockOptions {
-    /// Replaces a schedule with its current window, within which the wait has to end.
+    /// Sets the current window of the schedule, within which the wait has to end.
     pub(crate) fn resolve_schedule(&mut self) -> Result<(), String> {
-        let Some(schedule) = self.once_per_schedule.take() else { return Ok(()) };
+        let Some(schedule) = &self.once_per_schedule else { return Ok(()) };
         if self.once_per.is_some() || !self.window_offset.is_zero() {
             return Err(
                 "a schedule sets its own windows; remove the `once_per` duration and `window_offset`"

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockattr::Schedule;
+use lockattr::{Schedule, Wait};
 
 use super::{Run, duration};
 
@@ -51,6 +51,12 @@ pub(super) fn resolve(run: &mut Run) -> Result<(), String> {
         }
         (_, None) => return Ok(()),
     };
-    run.once_per = Some(OncePer::Schedule(schedule.map_err(|error| error.to_string())?));
+    let schedule = schedule.map_err(|error| error.to_string())?;
+    // The wait also covers connecting, which the library does not limit.
+    run.wait = Wait::AtMost(match run.wait {
+        Wait::AtMost(limit) => limit.min(schedule.max_wait()),
+        _ => schedule.max_wait(),
+    });
+    run.once_per = Some(OncePer::Schedule(schedule));
     Ok(())
 }

@@ -16,7 +16,11 @@ use jiff::{Timestamp, ZonedDateTime};
 
 /// How early a run may start and still count for a scheduled time.
 const MAX_EARLY: Duration = Duration::from_secs(30);
-const MAX_GAP: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+/// Daylight saving can lengthen a leap year.
+const MAX_GAP: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
+/// Weekdays and leap years repeat after this many years.
+const CALENDAR_CYCLE: u32 = 28;
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
 /// The cron schedule of a job, for [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
@@ -112,17 +116,29 @@ impl Schedule {
         };
         let crons = [parse(FixedTimeRule::NoWildcard)?, parse(FixedTimeRule::All)?];
         let schedule = Self(Arc::new(Inner { crons, zone }));
-        schedule.window()?;
-        Ok(schedule)
+        let now = Timestamp::now();
+        let gap = |time| schedule.after(time).and_then(|next| Some(between(schedule.before(next)?, next)));
+        if (0..CALENDAR_CYCLE).all(|year| gap(now + MAX_WINDOW * year).is_some_and(|gap| gap <= MAX_GAP)) {
+            return Ok(schedule);
+        }
+        Err(schedule.too_rare())
+    }
+
+    /// Returns how long a call that starts now may wait before its scheduled time is over.
+    #[must_use]
+    pub fn max_wait(&self) -> Duration {
+        self.window().map_or(Duration::ZERO, |window| window.max_wait)
     }
 
     /// The window of the scheduled time that a run belongs to if it starts now.
     pub(crate) fn window(&self) -> Result<Window, InvalidSchedule> {
-        self.window_at(Timestamp::now()).ok_or_else(|| {
-            InvalidSchedule(format!(
-                "the schedule `{self}` has more than 366 days between two runs, or never runs"
-            ))
-        })
+        self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare())
+    }
+
+    fn too_rare(&self) -> InvalidSchedule {
+        InvalidSchedule(format!(
+            "the schedule `{self}` has more than 366 days between two runs, or never runs"
+        ))
     }
 
     fn window_at(&self, now: Timestamp) -> Option<Window> {
@@ -131,11 +147,11 @@ impl Schedule {
         let (current, next) =
             if now < next - early(latest, next) { (latest, next) } else { (next, self.after(next)?) };
         let start = current - early(self.before(current)?, current);
-        let end = next - early(current, next);
+        let end = (next - early(current, next)).min(start + MAX_WINDOW);
         let length = between(start, end);
         let offset = between(Timestamp::UNIX_EPOCH, start).as_millis() % length.as_millis();
         let offset = Duration::from_millis(offset.try_into().ok()?);
-        let max_wait = between(now, end).saturating_sub(early(current, next));
+        let max_wait = between(now.min(end), end).saturating_sub(early(current, next));
         (between(current, next) <= MAX_GAP).then_some(Window { length, offset, max_wait })
     }
 

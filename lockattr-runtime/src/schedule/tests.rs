@@ -64,6 +64,9 @@ fn months_and_leap_years_have_their_lengths() {
     assert_eq!(times("0 12 31 * *", "2028-01-15T00:00:00Z", 2), "01-31 10:00, 03-31 09:00");
     let leap_year = helsinki("@yearly").unwrap().window_at(time("2028-06-01T00:00:00Z")).unwrap();
     assert_eq!(leap_year.length, HOUR * 24 * 366);
+    // From summer time in 2027 to winter time in 2028.
+    let longer = bounds(&helsinki("0 12 30 10 *").unwrap(), time("2027-10-30T09:00:00Z"));
+    assert_eq!(longer, (time("2027-10-30T08:59:30Z"), time("2028-10-30T08:59:30Z")));
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn bad_input_is_rejected() {
     {
         assert!(helsinki(expression).is_err(), "{expression}");
     }
-    for expression in ["0 0 29 2 *", "0 0 30 2 *"] {
+    for expression in ["0 0 29 2 *", "0 0 30 2 *", "0 0 12 13 * FRI"] {
         assert!(helsinki(expression).unwrap_err().to_string().contains("366 days"));
     }
     assert!(

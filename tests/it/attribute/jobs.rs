@@ -116,3 +116,21 @@ async fn a_schedule_is_a_literal_or_a_value() {
     let schedule = Schedule::with_time_zone("@yearly", "UTC").unwrap();
     assert!(configured(&locker, &schedule).await.unwrap_err().is_busy());
 }
+
+#[cfg(all(feature = "cron", feature = "testing"))]
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_was_paused_past_its_interval_gives_up() {
+    let (store, machine) = (MemoryStore::new(), lockattr::SimMachine::new(1));
+    let holder =
+        Locker::simulated(store.clone(), &lockattr::SimMachine::new(2)).lock("job").acquire().await.unwrap();
+    let schedule = lockattr::Schedule::with_time_zone("@yearly", "UTC").unwrap();
+    let job = Locker::simulated(store, &machine).lock("job").once_per_schedule(schedule).rerun_failed(true);
+    let waiter = tokio::spawn(machine.run(job.wait(Duration::from_secs(5)).acquire()));
+    sleep(Duration::from_secs(1)).await;
+    machine.pause();
+    holder.release().await.unwrap();
+    machine.jump(Duration::from_secs(3600));
+    machine.resume();
+    let error = waiter.await.unwrap().unwrap_err();
+    assert!(error.is_busy(), "{error}");
+}

@@ -65,6 +65,22 @@ impl Acquisition<'_> {
         self.lease = None;
     }
 
+    /// Fails if a pause has taken a waiter far past its deadline, where its window may belong to another scheduled time.
+    #[cfg(feature = "cron")]
+    pub(super) fn check_interval(&mut self, now: crate::time::Moment) -> Result<(), LockError> {
+        // Longer than a throttled request is retried, and shorter than the allowance for clocks.
+        const MAX_OVERDUE: std::time::Duration = std::time::Duration::from_secs(10);
+
+        let options = self.request.options;
+        let (Some(_), Wait::AtMost(limit)) = (&options.once_per_schedule, options.wait) else {
+            return Ok(());
+        };
+        if now.since(self.request.started) <= limit + MAX_OVERDUE {
+            return Ok(());
+        }
+        Err(self.failed(if self.answers.taken.is_some() { Reason::Busy } else { Reason::Store }))
+    }
+
     /// Fails once the locker shuts down.
     pub(super) fn refuse_closed(&self) -> Result<(), LockError> {
         if self.locker.shared.is_closing() {

@@ -86,6 +86,8 @@ impl Locker {
             if let Some(offered) = acquisition.offered(sent) {
                 break offered;
             }
+            #[cfg(feature = "cron")]
+            acquisition.check_interval(sent)?;
             let Some((mut answer, tokens)) = acquisition.ask(sent).await else { continue };
             if tokens.len() > 1 && acquisition.is_near_capacity() {
                 // Boxed, so that the futures of requests for one key stay small.
