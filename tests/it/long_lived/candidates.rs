@@ -1,4 +1,4 @@
-//! Three processes of `examples/leader.rs` on Redis.
+//! Three processes of `examples/leader.rs` or `leader_flag.rs` on Redis.
 
 use std::fs::{self, File};
 use std::process::Child;
@@ -20,23 +20,26 @@ struct Tick {
 
 struct Election {
     server: Server,
+    example: &'static str,
     expires: &'static str,
     log: NamedTempFile,
     candidates: Vec<Child>,
 }
 
 impl Election {
-    fn start(expires: &'static str) -> Self {
+    fn start(example: &'static str, expires: &'static str) -> Self {
         let (server, log) = (Server::start(Redis::durable()).unwrap(), NamedTempFile::new().unwrap());
-        let mut election = Self { server, expires, log, candidates: Vec::new() };
+        let mut election = Self { server, example, expires, log, candidates: Vec::new() };
         (0..3).for_each(|_| election.add_candidate());
         election
     }
 
     fn add_candidate(&mut self) {
         let log = File::options().append(true).open(&self.log).unwrap();
-        let child = example("leader").args([&self.server.url(), self.expires]).stdout(log).spawn().unwrap();
-        let ready = format!("{} sees leader", child.id());
+        let child =
+            example(self.example).args([&self.server.url(), self.expires]).stdout(log).spawn().unwrap();
+        let ready =
+            format!("{} {}", child.id(), if self.example == "leader" { "sees leader" } else { "campaigns" });
         self.candidates.push(child);
         self.wait_for(|log| log.find(&ready));
     }
@@ -89,7 +92,15 @@ fn signal(leader: Tick, signal: Signal) {
 
 #[test]
 fn terms_never_overlap_through_a_pause_an_outage_and_kills() {
-    let mut election = Election::start("1");
+    survives_faults(Election::start("leader", "1"));
+}
+
+#[test]
+fn flags_never_overlap_through_a_pause_an_outage_and_kills() {
+    survives_faults(Election::start("leader_flag", "1"));
+}
+
+fn survives_faults(mut election: Election) {
     let paused = election.term_after(0);
     signal(paused, Signal::STOP);
     let second = election.term_after(paused.token);
@@ -110,7 +121,7 @@ fn terms_never_overlap_through_a_pause_an_outage_and_kills() {
 
 #[test]
 fn a_rolling_restart_does_not_wait_for_expiry() {
-    let mut election = Election::start("3600");
+    let mut election = Election::start("leader", "3600");
     let mut leader = election.term_after(0);
     for _ in 0..3 {
         signal(leader, Signal::INT);

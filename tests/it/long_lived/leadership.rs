@@ -20,10 +20,10 @@ async fn the_flag_follows_an_outage_and_the_last_handle_resigns() {
     assert_eq!(first.changed().await.unwrap(), None);
     faults.heal();
 
-    let clone = second.clone();
+    let mut clone = second.clone();
     drop(second);
     sleep(SECOND * 60).await;
-    assert!(clone.is_leader());
+    assert!(clone.is_leader() && clone.changed().await.unwrap().is_some());
     let (token, resigned) = (clone.token(), Instant::now());
     drop(clone);
     assert!(first.changed().await.unwrap() > token && resigned.elapsed() < SECOND * 5);

@@ -17,7 +17,7 @@ use crate::rt::future::until;
 ///
 /// Dropping the last clone ends the campaign and releases the lock in the background. Before the process exits, call
 /// [`Locker::shutdown`](crate::Locker::shutdown) to wait for that.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 #[must_use = "dropping the handle ends the campaign"]
 pub struct Leadership {
     state: watch::Receiver<State>,
@@ -30,6 +30,12 @@ enum State {
     Following,
     Leading(Held),
     Ended(LockError),
+}
+
+impl Clone for Leadership {
+    fn clone(&self) -> Self {
+        Self { state: self.state.clone(), seen: None }
+    }
 }
 
 impl Leadership {
@@ -62,7 +68,7 @@ impl Leadership {
 
     /// Waits until the [`token`](Self::token) differs from what this handle returned last, and returns it.
     ///
-    /// A new handle starts as a follower. A caller that is slow may see one term follow another without a `None`.
+    /// A new handle or a clone reports a current term at once. A caller that is slow may see one term follow another without a `None`.
     ///
     /// # Errors
     ///
