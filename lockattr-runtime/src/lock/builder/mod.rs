@@ -211,7 +211,7 @@ impl LockBuilder {
     /// [`Guard::mark_success`](crate::Guard::mark_success). Everything else is a failure: an error, a panic, cancellation,
     /// a loss that stops the body, and a crash. A caller that [waits](Self::wait) takes over after a failure.
     ///
-    /// Runs never overlap. A successful run is repeated only if its success could not be recorded before another
+    /// Within a `once_per` window, a successful run is repeated only if its success could not be recorded before another
     /// caller took over the expired lease. A [forced release](crate::Locker::force_release) leaves the window used, and
     /// after a crash, so does a caller without this option.
     ///
