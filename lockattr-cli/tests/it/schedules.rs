@@ -168,6 +168,13 @@ fn a_success_after_a_loss_is_recorded_if_nobody_has_taken_over() {
 }
 
 #[test]
+fn a_duplicate_does_not_wait_out_the_minimum_hold_of_a_success() {
+    let user = User::new();
+    let deliver = |script| ended(&mut user.shell("-k hook --min-hold 24h --rerun-failed -w 1h", script)).0;
+    assert_eq!(["exit 3", "true", "exit 4"].map(deliver), [3, 0, 1]);
+}
+
+#[test]
 fn breaking_a_run_leaves_its_window_used() {
     let user = User::new();
     let mut primary = user.hold(&format!("{JOB} --expires 3s"), "started; exec sleep 1000");

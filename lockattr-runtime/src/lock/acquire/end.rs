@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Acquisition;
+use super::request::Request;
 use crate::error::{LockError, Step, StoreError, window_may_be_used};
 use crate::held::Grant;
 use crate::lease::Mode;
@@ -14,7 +15,9 @@ use crate::lock::guard::Guard;
 use crate::lock::state::retry::Reason;
 use crate::observe;
 use crate::options::Wait;
+use crate::time::Moment;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 impl Acquisition<'_> {
     /// Makes the guard for a lease that the store granted, or that another task passed on.
@@ -67,9 +70,9 @@ impl Acquisition<'_> {
 
     /// Fails if a pause has taken a waiter far past its deadline, where its window may belong to another scheduled time.
     #[cfg(feature = "cron")]
-    pub(super) fn check_interval(&mut self, now: crate::time::Moment) -> Result<(), LockError> {
+    pub(super) fn check_interval(&mut self, now: Moment) -> Result<(), LockError> {
         // Longer than a throttled request is retried, and shorter than the allowance for clocks.
-        const MAX_OVERDUE: std::time::Duration = std::time::Duration::from_secs(10);
+        const MAX_OVERDUE: Duration = Duration::from_secs(10);
 
         let options = self.request.options;
         let (Some(_), Wait::AtMost(limit)) = (&options.once_per_schedule, options.wait) else {
@@ -79,6 +82,16 @@ impl Acquisition<'_> {
             return Ok(());
         }
         Err(self.failed(if self.answers.taken.is_some() { Reason::Busy } else { Reason::Store }))
+    }
+
+    /// Whether a standby has met the minimum hold of a successful run, which outlasts its wait.
+    pub(super) fn has_succeeded_elsewhere(&self, remaining: Duration, now: Moment) -> bool {
+        let Request { options, mode, terms, started, .. } = &self.request;
+        // A live lease may lack a holder on a custom store, but not last this long.
+        let is_kept = remaining > terms.ttl
+            && self.answers.taken.as_ref().is_some_and(|(_, obstacle)| obstacle.holder.is_none());
+        let outlasts = matches!(options.wait, Wait::AtMost(limit) if limit < now.since(*started) + remaining);
+        options.rerun_failed && options.once_per.is_none() && *mode == Mode::Exclusive && is_kept && outlasts
     }
 
     /// Fails once the locker shuts down.

@@ -264,6 +264,9 @@ impl<'a> Acquisition<'a> {
             {
                 Ok(self.retry.throttled(now, failure, undone, self.locker.shared.env.random()))
             }
+            (Answer::Taken { remaining, .. }, _) if self.has_succeeded_elsewhere(remaining, now) => {
+                Ok(Next::GiveUp(Reason::Busy))
+            }
             _ => Ok(self.retry.answered(sent, now, answer, self.locker.shared.env.random())),
         }
     }
