@@ -70,7 +70,9 @@ impl Keeper {
                 runtime.block_on(std::future::pending::<()>());
             }
         })?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        // By default, a busy runtime admits one task from another thread per 31 of its own. A burst would then wait
+        // outside the dispatcher's queues, with releases behind it and no timeout.
+        let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build()?;
         let handle = runtime.handle().clone();
         let resumed = Arc::new(Notify::new());
         handle.spawn(watch_for_suspend(Arc::clone(&resumed)));
