@@ -11,7 +11,7 @@ use crate::rt::sync::Mutex;
 use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
 
-const ROUND_TRIP: Duration = Duration::from_millis(50);
+const ROUND_TRIP: Duration = Duration::from_millis(125);
 const WINDOW: Duration = Duration::from_secs(5);
 
 /// A store on which an acquisition is a read and a write.
@@ -119,9 +119,10 @@ async fn overload_costs_only_the_excess() {
         |locker, key| locker.lock(key).min_hold(30 * SECOND),
     ];
     for (number, kind) in kinds.into_iter().enumerate() {
-        let (without_wait, _) = burst(kind, Duration::ZERO).await;
+        let mut without_wait = None;
         for wait in [Duration::ZERO, SECOND / 2, 15 * SECOND] {
             let (completed, capacity) = burst(kind, wait).await;
+            let without_wait = *without_wait.get_or_insert(completed);
             let case = format!(
                 "kind {number}, {wait:?}: {completed} of {capacity}, and {without_wait} without a wait"
             );
