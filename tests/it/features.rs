@@ -27,7 +27,7 @@ const FEATURES: [(&str, &[&str]); 22] = [
     ("sqlite", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("sqlite-system", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("zookeeper", &["zookeeper-client", "async-io"]),
-    ("cron", &["croner", "jiff"]),
+    ("cron", &["croner"]),
     ("metrics", &["metrics"]),
     ("testing", &["tokio-macros"]),
 ];
