@@ -40,7 +40,10 @@ fn every_example_is_run_here() {
     found.sort();
     assert_eq!(
         found,
-        ["axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "payment", "transfer"]
+        [
+            "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "leader_flag", "payment",
+            "transfer"
+        ]
     );
 }
 
