@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then runs the checks: about 20 minutes on two cores, and half of that once everything is compiled."
+echo "Then runs the checks: about 25 minutes on two cores, and 15 once everything is compiled."
 
 # What makes the next build quick makes the first one slow.
 if [ ! -d "$target/debug/incremental" ]; then export CARGO_INCREMENTAL=0; fi
