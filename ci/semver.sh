@@ -29,7 +29,8 @@ chmod +x "$work/rustdoc"
 # describe DIRECTORY NAME: writes the runtime's API to NAME.json, and the exported names and features to NAME.txt.
 describe() (
     cd "$1"
-    rm -f "$target"/doc/lockattr{,_runtime}.json
+    # Cargo would skip a crate whose HTML pages exist.
+    rm -rf "$target"/doc/lockattr{,_runtime}{,.json}
     RUSTDOC=$work/rustdoc \
         RUSTDOCFLAGS="-Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow" \
         cargo doc --workspace --all-features --no-deps --lib --example guard --target-dir "$target"
