@@ -62,11 +62,11 @@ fn a_request_given_up_with_its_runtime_leaves_nothing() {
 fn a_body_that_blocks_its_thread_for_three_expiries_keeps_its_lock() {
     let (locker, other) = real();
     let ran = runtime().block_on(locker.lock("k").expires(SECOND).run(async |held| {
+        let started = Instant::now();
         let rival = std::thread::spawn(move || {
             let waited = runtime().block_on(other.lock("k").wait(3 * SECOND).acquire());
             waited.expect_err("it is held all the while").is_busy()
         });
-        let started = Instant::now();
         // This blocks the thread for as long as the other one waits.
         let was_busy = rival.join().expect("no panic");
         held.check().map(|()| (was_busy, started.elapsed()))
