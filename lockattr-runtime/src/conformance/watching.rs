@@ -103,7 +103,7 @@ async fn hold(locker: &Locker) -> Guard {
 /// than one request. It does, unless the store has a queue and hands the key on; then this is always true.
 async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>) -> (Guard, bool) {
     // No notification announces that the previous round's place has been removed.
-    locker.shared.places_left().await;
+    locker.shared.store_queue.drained().await;
     // A waiter that expects contention starts with the waitlist, whose requests count as `Inspect`.
     let requests = || faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect);
     let before = requests();

@@ -208,3 +208,14 @@ pub enum Reopened {
     /// [`LockError::Unsupported`](crate::LockError::Unsupported).
     Unsupported,
 }
+
+impl From<Acquired> for AcquiredMany {
+    fn from(one: Acquired) -> Self {
+        match one {
+            Acquired::Granted { token, remaining } => Self::Granted { tokens: vec![token], remaining },
+            Acquired::Taken { remaining, holder, .. } => Self::Taken { index: 0, remaining, holder },
+            Acquired::OtherMode { mode, holder } => Self::OtherMode { index: 0, mode, holder },
+            Acquired::Spent => Self::Spent { index: 0 },
+        }
+    }
+}

@@ -95,7 +95,7 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
     // A place left behind would delay the next waiter.
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
-        shared.within(limit, pin!(shared.places_left())).await;
+        shared.within(limit, pin!(shared.store_queue.drained())).await;
     }
     for shared in lockers {
         for (locked, hold) in shared.leases.unconfirmed_releases() {

@@ -24,14 +24,21 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["rt", "store::contract", "store::rules", "store::dispatch", "store::adapter", "store::support"],
     ),
     ("store::connect", &["rt", "store::contract", "store::support", "store::backend"]),
+    ("store::waiting", &["rt", "store::contract"]),
     ("store::fault", &["rt", "store::contract"]),
     ("observe", &["rt", "store::contract"]),
     ("held", &["rt", "store::contract", "observe"]),
     ("pin", &["store::contract", "store::backend", "held"]),
     ("lock::state", &["rt", "held"]),
-    ("lock::engine", &["rt", "store::contract", "observe", "held", "lock::state"]),
+    ("lock::engine", &["rt", "store::contract", "store::waiting", "observe", "held", "lock::state"]),
     ("lock::locker", &["rt", "store::contract", "store::connect", "held", "lock::state", "lock::engine"]),
-    ("lock", &["rt", "store::contract", "observe", "held", "lock::state", "lock::engine", "lock::locker"]),
+    (
+        "lock",
+        &[
+            "rt", "store::contract", "store::waiting", "observe", "held", "lock::state", "lock::engine",
+            "lock::locker",
+        ],
+    ),
     ("registry", &["rt", "lock"]),
     ("macro_support", &["rt", "held", "lock", "registry"]),
 ];

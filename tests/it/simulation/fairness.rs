@@ -18,19 +18,24 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-struct Database {
+pub(super) struct Database {
     scene: Arc<Scene>,
     chance: Chance,
 }
 
 impl Database {
     fn new() -> Self {
-        let mut chance = Chance::new(1);
-        let weather = Weather { delay: MS, hints: false, waitlist: true, ..Weather::of(&mut chance) };
+        Self::with(1, |_| ())
+    }
+
+    pub(super) fn with(seed: u64, adjust: impl FnOnce(&mut Weather)) -> Self {
+        let mut chance = Chance::new(seed);
+        let mut weather = Weather { delay: MS, hints: false, waitlist: true, ..Weather::of(&mut chance) };
+        adjust(&mut weather);
         Self { scene: Scene::new(&weather, &mut chance, false), chance }
     }
 
-    fn process(&mut self) -> (Locker, Wire) {
+    pub(super) fn process(&mut self) -> (Locker, Wire) {
         let Scene { ledger, witness, weather, .. } = &*self.scene;
         let wire = Wire::new(Arc::clone(ledger), Arc::clone(witness), weather.clone(), self.chance.split());
         wire.heal();
@@ -232,4 +237,71 @@ async fn shutdown_leaves_no_place_behind() {
     guard.release().await.unwrap();
     let released = Instant::now();
     assert!(next.await.unwrap() - released < MS * 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_waiter_costs_one_grace_period_however_short_the_waits_behind_it() {
+    for wait in [MS * 20, MS * 500, SECOND * 5] {
+        let mut database = Database::new();
+        let (locker, _) = database.process();
+        let guard = locker.lock("k").acquire().await.unwrap();
+        let (dead, wire) = database.process();
+        tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
+        sleep(MS * 100).await;
+        wire.cut(true);
+        guard.release().await.unwrap();
+        let mut delay = Duration::ZERO;
+        for _ in 0..100 {
+            let started = Instant::now();
+            let guard = locker.lock("k").wait(wait).acquire().await.unwrap();
+            delay += started.elapsed().saturating_sub(MS * 10);
+            guard.release().await.unwrap();
+            sleep(MS * 100).await;
+        }
+        assert!(delay < SECOND, "{delay:?} in all, with waits of {wait:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_without_a_place_do_not_hide_a_dead_waiter() {
+    let mut database = Database::new();
+    let (busy, _) = database.process();
+    let guard = busy.lock("k").acquire().await.unwrap();
+    let (dead, wire) = database.process();
+    tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
+    sleep(MS * 100).await;
+    wire.cut(true);
+    let next = wait(database.lock("k"));
+    sleep(MS * 100).await;
+    let released = Instant::now();
+    tokio::spawn(async move {
+        guard.release().await.unwrap();
+        loop {
+            busy.lock("k").run(async |_| sleep(MS * 10).await).await.ok();
+        }
+    });
+    let waited = next.await.unwrap() - released;
+    assert!(waited < SECOND * 2, "{waited:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_per_grant_do_not_grow_with_the_waiters_of_a_process() {
+    type Request = fn(&Locker, usize) -> LockBuilder;
+    let requests: [(&str, Request); 6] = [
+        ("from one account", |locker, n| locker.lock_many(["hot".to_owned(), format!("to{n}")])),
+        ("to one account", |locker, n| locker.lock_many([format!("from{n}"), "hot".to_owned()])),
+        ("one pair", |locker, _| locker.lock_many(["a", "b"])),
+        ("permits", |locker, _| locker.lock("k").permits(3)),
+        ("readers and writers", |locker, n| locker.lock("k").read(n % 3 > 0)),
+        ("once_per", |locker, _| locker.lock("k").once_per(MS * 20)),
+    ];
+    for ((name, request), calls) in requests.into_iter().flat_map(|request| [(request, 60), (request, 600)]) {
+        let mut database = Database::new();
+        let (locker, _) = database.process();
+        let call = |n| request(&locker, n).wait(SECOND * 60).run(async |_| sleep(MS * 2).await);
+        let all: tokio::task::JoinSet<_> = (0..calls).map(call).collect();
+        assert!(all.join_all().await.iter().all(Result::is_ok), "{name}");
+        let requests = database.scene.ledger.calls();
+        assert!(requests <= 7 * calls as u64, "{name}: {requests} requests for {calls} calls");
+    }
 }

@@ -12,6 +12,7 @@ mod nemesis;
 mod one_by_one;
 mod op;
 mod overload;
+mod progress;
 mod run;
 mod scene;
 mod shares;

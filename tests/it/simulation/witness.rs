@@ -147,14 +147,9 @@ impl Witness {
         }
         let idle: Vec<_> = {
             let seen = self.seen();
-            // A request that waits to have several keys alone keeps all others out of each of them.
+            // A request that waits for several keys may reserve this one. `progress` bounds that.
             let writers = seen.ops.values().filter(|op| op.wish.waits_for_more_than(key));
-            let kept_until = writers.map(|op| op.answered.unwrap_or(now)).max().unwrap_or_default();
-            let since = if self.weather.sharing == Sharing::Nothing {
-                free_since
-            } else {
-                free_since.max(kept_until)
-            };
+            let since = writers.map(|op| op.answered.unwrap_or(now)).fold(free_since, Duration::max);
             let waiting =
                 seen.ops.iter().filter(|(_, op)| op.answered.is_none() && op.wish.waits_only_for(key));
             waiting.map(|(op, entry)| (*op, now.saturating_sub(entry.started.max(since)))).collect()

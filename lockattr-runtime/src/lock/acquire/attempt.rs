@@ -9,38 +9,33 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Holder, Lease, Mode, Remark, Waiting};
+use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::shared::Shared;
+use crate::lock::state::queue::{LastResponse, Obstacle, Window};
 use crate::lock::state::retry::{Answer, News, max_attempt_timeout};
-use crate::lock::state::waiters::{Obstacle, Seen, Window};
+use crate::rt::future::Boxed;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
+use crate::store::waiting::{Join, NextPoll, Position, Response};
 use crate::time::Moment;
 
-/// What the store said to one attempt; `None` if it said nothing in time.
-type Said = Option<Result<AcquiredMany, StoreError>>;
+/// The store's response to one attempt; `None` if it timed out.
+type Said = Option<Result<Response, StoreError>>;
 
-/// Sends one attempt, which may take as long as `limit`. If the caller is `waiting`, the request also takes a place in
-/// the store's queue. Returns what the store said, and whether the request has a place there.
-pub(super) async fn send(
-    shared: &Shared,
-    leases: &[Lease],
-    waiting: Option<Waiting>,
+/// Sends one attempt, which may take as long as `limit`.
+pub(super) fn send<'a>(
+    shared: &'a Shared,
+    leases: &'a [Lease],
+    join: Option<(&'a mut Position, Join)>,
     limit: Duration,
     max_queued: Duration,
-) -> (Said, bool) {
-    let [lease] = leases else {
-        let request = shared.throttle.apply(&shared.env, limit, shared.store.acquire_many(leases));
-        return (response(shared, leases, limit, queue_timeout::scope(max_queued, request)).await, false);
+) -> impl Future<Output = Said> {
+    let request: Boxed<'a, _> = match join {
+        Some((position, join)) => Box::pin(shared.store_queue.join(position, leases, join)),
+        None => Box::pin(shared.store_queue.attempt(leases, None)),
     };
-    let request = match waiting {
-        Some(waiting) => shared.store.join(lease, waiting),
-        None => shared.store.acquire(lease),
-    };
-    let request = queue_timeout::scope(max_queued, shared.throttle.apply(&shared.env, limit, request));
-    let said = response(shared, leases, limit, request).await;
-    let is_queued = matches!(said, Some(Ok(Acquired::Taken { queued: true, .. })));
-    (said.map(|answer| answer.map(AcquiredMany::from)), is_queued)
+    let request = shared.throttle.apply(&shared.env, limit, request);
+    response(shared, leases, limit, queue_timeout::scope(max_queued, request))
 }
 
 /// Awaits `request` for `limit`, and longer if the store is answering other attempts. Otherwise a short `wait` would
@@ -75,6 +70,7 @@ pub(super) struct Answers {
     pub(super) taken: Option<(usize, Obstacle)>,
     /// The last holder of a key that is granted, if it had not given that back.
     pub(super) taken_over: Option<Arc<Holder>>,
+    pub(super) next_poll: Option<NextPoll>,
     pub(super) failure: Option<Arc<StoreError>>,
     /// Since when the store has been silent: when the first request without an answer was sent. `None` if it answered last.
     unanswered: Option<Moment>,
@@ -90,8 +86,11 @@ impl Answers {
         shared: &Shared,
         leases: &[Lease],
         sent: Moment,
-        (said, is_queued): (Said, bool),
+        said: Said,
     ) -> (Answer, Vec<FencingToken>) {
+        let response = said.as_ref().and_then(|said| said.as_ref().ok());
+        let is_queued = response.is_some_and(|response| response.is_queued);
+        self.next_poll = response.and_then(|response| response.next_poll);
         let supports = |feature| shared.store.supports(feature);
         let one_by_one =
             leases.len() > 1 && !(supports(Feature::AtomicMany) && leases[0].mode == Mode::Exclusive);
@@ -105,7 +104,7 @@ impl Answers {
         };
         let remark = leases.iter().find_map(Lease::take_remark);
         let unanswered = self.unanswered.take();
-        let answer = match said {
+        let answer = match said.map(|said| said.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {
                 if let Some(Remark::TakenOver(holder)) = remark {
                     self.taken_over = Some(holder);
@@ -149,14 +148,20 @@ impl Answers {
         failure.is_some_and(|failure| !failure.is_unknown())
     }
 
-    /// What the waiters behind this one are told about `answer`, and which of the keys was not free.
-    pub(super) fn to_tell(&self, answer: Answer) -> (Seen, Option<usize>) {
+    /// Which key is in the way after `answer`, and what the waiters behind this one may report.
+    pub(super) fn for_queue(&self, answer: Answer) -> (Option<usize>, LastResponse) {
         match (answer, &self.failure, &self.taken) {
-            (Answer::Failed { .. }, Some(failure), _) => (Seen::Failed(Arc::clone(failure)), None),
-            (Answer::Taken { .. }, _, Some((index, obstacle))) => {
-                (Seen::Taken(obstacle.clone()), Some(*index))
+            (Answer::Failed { .. }, Some(failure), _) => (None, LastResponse::Failed(Arc::clone(failure))),
+            // The key is free, and left to another process's waiter.
+            (
+                Answer::Taken { remaining: Duration::ZERO, .. },
+                _,
+                Some((index, Obstacle { holder: None, .. })),
+            ) if self.next_poll.is_some() => (Some(*index), LastResponse::None),
+            (Answer::Taken { .. }, _, Some((index, obstacle))) if self.other_mode.is_none() => {
+                (Some(*index), LastResponse::Busy(obstacle.clone()))
             }
-            _ => (Seen::Nothing, None),
+            _ => (None, LastResponse::None),
         }
     }
 }
@@ -164,15 +169,4 @@ impl Answers {
 /// Without the digits that nobody reads.
 fn tenths(span: Duration) -> Duration {
     Duration::from_millis(100) * u32::try_from(span.as_millis() / 100).unwrap_or(u32::MAX)
-}
-
-impl From<Acquired> for AcquiredMany {
-    fn from(one: Acquired) -> Self {
-        match one {
-            Acquired::Granted { token, remaining } => Self::Granted { tokens: vec![token], remaining },
-            Acquired::Taken { remaining, holder, .. } => Self::Taken { index: 0, remaining, holder },
-            Acquired::OtherMode { mode, holder } => Self::OtherMode { index: 0, mode, holder },
-            Acquired::Spent => Self::Spent { index: 0 },
-        }
-    }
 }

@@ -25,9 +25,8 @@ impl Acquisition<'_> {
         // Nothing has run under this lease, so it goes back without a minimum hold.
         self.refuse_closed()?;
         let (shared, request) = (&self.locker.shared, self.request);
-        // A shared key may be free for the next waiter too, so only an exclusive holder tells the line.
-        if let Some(ticket) = self.ticket.as_ref().filter(|_| request.mode == Mode::Exclusive) {
-            ticket.line.tell_held(Arc::clone(&lease.leases()[0].holder));
+        if let Some(queued) = &self.queued {
+            queued.waiter.granted(&shared.queue, &lease.leases()[0].holder, self.answers.taken.is_some());
         }
         let (options, locked) = (request.options, request.names[0].clone());
         let hold = lease.begin(grant, request.names, request.place, options.min_hold);

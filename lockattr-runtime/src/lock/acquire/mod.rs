@@ -1,38 +1,39 @@
-//! Taking a lock that the store has to grant: ask, see what the answer means, and wait to ask again.
+//! Acquiring a lock from the store: acquire it or keep a place, then sleep until a wakeup or the next attempt.
 
 mod admission;
 mod attempt;
 mod end;
-mod line;
 pub(crate) mod reentry;
 pub(crate) mod request;
-mod turn;
+mod wait;
 
+use std::future::pending;
 use std::panic::Location;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::attempt::{Answers, send};
-use self::line::Ticket;
 use self::request::Request;
-use self::turn::Places;
+use self::wait::{NextAttempt, Queued};
 use super::engine::claim::Claim;
 use super::engine::renewal;
 use super::guard::Guard;
 use super::locker::Locker;
 use super::scope;
 use super::state::budget;
+use super::state::queue::Attempt;
 use super::state::retry::{Answer, LONG_WAIT, Next, Reason, Retry};
 use super::state::table::Missed;
 use crate::error::{LockError, Locked};
 use crate::held::validity::{Standing, Validity};
 use crate::held::{Grant, HandoffBudget};
-use crate::lease::{FencingToken, Mode, Waiting};
+use crate::lease::{FencingToken, Waiting};
 use crate::observe;
 use crate::options::{LockOptions, Wait};
 use crate::rt::future::until;
 use crate::store::contract::Feature;
+use crate::store::waiting::Join;
 use crate::time::Moment;
 
 /// A request on its way to a lock: what its attempts share.
@@ -44,9 +45,9 @@ struct Acquisition<'a> {
     answers: Answers,
     /// The lease of the last attempt. The next one asks for it again, unless that needs a new owner.
     lease: Option<Claim>,
-    /// The place in the line of this process, once the request stands there.
-    ticket: Option<Ticket>,
-    places: Option<Box<Places>>,
+    /// `None` if the call does not wait.
+    queued: Option<Queued<'a>>,
+    next: NextAttempt,
     /// Whether the store's queue may grant the key. A task that has missed a grant may be polled too rarely to take
     /// the next one in time.
     takes_turns: bool,
@@ -70,18 +71,8 @@ impl Locker {
         let mut acquisition = Acquisition::new(self, Request::new(self, keys, options, place, started)?);
         acquisition.start_upkeep()?;
         acquisition.refuse_deadlock()?;
-        // A request that may share the key with its holders asks the store before it stands in line. In line
-        // it might wait for a key that it could have at once. For a permit, it may ask the waitlist instead.
-        if acquisition.waits() && acquisition.request.mode == Mode::Exclusive {
-            acquisition.ticket = Some(acquisition.wait_in_line().await?);
-            if let Some(at) = acquisition.first_at() {
-                acquisition.pause(at, true).await?;
-            }
-        }
-        if acquisition.waits() && acquisition.request.mode != Mode::Shared {
-            acquisition.yield_to_waiters().await?;
-        }
         let (lease, grant) = loop {
+            acquisition.wait_for_attempt().await?;
             let (sent, settled) = (shared.env.now(), shared.leases.settled());
             if let Some(offered) = acquisition.offered(sent) {
                 break offered;
@@ -94,13 +85,22 @@ impl Locker {
                 answer = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(answer);
             }
             let now = shared.env.now();
-            match acquisition.judge(answer, sent, now)? {
-                Next::Enter(term) => {
-                    if let Some(kept) = acquisition.keep(term, tokens, now) {
-                        break kept;
+            let next = acquisition.judge(answer, sent, now)?;
+            if let Next::Enter(term) = &next
+                && let Some(kept) = acquisition.keep(term.clone(), tokens, now)
+            {
+                break kept;
+            }
+            acquisition.end_attempt(answer, now);
+            match next {
+                Next::Enter(_) => {}
+                Next::Again { at, fresh } => {
+                    acquisition.tell_attempt(answer);
+                    if fresh {
+                        acquisition.discard_lease().await;
                     }
+                    acquisition.schedule(answer, at);
                 }
-                Next::Again { at, fresh } => acquisition.wait_to_ask_again(answer, at, fresh).await?,
                 Next::GiveUp(Reason::Busy) if !acquisition.has_waited_for_own_release => {
                     Box::pin(acquisition.wait_for_own_release(answer, settled)).await?;
                 }
@@ -113,13 +113,14 @@ impl Locker {
 
 impl<'a> Acquisition<'a> {
     fn new(locker: &'a Locker, request: Request<'a>) -> Self {
+        let waits = request.options.wait != Wait::AtMost(Duration::ZERO);
         Self {
             locker,
             retry: Retry::new(request.terms, request.options.wait, request.started),
             answers: Answers::default(),
             lease: None,
-            ticket: None,
-            places: None,
+            queued: waits.then(|| Queued::new(&locker.shared, &request)),
+            next: NextAttempt { at: request.started, wakes_from: request.started },
             takes_turns: request.keys.len() == 1,
             has_waited_for_own_release: false,
             is_long_told: false,
@@ -154,18 +155,17 @@ impl<'a> Acquisition<'a> {
         Ok(())
     }
 
-    fn waits(&self) -> bool {
-        self.request.options.wait != Wait::AtMost(Duration::ZERO)
-    }
-
     /// A lease that needs no request: the task before has left it, or the store's queue has granted it since the last one.
     fn offered(&mut self, now: Moment) -> Option<(Claim, Grant)> {
         let terms = self.request.terms;
-        if let Some(left) = self.ticket.as_ref().and_then(|ticket| ticket.take_left(terms, now)) {
+        if let Some(left) = self.queued.as_ref().and_then(|queued| queued.take_handoff(terms, now)) {
             return Some(left);
         }
         match self.lease.as_mut()?.take_turn(&self.retry, now) {
-            Ok(Some(grant)) => Some((self.lease.take()?, grant)),
+            Ok(Some(grant)) => {
+                self.queued.as_mut()?.position.handed_off();
+                Some((self.lease.take()?, grant))
+            }
             Ok(None) => None,
             Err(Missed) => {
                 (self.lease, self.takes_turns) = (None, false);
@@ -177,56 +177,65 @@ impl<'a> Acquisition<'a> {
     /// Sends one request and returns its answer. `None` if the store's queue has granted the key before that.
     async fn ask(&mut self, sent: Moment) -> Option<(Answer, Vec<FencingToken>)> {
         if let Some(rejected) = self.reject_if_overloaded(sent) {
-            self.ticket.as_ref().inspect(|ticket| ticket.asks(sent));
-            self.tell_line(rejected);
             return Some((rejected, Vec::new()));
         }
         let shared = &self.locker.shared;
-        let lease = self.lease_to_ask_for();
+        let attempt = self.queued.as_ref().map(|queued| queued.waiter.begin_attempt(&shared.queue));
+        let lease = self.lease_to_ask_for(attempt.as_ref().map_or(1, |attempt| self.tokens(attempt)));
+        let stays = self.retry.stays(sent);
+        let join = attempt.map(|Attempt { is_front, .. }| Join {
+            waiting: Waiting::new(self.watch(), sent, stays),
+            started: self.request.started,
+            deadline: self.retry.deadline(),
+            is_front,
+        });
         let lease = self.lease.insert(lease);
         lease.sending(sent);
-        let stays = self.retry.stays(sent);
-        let waiting = self.ticket.as_ref().map(|ticket| {
-            ticket.asks(sent);
-            // The store's queue grants nothing to a waiter with number 0. The store then leaves the key free for a
-            // moment between two holders, so that this waiter has a chance too.
-            let watch = shared.others.watch().filter(|_| self.takes_turns).unwrap_or_default();
-            Waiting::new(watch, sent, stays)
-        });
+        let (notify, position) =
+            self.queued.as_mut().map(|queued| (&queued.waiter.notify, &mut queued.position)).unzip();
         let said = {
-            let request = pin!({
-                let limit = shared.timeout(self.retry.attempt_timeout(sent), lease.leases());
-                send(shared, lease.leases(), waiting, limit, self.retry.queue_timeout(sent))
+            let limit = shared.timeout(self.retry.attempt_timeout(sent), lease.leases());
+            let request =
+                pin!(send(shared, lease.leases(), position.zip(join), limit, self.retry.queue_timeout(sent)));
+            let granted = pin!(async {
+                let Some(notify) = notify.filter(|_| self.takes_turns) else { return pending().await };
+                while !lease.has_turn() {
+                    notify.notified().await;
+                }
             });
-            match self.ticket.as_ref().filter(|_| self.takes_turns) {
-                Some(ticket) => until(pin!(ticket.until(|| lease.has_turn())), request).await?,
-                None => request.await,
-            }
+            until(granted, request).await?
         };
-        let has_timed_out = said.0.is_none();
+        let has_timed_out = said.is_none();
         let (answer, tokens) = self.answers.note(shared, lease.leases(), sent, said);
         lease.hears(answer, self.answers.was_refused(answer), sent, stays);
         if has_timed_out {
             self.explain_timeout(shared.env.now());
         }
-        self.tell_line(answer);
         Some((answer, tokens))
     }
 
-    fn tell_line(&self, answer: Answer) {
-        if let Some(ticket) = &self.ticket {
-            let (seen, blocked_by) = self.answers.to_tell(answer);
-            ticket.line.tell(seen, blocked_by);
+    fn end_attempt(&mut self, answer: Answer, now: Moment) {
+        if let Some(queued) = &mut self.queued {
+            let (blocked_at, response) = self.answers.for_queue(answer);
+            queued.waiter.end_attempt(&self.locker.shared.queue, blocked_at, response, now);
         }
+    }
+
+    /// Where the store announces a grant for this call. With 0 it makes none, and leaves the key free between holders.
+    fn watch(&self) -> u64 {
+        let others = &self.locker.shared.others;
+        // Such a lease counts from the last request, and a call without renewal is entitled to all of it.
+        let accepts = self.takes_turns && (self.request.terms.renews || others.reports_waiters());
+        others.watch().filter(|_| accepts).unwrap_or_default()
     }
 
     /// The lease of the last attempt, or a new one if more tokens are needed. While the store may hold something for the
     /// last one, it must stay the same.
-    fn lease_to_ask_for(&mut self) -> Claim {
-        let (shared, tokens) = (&self.locker.shared, self.tokens());
+    fn lease_to_ask_for(&mut self, tokens: u16) -> Claim {
+        let shared = &self.locker.shared;
         let same = self.lease.take().filter(|lease| !lease.is_idle() || lease.has_tokens(tokens));
         same.unwrap_or_else(|| {
-            let wake = self.ticket.as_ref().map(|ticket| Arc::clone(&ticket.wake));
+            let wake = self.queued.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
             let leases = self.request.leases(shared.env.owner(), tokens);
             Claim::new(shared, leases, &self.request.names[0], wake)
         })
@@ -234,15 +243,14 @@ impl<'a> Acquisition<'a> {
 
     /// How many tokens to request: one for each task of this process that may take the lease over without
     /// asking the store.
-    fn tokens(&self) -> u16 {
+    fn tokens(&self, attempt: &Attempt) -> u16 {
         let shared = &self.locker.shared;
-        let Some(ticket) = self.ticket.as_ref().filter(|_| self.request.wish().is_some()) else { return 1 };
-        let (behind, lasted) = ticket.line.behind();
         // Without a turn of its own, the store's queue might not say that other processes wait. So this lease is not passed on.
-        if behind == 0 || !self.takes_turns || !shared.store.supports(Feature::TokenBlocks) {
+        let hands_off = attempt.behind > 0 && self.takes_turns && self.request.accepts().is_some();
+        if !hands_off || !shared.store.supports(Feature::TokenBlocks) {
             return 1;
         }
-        budget::block(behind, lasted, &shared.others)
+        budget::block(attempt.behind, attempt.last_relay, &shared.others)
     }
 
     /// What to do after the answer that came at `now` to the request that was sent at `sent`.
@@ -281,26 +289,6 @@ impl<'a> Acquisition<'a> {
         self.spread_first_renewal(&mut term);
         let relay = HandoffBudget::of(lease.leases(), &tokens, now);
         Some((lease, Grant { tokens, term, relay }))
-    }
-
-    /// Waits until it is time for the next attempt: `at`, or sooner. A `fresh` one is for a new owner.
-    async fn wait_to_ask_again(&mut self, answer: Answer, at: Moment, fresh: bool) -> Result<(), LockError> {
-        self.tell_attempt(answer);
-        if fresh {
-            self.discard_lease().await;
-        }
-        if self.join_waitlist(answer) {
-            return Box::pin(self.wait_for_turn()).await;
-        }
-        let is_taken = matches!(answer, Answer::Taken { .. });
-        if is_taken && self.waits() && self.ticket.is_none() {
-            // Boxed, so that the futures of requests that share no key stay small.
-            self.ticket = Some(Box::pin(self.wait_in_line()).await?);
-        }
-        // A hint says that the key was given back. After any answer but "taken" we gave it back ourselves, and such a
-        // hint must not wake us.
-        let listens = is_taken || self.lease.as_ref().is_some_and(Claim::has_place);
-        self.pause(at, listens).await
     }
 
     /// Logs a failed attempt, and a wait that has become long. The caller does not see them, since more attempts follow.

@@ -10,7 +10,7 @@ use crate::held::validity::Terms;
 use crate::key;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::locker::Locker;
-use crate::lock::state::waiters::{KeySet, Kind, Obstacle, Wish};
+use crate::lock::state::queue::{HandoffRequirements, KeySet, Obstacle};
 use crate::options::{LockOptions, Wait};
 use crate::store::contract::Feature;
 use crate::time::Moment;
@@ -87,22 +87,16 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// The kind of line in which it waits.
-    pub(crate) fn kind(&self) -> Kind {
-        match (self.options.once_per, self.mode) {
-            (Some(_), _) => Kind::OncePerWindow,
-            (None, Mode::Exclusive) => Kind::Alone,
-            (None, _) => Kind::Shared,
-        }
-    }
-
     /// What another task's lease must be like for this request to take it over. `None` if it cannot take over
     /// any: a minimum hold counts from a grant, and a request without renewal is entitled to a whole lease.
-    pub(crate) fn wish(&self) -> Option<Wish> {
-        let is_plain = self.kind() == Kind::Alone && self.options.min_hold.is_none();
-        let wish = Wish { ttl: self.terms.ttl, lock_delay: self.lock_delay };
+    pub(crate) fn accepts(&self) -> Option<HandoffRequirements> {
+        let is_plain = self.mode == Mode::Exclusive
+            && self.options.once_per.is_none()
+            && self.options.min_hold.is_none();
+        let requirements = HandoffRequirements { ttl: self.terms.ttl, lock_delay: self.lock_delay };
         // A handoff keeps the record's label, which followers would take for the new leader's.
-        (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.terms.renews).then_some(wish)
+        (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.terms.renews)
+            .then_some(requirements)
     }
 
     /// The error for a request that `obstacle` kept from its key number `index` until `now`.

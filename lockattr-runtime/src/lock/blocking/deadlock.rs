@@ -1,6 +1,6 @@
 //! Keeps a blocked executor thread from waiting for its own async tasks.
 //!
-//! The blocking request bypasses a queued task (see `Kind::Blocking`), withdraws an acquisition in flight, and repeats a
+//! The blocking request bypasses a queued task (see `Lane::is_blocking`), withdraws an acquisition in flight, and repeats a
 //! release in flight. If the task holds the key, an endless wait fails; a finite one times out as usual.
 
 use std::collections::{HashMap, HashSet};

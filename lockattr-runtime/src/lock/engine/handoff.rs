@@ -10,7 +10,7 @@ use super::claim::Claim;
 use super::shared::Shared;
 use crate::held::validity::Standing;
 use crate::held::{Grant, HeldState};
-use crate::lock::state::waiters::Wish;
+use crate::lock::state::queue::HandoffRequirements;
 use crate::observe;
 use crate::store::contract::Feature;
 
@@ -19,18 +19,16 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
     if let Some(grant) = next(shared, hold) {
         shared.leases.leave_to_next(hold, grant, now);
-        let wish = Wish { ttl: lease.ttl, lock_delay: lease.lock_delay };
-        if shared.queue.pass(&lease.key, wish, lease.owner) {
+        let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
+        if shared.queue.hand_off(&lease.key, requirements, lease.owner) {
             observe::passed_on(hold.locked(), shared.store.name(), hold.held_for());
             return None;
         }
     }
     if let Some(relay) = hold.relay {
-        shared.queue.note_lasted(&lease.key, now.since(relay.since));
+        shared.queue.record_relay(&lease.key, now.since(relay.since));
     }
-    if shared.store.has_waitlist() {
-        shared.polling.lock().released(&lease.key, now.since(hold.entered()), now);
-    }
+    shared.store_queue.released(&hold.leases, now.since(hold.entered()));
     let is_too_early = hold.min_hold().is_some_and(|least| now < hold.entered() + least);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.leave_to_keeper();

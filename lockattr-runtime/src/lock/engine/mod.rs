@@ -5,5 +5,4 @@ pub(crate) mod handoff;
 pub(crate) mod renewal;
 pub(crate) mod shared;
 pub(crate) mod throttle;
-pub(crate) mod waitlist;
 pub(crate) mod wakeups;

@@ -5,29 +5,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 
 use super::throttle::Throttle;
 use crate::lease::{Holder, Lease, Owner};
 use crate::lock::state::contention::Contention;
 use crate::lock::state::flow::Renewals;
-use crate::lock::state::polling::Budget;
+use crate::lock::state::queue::WaitQueues;
 use crate::lock::state::table::LeaseTable;
-use crate::lock::state::waiters::Waiters;
 use crate::observe::Waiting;
 use crate::rt::env::Env;
 use crate::rt::fork::OfProcess;
 use crate::rt::future::until;
 use crate::rt::sync::Mutex;
+use crate::store::contract::Feature;
 use crate::store::contract::erased::ErasedStore;
+use crate::store::waiting::StoreQueue;
 
 /// Longest time an attempt to give a lock back may take before it is tried again.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The most waitlist places of a locker. Further callers retry without one.
-const MAX_PLACES: u16 = 256;
-/// The same for requests with several keys, thousands of which may wait for one key.
-const MAX_MULTI_KEY_PLACES: u16 = 8;
 
 /// All lockers of the process, for a shutdown.
 static LOCKERS: OfProcess<Mutex<Vec<Weak<Shared>>>> = OfProcess::new();
@@ -36,14 +32,12 @@ pub(crate) struct Shared {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,
     pub(crate) host: Arc<Holder>,
-    pub(crate) queue: Waiters,
+    pub(crate) queue: WaitQueues,
+    pub(crate) store_queue: Arc<StoreQueue>,
     pub(crate) leases: LeaseTable,
     pub(crate) renewals: Renewals,
     pub(crate) throttle: Throttle,
     pub(crate) others: Contention,
-    pub(crate) polling: Mutex<Budget>,
-    pub(crate) places: Arc<Semaphore>,
-    pub(crate) multi_key_places: Arc<Semaphore>,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
     /// Set when a shutdown's grace period ends. Each leader subscribes until it has released its lease.
@@ -68,17 +62,15 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
         let shared = Arc::new(Self {
+            store_queue: StoreQueue::new(Arc::clone(&store), Arc::clone(&env)),
             store,
             env,
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
-            queue: Waiters::default(),
+            queue: WaitQueues::default(),
             leases: LeaseTable::default(),
             renewals: Renewals::default(),
             throttle: Throttle::default(),
             others: Contention::default(),
-            polling: Mutex::default(),
-            places: Arc::new(Semaphore::new(MAX_PLACES.into())),
-            multi_key_places: Arc::new(Semaphore::new(MAX_MULTI_KEY_PLACES.into())),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             grace_ended: watch::Sender::new(false),
@@ -110,11 +102,9 @@ impl Shared {
         self.waiting.tell(self.store.name(), || self.queue.waiting());
     }
 
-    /// Waits until all waitlist places have been given up.
-    pub(crate) async fn places_left(&self) {
-        for (room, size) in [(&self.places, MAX_PLACES), (&self.multi_key_places, MAX_MULTI_KEY_PLACES)] {
-            drop(room.acquire_many(size.into()).await);
-        }
+    /// Whether a release may grant the key to a waiter, which is announced through the watch.
+    pub(crate) fn grants_at_release(&self) -> bool {
+        self.store.supports(Feature::Queue) || self.store.supports(Feature::Handoff)
     }
 
     pub(crate) fn is_closing(&self) -> bool {

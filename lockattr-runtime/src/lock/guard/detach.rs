@@ -10,7 +10,6 @@ use crate::error::{LockError, LossCause, Step};
 use crate::held::validity::Standing;
 use crate::lock::engine::handoff;
 use crate::lock::ticket::Ticket;
-use crate::store::contract::Feature;
 
 /// How long a notification from the store's queue may still be in flight.
 const LATE_GRANT: Duration = Duration::from_secs(120);
@@ -72,6 +71,8 @@ impl Guard {
         }
         self.ignore_late_grants();
         shared.leases.settle(hold.owner());
+        // Any process may release the ticket, so local waiters must not count on this one.
+        shared.queue.wake(&hold.leases[0].key);
         tracing::debug!(template = locked.template(), store = shared.store.name(), "lock detached");
         Ok(ticket)
     }
@@ -98,7 +99,7 @@ impl Guard {
     /// A waiter can learn of its grant by polling before the queue's notification arrives. That notification would
     /// find no lease in the table, or no locker, and release the key.
     fn ignore_late_grants(&self) {
-        if self.hold.leases[0].waits.is_zero() || !self.shared.store.supports(Feature::Queue) {
+        if self.hold.leases[0].waits.is_zero() || !self.shared.grants_at_release() {
             return;
         }
         let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());

@@ -10,7 +10,7 @@ use crate::lease::{FencingToken, Lease};
 use crate::time::Moment;
 
 /// Once another process waits, or may wait for all we know, a lease is passed on for at most this long.
-const LONGEST: Duration = Duration::from_millis(5);
+pub(super) const MAX_RELAY: Duration = Duration::from_millis(5);
 
 /// How many tokens to request: one for each task that may take the lease over. `behind` tasks wait in the
 /// line, which held its last lease for `lasted`. Tokens are made from the store's clock, in microseconds. If
@@ -18,7 +18,7 @@ const LONGEST: Duration = Duration::from_millis(5);
 /// grow after the store has lost its data.
 pub(crate) fn block(behind: usize, lasted: Duration, others: &Contention) -> u16 {
     let behind = u16::try_from(behind).unwrap_or(u16::MAX).saturating_add(1).min(MOST);
-    if behind == 1 || others.watch().is_none() {
+    if behind == 1 || !others.reports_waiters() {
         return behind;
     }
     let lasted = u16::try_from(lasted.as_micros()).unwrap_or(u16::MAX);
@@ -39,8 +39,9 @@ impl HandoffBudget {
     pub(crate) fn next(self, key: &str, now: Moment, others: &Contention) -> Option<Self> {
         let token = self.token.get() + 1;
         // If the store does not tell us about other waiters, they may have waited since the grant.
-        let since = if others.watch().is_some() { now } else { self.since };
-        let bound = self.bound.or_else(|| others.limit(key, now).map(|sections| (sections, since + LONGEST)));
+        let since = if others.reports_waiters() { now } else { self.since };
+        let bound =
+            self.bound.or_else(|| others.limit(key, now).map(|sections| (sections, since + MAX_RELAY)));
         let bound = match bound {
             Some((left, until)) if left > 1 && now < until => Some((left - 1, until)),
             Some(_) => return None,

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::rt::sync::Mutex;
@@ -22,6 +22,7 @@ const LASTS: Duration = Duration::from_millis(1_500);
 pub(crate) struct Contention {
     /// The number under which the store sends messages to this locker; 0 if it sends none.
     watch: AtomicU64,
+    reports_waiters: AtomicBool,
     told: Mutex<Told>,
 }
 
@@ -35,10 +36,16 @@ struct Told {
 }
 
 impl Contention {
-    /// From `now` on the store tells us about other waiters, under the number `watch`. With 0 it does not.
-    pub(crate) fn listen(&self, watch: u64, now: Moment) {
+    /// From `now` on the store announces grants under the number `watch`, unless that is 0.
+    pub(crate) fn listen(&self, watch: u64, reports_waiters: bool, now: Moment) {
         self.missed(now);
+        self.reports_waiters.store(reports_waiters && watch != 0, Ordering::Release);
         self.watch.store(watch, Ordering::Release);
+    }
+
+    /// Whether the store tells a holder about other waiters.
+    pub(crate) fn reports_waiters(&self) -> bool {
+        self.reports_waiters.load(Ordering::Acquire)
     }
 
     /// The number under which the store tells us about grants of its queue, if it does.
@@ -56,10 +63,6 @@ impl Contention {
         told.of_key.insert(key, now + LASTS);
     }
 
-    pub(crate) fn is_wanted(&self, key: &str, now: Moment) -> bool {
-        self.told.lock().of_key.get(key).is_some_and(|until| now < *until)
-    }
-
     /// Notes that we may have missed a message of the store.
     pub(crate) fn missed(&self, now: Moment) {
         self.told.lock().of_any = now + LASTS;
@@ -67,7 +70,7 @@ impl Contention {
 
     /// How many more tasks may share a lease of `key`. `None` if no other process waits for it.
     pub(crate) fn limit(&self, key: &str, now: Moment) -> Option<u16> {
-        if self.watch().is_none() {
+        if !self.reports_waiters() {
             return Some(MOST);
         }
         let told = self.told.lock();

@@ -3,7 +3,6 @@
 pub(crate) mod budget;
 pub(crate) mod contention;
 pub(crate) mod flow;
-pub(crate) mod polling;
+pub(crate) mod queue;
 pub(crate) mod retry;
 pub(crate) mod table;
-pub(crate) mod waiters;

@@ -116,7 +116,7 @@ async fn a_writer_of_several_keys_and_a_reader_of_one_never_wait_for_each_other(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_does_not_wait_behind_a_waiter_for_a_permit() {
+async fn a_writer_waits_behind_an_earlier_waiter_for_a_permit() {
     let store = store();
     let [here, there] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let permit = |locker: &Locker| locker.lock("k").permits(2).wait(Wait::Forever).acquire();
@@ -128,11 +128,10 @@ async fn a_writer_does_not_wait_behind_a_waiter_for_a_permit() {
     tokio::time::sleep(2 * SECOND).await;
     first.release().await.expect("it was ours");
     tokio::time::sleep(2 * SECOND).await;
-    assert!(!waiting.is_finished(), "the later request goes first, since it asks for the key alone");
+    assert!(waiting.is_finished() && !writer.is_finished());
     second.release().await.expect("it was ours");
-    let writer = writer.await.expect("no panic").expect("it gets its turn");
-    writer.release().await.expect("it was ours");
-    waiting.await.expect("no panic").expect("it gets its turn as well").release().await.expect("it was ours");
+    waiting.await.expect("no panic").expect("it was first").release().await.expect("it was ours");
+    writer.await.expect("no panic").expect("it gets its turn").release().await.expect("it was ours");
 }
 
 #[tokio::test(start_paused = true)]

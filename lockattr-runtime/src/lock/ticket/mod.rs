@@ -100,7 +100,7 @@ impl Ticket {
         let lease = self.lease();
         // Any response will do, since a retry may find the effect of an earlier attempt.
         self.send(shared, Step::Release, || shared.store.release(&lease, None)).await?;
-        shared.queue.hint(&lease.key);
+        shared.queue.wake(&lease.key);
         Ok(())
     }
 

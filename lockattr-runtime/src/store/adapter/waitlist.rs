@@ -13,18 +13,21 @@ use sha2::{Digest as _, Sha256};
 use super::cas::{ROUNDS, Records, Replaced, Seen, overtaken};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
-use crate::store::contract::waitlist::{KeyState, WaitlistRequest, WaitlistStatus};
+use crate::store::contract::waitlist::{GRACE, KeyState, PlaceId, WaitlistRequest, WaitlistStatus};
+use crate::store::dispatch::Priority;
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
 
 /// Later waiters get a place once there is room, still in arrival order.
-const MAX_PLACES: usize = 128;
+pub(crate) const MAX_PLACES: usize = 128;
 /// A place expires after this long unless its waiter refreshes it.
-const PLACE_TTL: Duration = Duration::from_secs(60);
-/// What is left of a place once a later waiter has passed it. A dead waiter would otherwise keep a permit unused.
-const PASSED_TTL: Duration = Duration::from_millis(700);
+pub(crate) const PLACE_TTL: Duration = Duration::from_secs(60);
+/// A key that is available for longer than this casts doubt on the waiters ahead.
+const USUAL_GAP: Duration = Duration::from_millis(40);
+/// The least time that a doubted waiter gets.
+const MIN_GRACE: Duration = Duration::from_millis(100);
 
 /// The key of the waitlist's record. Lock keys have no control characters, and the longest leaves no room for a prefix.
 pub(crate) fn key_of(key: &str) -> String {
@@ -35,7 +38,7 @@ pub(crate) fn key_of(key: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     arrival: u64,
-    waiter: u64,
+    id: PlaceId,
     expires: u64,
     is_shared: bool,
 }
@@ -45,14 +48,14 @@ pub(crate) fn decode(label: &str) -> Vec<Place> {
     let place = |text: &str| {
         let mut fields = text.split(':');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
-        Some(Place { arrival: next()?, waiter: next()?, expires: next()?, is_shared: next()? != 0 })
+        Some(Place { arrival: next()?, id: PlaceId(next()?), expires: next()?, is_shared: next()? != 0 })
     };
     label.split(' ').filter_map(place).take(MAX_PLACES).collect()
 }
 
 pub(crate) fn encode(places: &[Place]) -> String {
     let text = |place: &Place| {
-        format!("{:x}:{:x}:{:x}:{}", place.arrival, place.waiter, place.expires, u8::from(place.is_shared))
+        format!("{:x}:{:x}:{:x}:{}", place.arrival, place.id.0, place.expires, u8::from(place.is_shared))
     };
     places.iter().map(text).collect::<Vec<_>>().join(" ")
 }
@@ -67,39 +70,65 @@ pub(crate) fn step(
 ) -> WaitlistStatus {
     let after = |span| u64::try_from(at.wall.saturating_add(span).as_micros()).unwrap_or(u64::MAX);
     let now = after(Duration::ZERO);
+    let since = |micros: u64| Duration::from_micros(now.saturating_sub(micros));
     let mut places = decode(&list.holder.label);
     // A later expiry was written before the clock went back.
     places.retain(|place| now < place.expires && place.expires <= after(PLACE_TTL * 2));
+    // A waiter removes its place after its grant, while its work is already running.
+    let is_served =
+        |place: &Place| lock.owner.into_iter().chain(lock.last_owner).any(|owner| place.id.is_of(owner));
+    places.retain(|place| place.id == request.id || !is_served(place));
+    places.sort_unstable();
     let before = places.clone();
-    let known =
-        places.iter().position(|place| place.waiter == request.waiter).map(|index| places.remove(index));
+    let known = places.iter().position(|place| place.id == request.id).map(|index| places.remove(index));
     let back = places.last().map_or(now, |place| now.max(place.arrival.saturating_add(1)));
     let ttl = request.remaining.min(PLACE_TTL);
     let own = known.filter(|place| place.expires > after(ttl / 2)).unwrap_or(Place {
         arrival: known.map(|place| place.arrival).or(request.arrival).unwrap_or(back),
-        waiter: request.waiter,
+        id: request.id,
         expires: after(ttl),
         is_shared: lease.mode != Mode::Exclusive,
     });
 
-    let mut going_first: Vec<_> = places.iter().copied().filter(|place| *place < own).collect();
-    // Callers without a place check concurrently, and would all count on the same spare permits.
-    let mut passable = 0..if ttl.is_zero() { 0 } else { passable_sharers(lock, lease, at) };
-    going_first.retain(|place| !(place.is_shared && passable.next().is_some()));
-    if request.evict == going_first.first().map(|place| place.waiter) {
-        places.retain(|place| !going_first.contains(place));
-        going_first.clear();
-    }
-    let ahead = u32::try_from(going_first.len()).unwrap_or(u32::MAX);
     let (key, must_attempt) = dry_run(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
-    if is_available && ahead == 0 && matches!(lease.mode, Mode::Permits(_)) {
-        for passed in places.iter_mut().filter(|place| **place < own) {
-            passed.expires = passed.expires.min(after(PASSED_TTL));
+    // Callers without a place check concurrently, and would all count on the same spare permits.
+    let mut passable = 0..if ttl.is_zero() { 0 } else { passable_sharers(lock, lease, at) };
+    let (passed, mut going_first): (Vec<_>, Vec<_>) = (places.iter_mut().filter(|place| **place < own))
+        .partition(|place| place.is_shared && passable.next().is_some());
+    // Shortening a place is how a dead waiter is evicted: all releases honor the expiry, and a live waiter restores it.
+    // It is recorded in the list, so it costs the grace period once, however many callers give up in the meantime.
+    let shorten = |place: &mut Place, left: Duration| place.expires = place.expires.min(after(left));
+    if let Some(first) =
+        going_first.first().filter(|first| first.expires > after(GRACE) && !request.is_cleanup)
+    {
+        let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
+        let suspected = request.suspect.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
+        let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
+        if unused >= USUAL_GAP {
+            let left = GRACE.saturating_sub(unused).max(MIN_GRACE);
+            going_first.iter_mut().for_each(|place| shorten(place, left));
         }
+    } else if going_first.is_empty() && is_available && matches!(lease.mode, Mode::Permits(_)) {
+        // A dead waiter would otherwise keep a permit unused.
+        passed.into_iter().for_each(|place| shorten(place, GRACE));
     }
-    let is_next = ahead == 0 && (is_available || request.is_releasing);
+    let (ahead, first) = (count(going_first.len()), going_first.first().map(|first| **first));
+    let is_next = ahead == 0 && is_available;
     let needs_place = !ttl.is_zero() && (known.is_some() || !is_next);
+    let status = WaitlistStatus {
+        arrival: needs_place.then_some(own.arrival),
+        ahead,
+        first: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
+        others: count(places.len()),
+        all_hand_off: places.iter().all(|place| place.id.hands_off()),
+        // In a steady state, the first waiter has waited for one turn of each.
+        per_turn: places.first().map_or(Duration::ZERO, |first| since(first.arrival) / count(places.len())),
+        is_offered: false,
+        should_attempt: must_attempt || is_next,
+        token: lock.token,
+        key,
+    };
     if needs_place {
         places.push(own);
         places.sort_unstable();
@@ -108,13 +137,11 @@ pub(crate) fn step(
     if places != before {
         (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&places))), at.wall);
     }
-    WaitlistStatus {
-        arrival: needs_place.then_some(own.arrival),
-        ahead,
-        first: going_first.first().map(|place| place.waiter),
-        should_attempt: must_attempt || is_available && ahead == 0,
-        key,
-    }
+    status
+}
+
+fn count(places: usize) -> u32 {
+    u32::try_from(places).unwrap_or(u32::MAX)
 }
 
 /// How many of the earlier readers and permit waiters `lease` need not wait for.
@@ -141,9 +168,14 @@ fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     }
     let idle = match lock.expires {
         Some(expires) => at.now.since(expires + lease.lock_delay),
-        None => at.wall.saturating_sub(lock.idle_since),
+        None => at.wall.saturating_sub(lock.idle_since).max(Duration::from_micros(1)),
     };
     (KeyState::Available { idle }, conflicts)
+}
+
+/// The request's place in the dispatcher, where a cleanup follows what its owner has sent before.
+pub(crate) fn priority(lease: &Lease, request: WaitlistRequest) -> Priority {
+    if request.is_cleanup { Priority::Release(lease.owner) } else { Priority::Acquisition(lease.owner) }
 }
 
 /// Runs [`step`] by compare-and-swap. `seen` has the records of the key and of its waitlist, read in one request.
@@ -187,7 +219,7 @@ mod tests {
         let lock = Entry { expires: Some(Moment::default() + PLACE_TTL), ttl: PLACE_TTL, ..Entry::default() };
         let at = Reading { now: Moment::default(), wall: Duration::from_secs(second) };
         let lease = Lease::new("k", Owner::random(), PLACE_TTL);
-        step(&lock, list, &lease, WaitlistRequest::new(waiter, Duration::MAX), at).ahead
+        step(&lock, list, &lease, WaitlistRequest::new(PlaceId(waiter), Duration::MAX), at).ahead
     }
 
     #[test]

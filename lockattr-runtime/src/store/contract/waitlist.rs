@@ -3,25 +3,71 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::Holder;
+use crate::lease::{Holder, Owner, Waiting};
+
+/// The longest time between two polls. It leaves room for refreshing a place within two requests a second.
+pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
+/// How long an available key is left to the waiters ahead, which may be polling at the slowest rate.
+pub(crate) const GRACE: Duration = Duration::from_millis(700);
+
+/// Identifies a place. Earlier releases use random IDs, and drop unknown fields when they rewrite a waitlist. So the ID
+/// itself carries what others need: a byte of flags, three bytes for the locker, and four for the owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PlaceId(pub(crate) u64);
+
+impl PlaceId {
+    const POLLS: u64 = 0x80;
+    const HANDS_OFF: u64 = 0xa5;
+
+    pub(crate) fn new(hands_off: bool, locker: u64, owner: Owner) -> Self {
+        let flags = if hands_off { Self::HANDS_OFF } else { Self::POLLS };
+        Self(flags << 56 | (locker & 0xff_ffff) << 32 | Self::digest(owner))
+    }
+
+    /// Whether this waiter expects a handoff, and will hand the key to the next.
+    pub(crate) fn hands_off(self) -> bool {
+        self.0 >> 56 == Self::HANDS_OFF
+    }
+
+    pub(crate) fn is_of(self, owner: Owner) -> bool {
+        self.0 & 0xffff_ffff == Self::digest(owner)
+    }
+
+    pub(crate) fn digest(owner: Owner) -> u64 {
+        let (high, low) = owner.as_uuid().as_u64_pair();
+        (high ^ low) & 0xffff_ffff
+    }
+}
 
 /// An opaque request for [`Store::waitlist`](super::Store::waitlist).
 #[derive(Clone, Copy, Debug)]
 pub struct WaitlistRequest {
-    pub(crate) waiter: u64,
+    pub(crate) id: PlaceId,
     /// From an earlier response. It restores the position of a waiter that has lost its place.
     pub(crate) arrival: Option<u64>,
-    /// How much longer the caller waits. Zero gives up the place.
+    /// How much longer the caller waits. With zero it takes no place, and gives up one that it has.
     pub(crate) remaining: Duration,
-    /// If this waiter is still first, it has missed its turn, and all places ahead are removed.
-    pub(crate) evict: Option<u64>,
-    /// The caller's own release is in flight, which is no reason to start a waitlist.
-    pub(crate) is_releasing: bool,
+    /// The first waiter at an earlier poll, and for how long the key may have been available to it.
+    pub(crate) suspect: Option<(PlaceId, Duration)>,
+    /// The caller will almost certainly need a place, so the store may append it without reading the list.
+    pub(crate) is_contended: bool,
+    /// Lets a store with [`Feature::Handoff`](super::Feature::Handoff) grant the lease at a later release.
+    pub(crate) offer: Option<Waiting>,
+    /// The request must follow the earlier ones of its owner, and run even if its caller has gone.
+    pub(crate) is_cleanup: bool,
 }
 
 impl WaitlistRequest {
-    pub(crate) fn new(waiter: u64, remaining: Duration) -> Self {
-        Self { waiter, arrival: None, remaining, evict: None, is_releasing: false }
+    pub(crate) fn new(id: PlaceId, remaining: Duration) -> Self {
+        Self {
+            id,
+            arrival: None,
+            remaining,
+            suspect: None,
+            is_contended: false,
+            offer: None,
+            is_cleanup: false,
+        }
     }
 }
 
@@ -30,15 +76,33 @@ impl WaitlistRequest {
 pub struct WaitlistStatus {
     /// `None` if the waiter has not needed a place.
     pub(crate) arrival: Option<u64>,
-    /// The number of waiters that go first, and the first of them.
+    /// The number of waiters that go first.
     pub(crate) ahead: u32,
-    pub(crate) first: Option<u64>,
+    /// The first of them, and the time until its place expires.
+    pub(crate) first: Option<(PlaceId, Duration)>,
+    /// The number of other waiters, ahead or behind.
+    pub(crate) others: u32,
+    /// Whether all of them [hand off](PlaceId::hands_off).
+    pub(crate) all_hand_off: bool,
+    /// An estimate of the time between two grants.
+    pub(crate) per_turn: Duration,
+    /// Whether the store has recorded the request's offer.
+    pub(crate) is_offered: bool,
     pub(crate) should_attempt: bool,
+    /// The key's last token, which shows that it was granted between two polls.
+    pub(crate) token: u64,
     pub(crate) key: KeyState,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum KeyState {
-    Available { idle: Duration },
-    Held { age: Duration, remaining: Duration, holder: Option<Arc<Holder>> },
+    /// `idle` is zero if unknown, as for a free permit.
+    Available {
+        idle: Duration,
+    },
+    Held {
+        age: Duration,
+        remaining: Duration,
+        holder: Option<Arc<Holder>>,
+    },
 }

@@ -123,7 +123,8 @@ impl<S: Store> Store for FaultStore<S> {
             supports_rerun_failed retention);
 
     fn supports(&self, feature: Feature) -> bool {
-        !self.faults.hides(feature) && self.inner.supports(feature)
+        let hides_queue = feature == Feature::Handoff && self.faults.hides(Feature::Queue);
+        !hides_queue && !self.faults.hides(feature) && self.inner.supports(feature)
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

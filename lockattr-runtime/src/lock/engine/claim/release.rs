@@ -73,7 +73,7 @@ impl Claim {
         let request = pin!(send(&shared, &leases, minimum_hold(&shared, &hold)));
         match shared.within(RELEASE_TIMEOUT, request).await {
             Some(Ok(Released::Released)) => {
-                hold.leases.iter().for_each(|lease| shared.queue.hint(&lease.key));
+                hold.leases.iter().for_each(|lease| shared.queue.wake(&lease.key));
             }
             Some(Ok(_)) => shared.leases.forget_repeated_release(hold.owner()),
             _ => {}
@@ -95,8 +95,8 @@ impl Claim {
         let ended = self.ended.take();
         let was_held = ended.is_some();
         let is_news = is_first && (was_held || answer != Released::NotHeld || leases.len() > 1);
-        if kept.is_none() && (is_news || answer == Released::Released) {
-            leases.iter().for_each(|lease| shared.queue.hint(&lease.key));
+        if is_news || answer == Released::Released {
+            leases.iter().for_each(|lease| shared.queue.wake(&lease.key));
         }
         self.state.released(answer == Released::Released);
         self.is_done |= self.state.is_clear();

@@ -11,6 +11,7 @@ mod tests;
 use std::time::Duration;
 
 pub(crate) use self::backoff::Backoff;
+use super::budget::MAX_RELAY;
 use crate::error::StoreError;
 use crate::held::validity::{Terms, Validity};
 use crate::options::Wait;
@@ -151,11 +152,8 @@ impl Retry {
         self.failures
     }
 
-    /// When to ask the store for the first time, if this process is known to hold the key at `now`.
-    /// `is_told`: the store tells waiters when the key is free or theirs.
-    pub(crate) fn first_at(&self, now: Moment, is_told: bool, random: u64) -> Moment {
-        let pause = if is_told { told(random) } else { full_jitter(0, random) };
-        (now + pause).min(self.deadline.max(now))
+    pub(crate) fn has_attempted(&self) -> bool {
+        self.attempts > 0
     }
 
     /// How long the store is to keep a place in its queue after an attempt sent at `now`.
@@ -290,6 +288,12 @@ impl Retry {
 /// How long an attempt may take if the store is answering others, or if the caller does not wait.
 pub(crate) fn max_attempt_timeout(ttl: Duration) -> Duration {
     (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5))
+}
+
+/// The pause of a waiter whose key is held in its own process. `is_told`: the store reports other waiters to the holder.
+pub(crate) fn behind_local_holder(is_told: bool, random: u64) -> Duration {
+    // A request in flight would prevent a handoff.
+    if is_told { told(random) } else { MAX_RELAY + full_jitter(0, random) }
 }
 
 /// The pause of a waiter that the store tells about the key: about a second, and not the same for all.

@@ -195,12 +195,11 @@ fn again_at(millis: u64) -> Next {
 }
 
 #[test]
-fn the_first_attempt_on_a_locally_held_key_is_delayed_within_the_deadline() {
-    assert_eq!(retry(TTL).first_at(at(0), false, draws(25)), at(25));
+fn the_first_attempt_on_a_locally_held_key_leaves_time_for_a_handoff() {
+    assert_eq!(behind_local_holder(false, draws(25)).as_millis(), 30);
     for (random, millis) in [(0, 950), (draws(100), 1_050), (draws(100) + 1, 950)] {
-        assert_eq!(retry(TTL).first_at(at(0), true, random), at(millis));
+        assert_eq!(behind_local_holder(true, random).as_millis(), millis);
     }
-    assert_eq!(retry(TTL).first_at(at(59_999), true, 0), at(60_000));
 }
 
 #[test]

@@ -247,8 +247,7 @@ impl Store for MongoDbStore {
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
-        // Only an acquisition creates a missing document. With the caller's owner, its release would wait for this request.
-        let (priority, lease) = (Priority::Acquisition(Owner::random()), lease.clone());
+        let (priority, lease) = (waitlist::priority(lease, request), lease.clone());
         dispatched::run(self, priority, |store| async move { store.update_waitlist(&lease, request).await })
             .await
     }

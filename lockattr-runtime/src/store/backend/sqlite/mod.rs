@@ -169,7 +169,7 @@ impl Store for SqliteStore {
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(Priority::Other, |connection| async move {
+        self.on_keeper(waitlist::priority(&lease, request), |connection| async move {
             connection.refused.note(&lease);
             let keys = [Arc::clone(&lease.key), waitlist::key_of(&lease.key).into()];
             // Most polls change nothing, and must not compete with the holder for the write lock.

@@ -10,13 +10,13 @@ use super::pool::MOST;
 use super::{Dialect, Failed, Pool, Reply, Row, Server, Settings, SqlOptions, Table, Version};
 use crate::error::{LockError, Step};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::adapter::dispatched::{self, Dispatched};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
-use crate::store::dispatch::{Dispatcher, Priority};
+use crate::store::dispatch::Dispatcher;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{News, Relies};
 use crate::store::support::batch::{self, Backend, Batch, Batcher, Response, Route, Verb};
@@ -112,6 +112,15 @@ impl<D: Dialect> SqlStore<D> {
         self.run(D::read(&self.table, keys)).await?.iter().map(Self::seen).collect()
     }
 
+    pub(crate) async fn update_waitlist(
+        &self,
+        lease: &Lease,
+        request: WaitlistRequest,
+    ) -> Reply<WaitlistStatus> {
+        let seen = self.read_all(&[&lease.key, &waitlist::key_of(&lease.key)]).await?;
+        waitlist::update(self, lease, request, seen).await
+    }
+
     pub(crate) fn seen(row: &D::Row) -> Reply<Seen<Version>> {
         let decoded = D::decode(row)?;
         Ok(Seen { version: D::version(row, &decoded)?, record: decoded.entry, at: decoded.at })
@@ -161,7 +170,7 @@ impl<D: Dialect> Records for SqlStore<D> {
     }
 
     async fn give_back(&self, lease: &Lease) -> Reply<Option<Released>> {
-        batch::release(self, lease).await
+        D::release(self, lease).await
     }
 }
 
@@ -217,12 +226,13 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Reply<WaitlistStatus> {
-        let lease = lease.clone();
-        let update = |store: Self| async move {
-            let seen = store.read_all(&[&lease.key, &waitlist::key_of(&lease.key)]).await?;
-            waitlist::update(&store, &lease, request, seen).await
-        };
-        dispatched::run(self, Priority::Other, update).await
+        let (priority, lease) = (waitlist::priority(lease, request), lease.clone());
+        dispatched::run(self, priority, |store| async move { D::waitlist(&store, &lease, request).await })
+            .await
+    }
+
+    async fn join(&self, lease: &Lease, waiting: Waiting) -> Reply<Acquired> {
+        D::join(self, lease, waiting).await
     }
 
     async fn acquire(&self, lease: &Lease) -> Reply<Acquired> {

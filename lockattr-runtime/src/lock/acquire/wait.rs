@@ -1,0 +1,233 @@
+//! The time between two attempts: a call waits until it is at the front of its local queue, and then for a wakeup or the
+//! time of its next attempt.
+//!
+//! Invariant: a call that ends, in whatever way, wakes the next one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Acquisition;
+use super::request::Request;
+use crate::error::LockError;
+use crate::held::Grant;
+use crate::held::validity::Terms;
+use crate::lease::{Holder, Mode};
+use crate::lock::engine::claim::Claim;
+use crate::lock::engine::shared::Shared;
+use crate::lock::engine::wakeups;
+use crate::lock::state::queue::{Lane, LastResponse, Obstacle, Status, Waiter};
+use crate::lock::state::retry::{self, Answer, Reason, full_jitter};
+use crate::lock::state::table::Offer;
+use crate::rt::executor;
+use crate::rt::future::either;
+use crate::store::contract::Feature;
+use crate::store::waiting::Position;
+use crate::time::Moment;
+
+/// How long this process's own release may take before its key counts as busy.
+const OWN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// When to contact the store next.
+#[derive(Clone, Copy)]
+pub(super) struct NextAttempt {
+    pub(super) at: Moment,
+    /// From this moment, a wakeup starts the attempt early.
+    pub(super) wakes_from: Moment,
+}
+
+/// A call's place among the waiters of this process and of the store. Dropping it gives up both.
+pub(super) struct Queued<'a> {
+    shared: &'a Arc<Shared>,
+    pub(super) waiter: Waiter,
+    pub(super) position: Position,
+}
+
+impl<'a> Queued<'a> {
+    pub(super) fn new(shared: &'a Arc<Shared>, request: &Request<'_>) -> Self {
+        executor::mark();
+        let window = request.options.once_per.map(|length| (length, request.options.window_offset));
+        let lane = Lane { is_blocking: executor::blocked().is_some(), window };
+        let waiter = Waiter::new(Arc::clone(&request.keys), lane, request.mode, request.accepts());
+        Self { shared, waiter, position: Position::default() }
+    }
+
+    /// The lease that the previous task has left for this one, if enough of it remains.
+    pub(super) fn take_handoff(&self, terms: Terms, now: Moment) -> Option<(Claim, Grant)> {
+        let owner = self.waiter.take_handoff(&self.shared.queue)?;
+        let Ok(Some(Offer::ByTask(hold, grant))) = self.shared.leases.take(owner) else { return None };
+        let lease = Claim::left_by(self.shared, &hold);
+        let term = grant.term.passed_on(terms, now);
+        grant.term.is_fresh(now).then_some((lease, Grant { term, ..grant }))
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        // In a forked child, a thread that had locked the queue is not there to unlock it.
+        if self.shared.env.is_forked() {
+            return;
+        }
+        if let Some(owner) = self.waiter.leave(&self.shared.queue, self.shared.env.now())
+            && let Ok(Some(Offer::ByTask(hold, _))) = self.shared.leases.take(owner)
+        {
+            drop(Claim::left_by(self.shared, &hold));
+        }
+    }
+}
+
+impl Acquisition<'_> {
+    /// Returns when the call should contact the store, or has been handed a lease.
+    pub(super) async fn wait_for_attempt(&mut self) -> Result<(), LockError> {
+        let shared = &self.locker.shared;
+        // Sharers that are admitted at once do not wait for anybody.
+        if self.request.mode == Mode::Exclusive {
+            self.count_as_waiting()?;
+        }
+        loop {
+            let closed = shared.closed.notified();
+            self.refuse_closed()?;
+            let Some(until) = self.sleeps_until(shared.env.now())? else { return Ok(()) };
+            self.count_as_waiting()?;
+            let sleep = shared.env.sleep_until(until);
+            match &self.queued {
+                Some(queued) => {
+                    either(pin!(closed), either(pin!(queued.waiter.notify.notified()), sleep)).await
+                }
+                None => either(pin!(closed), sleep).await,
+            }
+        }
+    }
+
+    fn count_as_waiting(&mut self) -> Result<(), LockError> {
+        let (shared, Some(queued)) = (&self.locker.shared, &mut self.queued) else { return Ok(()) };
+        let counted = queued.waiter.count(&shared.queue, self.locker.max_waiters);
+        if counted
+            .map_err(|waiting| LockError::QueueFull { locked: self.request.names[0].clone(), waiting })?
+        {
+            shared.tell_waiting();
+            wakeups::start(shared);
+        }
+        Ok(())
+    }
+
+    /// `None` if the wait is over.
+    fn sleeps_until(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
+        let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
+        loop {
+            let Some(queued) = &mut self.queued else {
+                return Ok((now < self.next.at).then_some(self.next.at));
+            };
+            if self.lease.as_ref().is_some_and(Claim::has_turn) {
+                return Ok(None);
+            }
+            let (status, recheck) = queued.waiter.poll(&shared.queue, now, deadline);
+            if !queued.waiter.reserves_earlier_keys() {
+                queued.position.leave_earlier_keys();
+            }
+            let due = match status {
+                Status::Handoff => return Ok(None),
+                Status::Ready { is_woken, is_held_locally } => {
+                    if is_woken && is_held_locally {
+                        self.next =
+                            NextAttempt { at: behind_local_holder(shared, now, deadline), wakes_from: now };
+                    } else if is_woken {
+                        self.next.at = self.next.at.min(self.next.wakes_from);
+                    }
+                    if self.next.at <= now && queued.waiter.advance() {
+                        continue;
+                    }
+                    self.next.at
+                }
+                Status::Behind { is_futile: true } if !self.retry.has_attempted() => now,
+                Status::Behind { .. } => {
+                    queued.position.leave();
+                    if deadline <= now && !self.retry.has_attempted() {
+                        self.report_last_response(now)?;
+                    }
+                    deadline.max(self.next.at)
+                }
+            };
+            return Ok((now < due).then(|| due.min(recheck)));
+        }
+    }
+
+    /// Fails a call that has timed out in the queue. If the store has said nothing about its keys, it makes one attempt.
+    fn report_last_response(&self, now: Moment) -> Result<(), LockError> {
+        let Some(queued) = &self.queued else { return Ok(()) };
+        match queued.waiter.last_response(&self.locker.shared.queue, now) {
+            (_, LastResponse::None) => Ok(()),
+            (index, LastResponse::Busy(obstacle)) => Err(self.request.busy(index, obstacle, now)),
+            (_, LastResponse::Failed(source)) => Err(self.store_failed(source)),
+        }
+    }
+
+    /// Plans the attempt that follows `answer`: at the time that the store has suggested, or else `at`.
+    pub(super) fn schedule(&mut self, answer: Answer, at: Moment) {
+        let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
+        let now = shared.env.now();
+        let (Answer::Taken { .. }, Some((index, _))) = (answer, &self.answers.taken) else {
+            // A wakeup would come from this call's own cleanup, and cut its backoff short.
+            let is_queued = self.lease.as_ref().is_some_and(Claim::has_place);
+            self.next = NextAttempt { at, wakes_from: if is_queued { now } else { at } };
+            return;
+        };
+        self.next = NextAttempt { at, wakes_from: now };
+        if let Some(poll) = self.answers.next_poll {
+            self.next.at = (now + poll.after).min(deadline);
+            if !shared.leases.going_back(&self.request.keys[*index]).is_empty() {
+                self.next.at = self.next.at.max(behind_local_holder(shared, now, deadline));
+            } else if !poll.wakes_on_release {
+                self.next.wakes_from = self.next.at;
+            }
+        }
+        if *index > 0 && !shared.store.supports(Feature::AtomicMany) {
+            // The store has acquired and released the earlier keys. Two such calls would wake each other forever.
+            self.next.wakes_from = self.next.wakes_from.max(now + full_jitter(0, shared.env.random()));
+        }
+    }
+
+    /// Waits until this process has released the busy key, or fails if it was not doing that. A dropped guard does not
+    /// wait for its release, so its key must not be busy for the next caller. `settled` is from before the attempt.
+    pub(super) async fn wait_for_own_release(
+        &mut self,
+        answer: Answer,
+        settled: u64,
+    ) -> Result<(), LockError> {
+        self.has_waited_for_own_release = true;
+        let shared = &self.locker.shared;
+        let is_ours = |holder: &Holder| (holder.pid, &holder.host) == (shared.host.pid, &shared.host.host);
+        // A shared key has other holders, and the store names only one.
+        let is_shared = self.request.mode != Mode::Exclusive;
+        let going_back = match &self.answers.taken {
+            Some((index, Obstacle { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
+                shared.leases.going_back(&self.request.keys[*index])
+            }
+            _ => return Err(self.failed(Reason::Busy)),
+        };
+        let timeout = |claim: &Claim| shared.timeout(OWN_RELEASE_TIMEOUT, claim.leases());
+        let limit = shared.env.now() + self.lease.as_ref().map_or(OWN_RELEASE_TIMEOUT, timeout);
+        loop {
+            let changed = shared.leases.changed.notified();
+            if !shared.leases.has_any(&going_back) || shared.env.now() >= limit {
+                break;
+            }
+            either(pin!(changed), shared.env.sleep_until(limit)).await;
+        }
+        if shared.leases.settled() == settled {
+            return Err(self.failed(Reason::Busy));
+        }
+        if matches!(answer, Answer::Taken { undone: true, .. }) {
+            // A release of this owner may still be in flight.
+            self.lease = None;
+        }
+        self.refuse_closed()
+    }
+}
+
+/// When to contact the store if a task of this process holds the key. That task hands its lease over or wakes the front,
+/// so this only matters if it holds on for longer.
+fn behind_local_holder(shared: &Shared, now: Moment, deadline: Moment) -> Moment {
+    let pause = retry::behind_local_holder(shared.others.reports_waiters(), shared.env.random());
+    (now + pause).min(deadline.max(now))
+}

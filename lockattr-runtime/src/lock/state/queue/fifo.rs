@@ -1,0 +1,167 @@
+//! The tasks of this process that wait at one key, in arrival order.
+//!
+//! Invariant: only the front is woken, and the sharers that are admitted beside it.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::error::StoreError;
+use crate::lease::{Holder, Mode, Owner};
+use crate::time::Moment;
+
+/// What another task's lease must be like for a waiter to take it over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HandoffRequirements {
+    pub(crate) ttl: Duration,
+    pub(crate) lock_delay: Duration,
+}
+
+/// Why a key is unavailable.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Obstacle {
+    pub(crate) holder: Option<Arc<Holder>>,
+    /// Set if only a used `once_per` window is in the way.
+    pub(crate) window: Option<Arc<Window>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Window {
+    pub(crate) next: Moment,
+    pub(crate) last_holder: Option<Arc<Holder>>,
+}
+
+/// The store's last response to the front. Those that time out behind it report this instead of sending a request.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum LastResponse {
+    #[default]
+    None,
+    Busy(Obstacle),
+    Failed(Arc<StoreError>),
+}
+
+pub(super) struct Entry {
+    pub(super) notify: Arc<Notify>,
+    pub(super) mode: Mode,
+    pub(super) accepts: Option<HandoffRequirements>,
+    /// It has reached the front, or the key may have been released, since it last looked.
+    pub(super) is_woken: bool,
+    pub(super) is_in_flight: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Fifo {
+    /// By arrival number.
+    pub(super) entries: BTreeMap<u64, Entry>,
+    /// The sharers up to this arrival number proceed beside the front.
+    admitted: u64,
+    /// How many more may be admitted.
+    credits: u32,
+    pub(super) response: LastResponse,
+    /// A task of this process holds the key exclusively, and will wake the front.
+    pub(super) is_held_locally: bool,
+    /// Since when the key has been left unused for fronts that wait at a later key.
+    pub(super) reserved_since: Option<Moment>,
+    /// When the front was last polled, or became the front.
+    pub(super) polled: Moment,
+    /// The lease that the last holder has left for the front.
+    pub(super) handoff: Option<(Owner, HandoffRequirements)>,
+    /// How long the last lease was passed from task to task.
+    pub(super) last_relay: Duration,
+}
+
+impl Fifo {
+    pub(super) fn insert(&mut self, arrival: u64, entry: Entry, now: Moment) {
+        if self.entries.is_empty() {
+            self.credits = capacity(entry.mode) - 1;
+        } else if arrival < self.admitted {
+            self.stop_admitting();
+        }
+        self.entries.insert(arrival, entry);
+        if self.is_front(arrival) {
+            self.polled = now;
+        }
+        self.admit();
+    }
+
+    pub(super) fn remove(&mut self, arrival: u64, now: Moment) {
+        let was_front = self.is_front(arrival);
+        self.entries.remove(&arrival);
+        if was_front {
+            self.polled = now;
+            self.wake_front();
+        }
+        self.admit();
+    }
+
+    /// Removes all waiters before `arrival`, because the front is not being polled. Each returns once it is.
+    pub(super) fn evict_before(&mut self, arrival: u64, now: Moment) {
+        let rest = self.entries.split_off(&arrival);
+        for entry in std::mem::replace(&mut self.entries, rest).values() {
+            entry.notify.notify_one();
+        }
+        self.polled = now;
+        self.wake_front();
+    }
+
+    pub(super) fn front(&self) -> Option<&Entry> {
+        self.entries.values().next()
+    }
+
+    pub(super) fn is_front(&self, arrival: u64) -> bool {
+        self.entries.keys().next() == Some(&arrival)
+    }
+
+    pub(super) fn is_admitted(&self, arrival: u64) -> bool {
+        arrival <= self.admitted || self.is_front(arrival)
+    }
+
+    pub(super) fn front_accepts(&self, requirements: HandoffRequirements) -> bool {
+        self.front().is_some_and(|front| front.accepts == Some(requirements))
+    }
+
+    pub(super) fn wake_front(&mut self) {
+        self.entries.values_mut().take(1).for_each(Entry::wake);
+    }
+
+    pub(super) fn stop_admitting(&mut self) {
+        (self.admitted, self.credits) = (0, 0);
+    }
+
+    /// A sharer has acquired the key, so there may be room for more. Permits ramp up like a congestion window: if all
+    /// waiters tried after each grant, a full semaphore would get a request from each of them.
+    pub(super) fn shared(&mut self, mode: Mode, had_to_wait: bool) {
+        let more = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
+        self.credits = self.credits.saturating_add(more).min(capacity(mode) - 1);
+    }
+
+    fn admit(&mut self) {
+        let Some((&front, &Entry { mode, .. })) = self.entries.first_key_value() else { return };
+        let behind = (Bound::Excluded(front.max(self.admitted)), Bound::Unbounded);
+        for (&arrival, entry) in self.entries.range_mut(behind) {
+            if self.credits == 0 || mode == Mode::Exclusive || entry.mode != mode {
+                break;
+            }
+            (self.admitted, self.credits) = (arrival, self.credits - 1);
+            entry.wake();
+        }
+    }
+}
+
+impl Entry {
+    fn wake(&mut self) {
+        self.is_woken = true;
+        self.notify.notify_one();
+    }
+}
+
+fn capacity(mode: Mode) -> u32 {
+    match mode {
+        Mode::Exclusive => 1,
+        Mode::Shared => u32::MAX,
+        Mode::Permits(permits) => permits.get(),
+    }
+}

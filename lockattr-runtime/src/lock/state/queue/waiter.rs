@@ -1,0 +1,304 @@
+//! One call's way through the queues of its keys.
+//!
+//! A call passes its *stops* in order: its `once_per` lane if it has one, then the queue of each key. After that it waits
+//! at whichever key the store reports as busy. It has one arrival number for all queues, so waiters never form a cycle.
+//!
+//! Invariant: a call is in no queue after the one where it waits. A holder of that key may need the later ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::fifo::{Entry, Fifo};
+use super::{HandoffRequirements, KeySet, Lane, LastResponse, Obstacle, State, WaitQueues};
+use crate::lease::{Holder, Mode, Owner};
+use crate::time::Moment;
+
+/// A front that is not polled for this long is passed over.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long earlier keys are left unused for a call that waits at a later one. Busy keys are rarely free together, so
+/// this grows each time that it was too short.
+pub(super) const RESERVATION: Duration = Duration::from_millis(250);
+
+pub(crate) struct Waiter {
+    pub(crate) notify: Arc<Notify>,
+    arrival: u64,
+    keys: KeySet,
+    lane: Lane,
+    mode: Mode,
+    accepts: Option<HandoffRequirements>,
+    /// It is in the queues of the stops `first..=at`, and waits at the last of them.
+    first: u8,
+    at: u8,
+    /// How often a reservation was too short.
+    setbacks: u8,
+    has_passed_all: bool,
+    is_counted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status {
+    /// The previous holder has left its lease.
+    Handoff,
+    /// It is at the front, or admitted beside it.
+    Ready { is_woken: bool, is_held_locally: bool },
+    /// `is_futile`: the store will reject the call, so it need not wait to find that out.
+    Behind { is_futile: bool },
+}
+
+/// What the queue means for a request to the store.
+pub(crate) struct Attempt {
+    pub(crate) is_front: bool,
+    pub(crate) behind: usize,
+    pub(crate) last_relay: Duration,
+}
+
+impl Waiter {
+    pub(crate) fn new(keys: KeySet, lane: Lane, mode: Mode, accepts: Option<HandoffRequirements>) -> Self {
+        Self {
+            notify: Arc::default(),
+            arrival: 0,
+            keys,
+            lane,
+            mode,
+            accepts: accepts.filter(|_| lane == Lane::default()),
+            first: 0,
+            at: 0,
+            setbacks: 0,
+            has_passed_all: false,
+            is_counted: false,
+        }
+    }
+
+    /// Counts the call as waiting, and returns whether it was not before. If `limit` tasks wait, fails with their number.
+    pub(crate) fn count(&mut self, queues: &WaitQueues, limit: usize) -> Result<bool, usize> {
+        if self.is_counted {
+            return Ok(false);
+        }
+        let mut state = queues.0.lock();
+        if state.waiting >= limit {
+            return Err(state.waiting);
+        }
+        (state.waiting, self.is_counted) = (state.waiting + 1, true);
+        Ok(true)
+    }
+
+    /// Enters the current stop's queue if need be. Also returns when to call this again at the latest.
+    pub(crate) fn poll(&mut self, queues: &WaitQueues, now: Moment, deadline: Moment) -> (Status, Moment) {
+        let mut state = queues.0.lock();
+        if self.arrival == 0 {
+            state.last_arrival += 1;
+            self.arrival = state.last_arrival;
+        }
+        let reserved_until = self.reserve(&mut state, now);
+        let fifo = self.enter(&mut state, self.at, now);
+        if !fifo.is_admitted(self.arrival) && now.since(fifo.polled) >= STALL_TIMEOUT {
+            fifo.evict_before(self.arrival, now);
+        }
+        if !fifo.is_admitted(self.arrival) {
+            let is_window_used = matches!(&fifo.response,
+                LastResponse::Busy(Obstacle { window: Some(window), .. }) if deadline < window.next);
+            let conflicts = |front: &Entry| {
+                front.mode != self.mode && ![front.mode, self.mode].contains(&Mode::Exclusive)
+            };
+            let is_futile = is_window_used || fifo.front().is_some_and(conflicts);
+            let period = if self.first < self.at { STALL_TIMEOUT / 2 } else { STALL_TIMEOUT };
+            return (Status::Behind { is_futile }, reserved_until.min(now + period));
+        }
+        let is_front = fifo.is_front(self.arrival);
+        if is_front {
+            fifo.polled = now;
+        }
+        let status = if is_front && fifo.handoff.is_some_and(|(_, left)| self.accepts == Some(left)) {
+            Status::Handoff
+        } else {
+            let entry = fifo.entries.get_mut(&self.arrival);
+            let is_woken = entry.is_some_and(|entry| std::mem::take(&mut entry.is_woken));
+            Status::Ready { is_woken, is_held_locally: fifo.is_held_locally }
+        };
+        (status, reserved_until.min(now + STALL_TIMEOUT / 2))
+    }
+
+    /// Moves a [`Ready`](Status::Ready) call to its next stop. Returns `false` if it has passed them all.
+    pub(crate) fn advance(&mut self) -> bool {
+        self.has_passed_all |= self.at + 1 == self.stops();
+        self.at += u8::from(!self.has_passed_all);
+        !self.has_passed_all
+    }
+
+    pub(crate) fn reserves_earlier_keys(&self) -> bool {
+        self.first < self.at
+    }
+
+    pub(crate) fn take_handoff(&self, queues: &WaitQueues) -> Option<Owner> {
+        let mut state = queues.0.lock();
+        let fifo = self.get(&mut state, self.at).filter(|fifo| fifo.is_front(self.arrival))?;
+        fifo.handoff.take_if(|(_, left)| self.accepts == Some(*left)).map(|(owner, _)| owner)
+    }
+
+    pub(crate) fn begin_attempt(&self, queues: &WaitQueues) -> Attempt {
+        let mut state = queues.0.lock();
+        let mut attempt = Attempt { is_front: false, behind: 0, last_relay: Duration::ZERO };
+        for stop in self.first..=self.at {
+            let Some(fifo) = self.get(&mut state, stop) else { continue };
+            if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
+                (entry.is_woken, entry.is_in_flight) = (false, true);
+            }
+            attempt.is_front = fifo.is_front(self.arrival);
+            (attempt.behind, attempt.last_relay) = (fifo.entries.len().saturating_sub(1), fifo.last_relay);
+        }
+        attempt
+    }
+
+    /// The attempt has not acquired the lock. The call goes on to wait at the key with the index `blocked_at`, if known.
+    pub(crate) fn end_attempt(
+        &mut self,
+        queues: &WaitQueues,
+        blocked_at: Option<usize>,
+        response: LastResponse,
+        now: Moment,
+    ) {
+        let mut state = queues.0.lock();
+        let awaits_window = matches!(response, LastResponse::Busy(Obstacle { window: Some(_), .. }));
+        let stop = match blocked_at.and_then(|index| u8::try_from(index).ok()) {
+            Some(_) if awaits_window => 0,
+            Some(index) => index + self.window_stops(),
+            None => self.at,
+        };
+        for stop in self.first..=self.at {
+            let Some(fifo) = self.get(&mut state, stop) else { continue };
+            if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
+                entry.is_in_flight = false;
+            }
+            if blocked_at.is_none() || matches!(fifo.response, LastResponse::Failed(_)) {
+                fifo.response = if blocked_at.is_none() { response.clone() } else { LastResponse::None };
+            }
+        }
+        // An attempt out of turn changes no order.
+        if self.has_passed_all && stop != self.at {
+            self.move_to(&mut state, stop, now);
+            self.has_passed_all = !awaits_window;
+        }
+        if let Some(fifo) = self.get(&mut state, stop) {
+            (fifo.response, fifo.reserved_since) = (response, None);
+            fifo.stop_admitting();
+        }
+    }
+
+    /// Records a grant for those behind, who are woken when the call [leaves](Self::leave).
+    pub(crate) fn granted(&self, queues: &WaitQueues, holder: &Arc<Holder>, had_to_wait: bool) {
+        let mut state = queues.0.lock();
+        for stop in 0..self.stops() {
+            let Some(fifo) = self.get(&mut state, stop) else { continue };
+            (fifo.response, fifo.reserved_since) = (LastResponse::None, None);
+            if self.mode != Mode::Exclusive {
+                fifo.shared(self.mode, had_to_wait);
+            } else if stop >= self.window_stops() {
+                fifo.response =
+                    LastResponse::Busy(Obstacle { holder: Some(Arc::clone(holder)), window: None });
+                fifo.is_held_locally = true;
+                fifo.stop_admitting();
+            }
+        }
+    }
+
+    /// The last response about any of the keys, with that key's index.
+    pub(crate) fn last_response(&self, queues: &WaitQueues, now: Moment) -> (usize, LastResponse) {
+        let mut state = queues.0.lock();
+        let known = (0..self.stops()).find_map(|stop| match &self.get(&mut state, stop)?.response {
+            LastResponse::None => None,
+            LastResponse::Busy(Obstacle { window: Some(window), .. }) if window.next <= now => None,
+            response => Some((stop.saturating_sub(self.window_stops()).into(), response.clone())),
+        });
+        known.unwrap_or_default()
+    }
+
+    /// Leaves all queues. Returns a lease that was left for this call, if the next cannot take it over.
+    pub(crate) fn leave(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
+        let mut state = queues.0.lock();
+        state.waiting -= usize::from(self.is_counted);
+        (self.first..=self.at).fold(None, |unused, stop| self.exit(&mut state, stop, now).or(unused))
+    }
+
+    /// Keeps the earlier stops, or leaves them if they have been reserved for too long. Returns until when they are kept.
+    fn reserve(&mut self, state: &mut State, now: Moment) -> Moment {
+        let mut since = Moment::NEVER;
+        for stop in self.first..self.at {
+            let Some(fifo) = self.get(state, stop).filter(|fifo| fifo.is_front(self.arrival)) else {
+                continue;
+            };
+            fifo.polled = now;
+            since = since.min(*fifo.reserved_since.get_or_insert(now));
+        }
+        if self.lane.window.is_some() || self.first == self.at {
+            return Moment::NEVER;
+        }
+        let until = since.min(now) + RESERVATION * 4_u32.pow(self.setbacks.into());
+        if now < until {
+            return until;
+        }
+        for stop in std::mem::replace(&mut self.first, self.at)..self.at {
+            self.exit(state, stop, now);
+        }
+        Moment::NEVER
+    }
+
+    fn move_to(&mut self, state: &mut State, stop: u8, now: Moment) {
+        self.setbacks = (self.setbacks + u8::from(stop < self.first)).min(10);
+        for later in self.first.max(stop + 1)..=self.at {
+            self.exit(state, later, now);
+        }
+        for earlier in 0..=stop {
+            self.enter(state, earlier, now);
+        }
+        (self.first, self.at) = (0, stop);
+    }
+
+    /// A new entry counts as woken, because it may have missed a release.
+    fn enter<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
+        let (key, lane) = self.stop(stop);
+        let fifo = state.get_or_insert(key, lane);
+        if !fifo.entries.contains_key(&self.arrival) {
+            let (notify, mode, accepts) = (Arc::clone(&self.notify), self.mode, self.accepts);
+            fifo.insert(
+                self.arrival,
+                Entry { notify, mode, accepts, is_woken: true, is_in_flight: false },
+                now,
+            );
+        }
+        fifo
+    }
+
+    fn exit(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
+        let (key, lane) = self.stop(stop);
+        let fifo = state.get(key, lane)?;
+        fifo.remove(self.arrival, now);
+        let unused = fifo.handoff.filter(|(_, left)| !fifo.front_accepts(*left));
+        fifo.handoff.take_if(|_| unused.is_some());
+        if fifo.entries.is_empty() {
+            state.remove(key, lane);
+        }
+        unused.map(|(owner, _)| owner)
+    }
+
+    fn get<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut Fifo> {
+        let (key, lane) = self.stop(stop);
+        state.get(key, lane)
+    }
+
+    fn stop(&self, stop: u8) -> (&Arc<str>, Lane) {
+        match stop.checked_sub(self.window_stops()) {
+            Some(index) => (&self.keys[usize::from(index)], Lane { window: None, ..self.lane }),
+            None => (&self.keys[0], self.lane),
+        }
+    }
+
+    fn window_stops(&self) -> u8 {
+        self.lane.window.is_some().into()
+    }
+
+    fn stops(&self) -> u8 {
+        u8::try_from(self.keys.len()).unwrap_or(u8::MAX).saturating_add(self.window_stops())
+    }
+}

@@ -1,0 +1,126 @@
+//! When to read a waitlist. No I/O.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
+use crate::store::contract::waitlist::{GRACE, KeyState, MAX_POLL_INTERVAL, WaitlistStatus};
+use crate::time::Moment;
+
+pub(super) const MS: Duration = Duration::from_millis(1);
+/// The average time between the polls of one locker, however many keys it waits for.
+const SPACING: Duration = Duration::from_millis(2);
+/// For this long after a key was seen to be contended, a call checks for waiters before it attempts.
+const CONTENTION_TTL: Duration = Duration::from_millis(1_500);
+/// Checks for waiters on keys without known contention take one part in this many of a locker's time.
+const PROBE_SHARE: u32 = 40;
+const CACHED_KEYS: usize = 256;
+
+/// The shortest interval between polls, which reaches its maximum within a minute.
+pub(super) fn backoff(waited: Duration) -> Duration {
+    (waited.saturating_sub(Duration::from_secs(3)) / 100).min(MAX_POLL_INTERVAL)
+}
+
+/// The pause after so many attempts in vain. The longest is within the time for which a writer keeps readers out.
+pub(super) fn after_rejections(count: u32, waited: Duration) -> Duration {
+    (MS * 5 * (1 << count.min(7))).max(backoff(waited) * 4)
+}
+
+/// The time until the next poll, given a `status` that is `elapsed` old.
+pub(super) fn interval(status: &WaitlistStatus, elapsed: Duration, is_offered: bool) -> Duration {
+    let per_turn = status.per_turn.clamp(MS * 3, MS * 60);
+    match (status.ahead, &status.key) {
+        // The holder may be a caller that does not hand off.
+        (0, KeyState::Held { age, .. }) => {
+            ((*age + elapsed) / 16).clamp(if is_offered { MS * 5 } else { MS / 2 }, MS * 20)
+        }
+        (0, KeyState::Available { .. }) => (elapsed / 16).clamp(MS / 2, MS * 20),
+        // Only if the handoff is overdue.
+        (ahead, KeyState::Held { .. }) if is_offered && status.all_hand_off => {
+            (per_turn * (ahead + 1) * 2).min(MAX_POLL_INTERVAL)
+        }
+        (ahead, _) => (per_turn * ahead / 2).min(MS * (200 + 3 * ahead)).min(MAX_POLL_INTERVAL),
+    }
+}
+
+/// Limits the waitlist requests of one locker.
+#[derive(Default)]
+pub(super) struct Pacing {
+    next_poll: Moment,
+    /// For short, medium and long holds, so that a tight loop on one key does not use up the probes of others.
+    next_probe: [Moment; 3],
+    /// A cache indexed by the key's hash.
+    keys: Vec<KeyHistory>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct KeyHistory {
+    hash: u64,
+    contended_until: Moment,
+    /// When this locker last released it, and the class of that hold.
+    released: Option<(Moment, usize)>,
+}
+
+impl Pacing {
+    /// Extends `interval` if the locker polls for many keys. Short bursts are not delayed, and the debt is bounded.
+    pub(super) fn reserve_poll(&mut self, interval: Duration, now: Moment) -> Duration {
+        self.next_poll = (self.next_poll.max(now) + SPACING).min(now + MAX_POLL_INTERVAL);
+        interval.max(now.until(self.next_poll).saturating_sub(SPACING * 32))
+    }
+
+    pub(super) fn observe(&mut self, key: &str, status: &WaitlistStatus, is_first_read: bool, now: Moment) {
+        let is_contended = status.others > 0 || matches!(status.key, KeyState::Held { .. });
+        // Whoever has waited for a key finds it available in the end, which says nothing about the next call.
+        if is_contended || is_first_read {
+            self.entry(key).contended_until = if is_contended { now + CONTENTION_TTL } else { now };
+        }
+    }
+
+    pub(super) fn is_contended(&self, key: &str, now: Moment) -> bool {
+        self.get(key).is_some_and(|history| now < history.contended_until)
+    }
+
+    pub(super) fn released(&mut self, key: &str, held_for: Duration, at: Moment) {
+        let class = usize::from(held_for >= MS * 20) + usize::from(held_for >= MS * 500);
+        // A stream of uncontended keys must not displace a contended one.
+        if self.keys.get(slot(key).1).is_none_or(|other| other.contended_until <= at)
+            || self.get(key).is_some()
+        {
+            self.entry(key).released = Some((at, class));
+        }
+    }
+
+    /// A process that keeps reacquiring a key may never find it held, so it has to check for waiters now and then. If a
+    /// check is due, returns the class to pass to [`probed`](Self::probed).
+    pub(super) fn reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
+        let (released, class) = self.get(key)?.released?;
+        let next = &mut self.next_probe[class];
+        (now < released + GRACE && *next <= now).then(|| {
+            *next = now + GRACE;
+            class
+        })
+    }
+
+    pub(super) fn probed(&mut self, class: usize, sent: Moment, now: Moment) {
+        self.next_probe[class] = sent + (now.since(sent) * PROBE_SHARE).clamp(MS * 10, GRACE);
+    }
+
+    fn get(&self, key: &str) -> Option<&KeyHistory> {
+        let (hash, slot) = slot(key);
+        self.keys.get(slot).filter(|history| history.hash == hash)
+    }
+
+    fn entry(&mut self, key: &str) -> &mut KeyHistory {
+        let (hash, slot) = slot(key);
+        self.keys.resize(CACHED_KEYS, KeyHistory::default());
+        let history = &mut self.keys[slot];
+        if history.hash != hash {
+            *history = KeyHistory { hash, ..KeyHistory::default() };
+        }
+        history
+    }
+}
+
+fn slot(key: &str) -> (u64, usize) {
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+    (hash, usize::from(hash.to_le_bytes()[0]))
+}

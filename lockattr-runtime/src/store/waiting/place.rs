@@ -1,0 +1,254 @@
+//! One caller's place in the waitlist of one key.
+//!
+//! The first waiter polls by attempting. The others read the list, less often the further back they are.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::pacing::{self, MS};
+use super::{Join, NextPoll, Response, StoreQueue};
+use crate::lease::{AcquiredMany, Lease, Mode, Owner};
+use crate::rt::future::until;
+use crate::store::contract::waitlist::{
+    KeyState, MAX_POLL_INTERVAL, PlaceId, WaitlistRequest, WaitlistStatus,
+};
+use crate::time::Moment;
+
+/// A waiter reads the list at least this often, to restore a place that others have taken for dead.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
+/// An offer lasts for three of these.
+const OFFER_INTERVAL: Duration = Duration::from_secs(1);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Dropping it removes the place in the background.
+pub(super) struct Place {
+    /// The index of its key among the caller's.
+    pub(super) index: usize,
+    queue: Arc<StoreQueue>,
+    permit: Option<OwnedSemaphorePermit>,
+    id: PlaceId,
+    lease: Lease,
+    /// When the caller began to wait.
+    started: Moment,
+    is_contended: bool,
+    may_exist: bool,
+    /// The last request has failed, or was abandoned.
+    is_unanswered: bool,
+    /// The last response, and when it came.
+    status: Option<(WaitlistStatus, Moment)>,
+    /// The first waiter, and since when the key may have been available to it.
+    suspect: Option<(PlaceId, Moment)>,
+    /// The owner of the last offer, when it was sent, and until when the store may act on it.
+    offer: Option<(Owner, Moment, Moment)>,
+    /// How many attempts in a row were rejected although the list had called for them.
+    rejections: u32,
+}
+
+impl Place {
+    pub(super) fn new(
+        queue: &Arc<StoreQueue>,
+        leases: &[Lease],
+        index: usize,
+        is_contended: bool,
+    ) -> Option<Self> {
+        let permit = Arc::clone(&queue.places).try_acquire_owned().ok()?;
+        // Others ignore the place of an owner that has had the key, as one with several keys may have for a moment.
+        let owner = if leases.len() == 1 { leases[0].owner } else { queue.env.owner() };
+        let hands_off = is_plain(leases) && queue.hands_off.load(Ordering::Relaxed);
+        Some(Self {
+            index,
+            queue: Arc::clone(queue),
+            permit: Some(permit),
+            id: PlaceId::new(hands_off, queue.id, owner),
+            lease: leases[index].clone(),
+            started: queue.env.now(),
+            is_contended,
+            may_exist: false,
+            is_unanswered: false,
+            status: None,
+            suspect: None,
+            offer: None,
+            rejections: 0,
+        })
+    }
+
+    /// Returns `None` if the caller should attempt now.
+    pub(super) async fn poll(
+        &mut self,
+        leases: &[Lease],
+        join: Join,
+        arrival: &mut Option<u64>,
+    ) -> Option<Response> {
+        let is_first =
+            self.status.as_ref().is_some_and(|(status, _)| status.ahead == 0 && status.arrival.is_some());
+        // An attempt at several keys may write to the earlier ones, and one with an offer could race its handoff.
+        let is_cheap = leases.len() == 1 && !self.is_offered() && !self.is_offer_due(leases, join);
+        if std::mem::take(&mut self.is_unanswered) || is_first && is_cheap && !self.needs_refresh() {
+            return None;
+        }
+        let status = self.read(leases, join, arrival).await?;
+        if status.should_attempt {
+            self.rejections += 1;
+            return None;
+        }
+        self.rejections = 0;
+        let (remaining, holder) = match status.key {
+            KeyState::Held { remaining, holder, .. } => (remaining, holder),
+            KeyState::Available { .. } => (Duration::ZERO, None),
+        };
+        let next_poll = join.is_front.then(|| self.next_poll(remaining, join.waiting.asked));
+        let acquired = AcquiredMany::Taken { index: self.index, remaining, holder };
+        Some(Response { acquired, is_queued: self.is_offered(), next_poll })
+    }
+
+    /// Takes or refreshes the place. `None` if the waitlist is unavailable.
+    pub(super) async fn read(
+        &mut self,
+        leases: &[Lease],
+        join: Join,
+        arrival: &mut Option<u64>,
+    ) -> Option<WaitlistStatus> {
+        let (queue, sent) = (Arc::clone(&self.queue), self.queue.env.now());
+        // Only an attempt reports a used window.
+        (self.lease, self.started) = (Lease { once_per: None, ..leases[self.index].clone() }, join.started);
+        let remaining = if join.is_front { sent.until(join.deadline) } else { Duration::ZERO };
+        let request = WaitlistRequest {
+            arrival: *arrival,
+            suspect: self.suspect.map(|(id, since)| (id, sent.since(since))),
+            is_contended: join.is_front && self.is_contended && self.status.is_none(),
+            offer: self.is_offer_due(leases, join).then_some(join.waiting),
+            ..WaitlistRequest::new(self.id, remaining)
+        };
+        let (existed, offered_until) =
+            (self.may_exist, self.offer.map(|(.., until)| until).unwrap_or_default());
+        (self.may_exist, self.is_unanswered) = (existed || join.is_front, true);
+        if request.offer.is_some() {
+            self.offer = Some((self.lease.owner, sent, sent + join.waiting.stays));
+        }
+        let status = queue.store.waitlist(&self.lease, request).await;
+        let status =
+            status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
+        (self.may_exist, self.is_unanswered) = (existed || status.arrival.is_some(), false);
+        if request.offer.is_some() {
+            queue.hands_off.store(status.is_offered, Ordering::Relaxed);
+            self.offer
+                .iter_mut()
+                .filter(|_| !status.is_offered)
+                .for_each(|(.., until)| *until = offered_until);
+        }
+        *arrival = status.arrival.or(*arrival);
+        let now = queue.env.now();
+        queue.pacing.lock().observe(&self.lease.key, &status, self.status.is_none(), now);
+        self.update_suspect(&status, now);
+        self.status = Some((status.clone(), now));
+        Some(status)
+    }
+
+    /// An attempt has found the key unavailable for `remaining`.
+    pub(super) fn rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
+        let waited = self.queue.env.now().since(self.started);
+        let after = match &self.status {
+            _ if self.is_unanswered => pacing::after_rejections(1, waited),
+            None => Duration::ZERO,
+            // This recurs behind readers and on a pinned key, and costs up to four requests each time.
+            Some(_) if self.rejections > 1 || self.rejections == 1 && !pacing::backoff(waited).is_zero() => {
+                pacing::after_rejections(self.rejections, waited)
+            }
+            Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
+            Some(_) => return self.next_poll(remaining, sent),
+        };
+        self.is_unanswered = false;
+        NextPoll { after, wakes_on_release: true }
+    }
+
+    pub(super) fn needs_refresh(&self) -> bool {
+        self.status.as_ref().is_none_or(|(_, at)| self.queue.env.now().since(*at) >= REFRESH_INTERVAL)
+    }
+
+    /// Whether a release may grant the key to this caller.
+    pub(super) fn is_offered(&self) -> bool {
+        self.offer.is_some_and(|(.., until)| self.queue.env.now() < until)
+    }
+
+    pub(super) fn handed_off(&mut self) {
+        // A request in flight may restore the place.
+        self.may_exist = self.is_unanswered;
+    }
+
+    fn is_offer_due(&self, leases: &[Lease], join: Join) -> bool {
+        let needs_place = self.is_contended || self.status.is_some();
+        // A store that has declined may still be opening its connection for notifications.
+        let interval = if self.is_offered() { OFFER_INTERVAL } else { REFRESH_INTERVAL / 3 };
+        let is_current = |(owner, sent, _): (Owner, Moment, Moment)| {
+            owner == leases[0].owner && self.queue.env.now().since(sent) < interval
+        };
+        join.is_front
+            && join.waiting.watch != 0
+            && needs_place
+            && is_plain(leases)
+            && !self.offer.is_some_and(is_current)
+    }
+
+    /// A grant to a caller without a place counts too, or such callers could hide a dead waiter indefinitely.
+    fn update_suspect(&mut self, status: &WaitlistStatus, now: Moment) {
+        let first = status.first.map(|(id, _)| id);
+        let before = self.status.as_ref().filter(|(before, _)| before.first.map(|(id, _)| id) == first);
+        let since = match (&status.key, before) {
+            (KeyState::Available { idle }, _) if !idle.is_zero() => Some(now - *idle),
+            (KeyState::Available { .. }, _) => Some(before.map_or(now, |(_, at)| *at)),
+            (KeyState::Held { .. }, Some((before, _))) if before.token != status.token => Some(now),
+            (KeyState::Held { .. }, _) => None,
+        };
+        self.suspect = self.suspect.filter(|(id, _)| Some(*id) == first).or(first.zip(since));
+    }
+
+    fn next_poll(&self, remaining: Duration, sent: Moment) -> NextPoll {
+        let now = self.queue.env.now();
+        let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
+        let waited = now.since(self.started);
+        let interval = pacing::interval(status, now.since(*at), self.is_offered());
+        let mut after = interval.saturating_sub(now.since(sent)).max(pacing::backoff(waited));
+        // Readers all poll as if they were first.
+        if self.lease.mode == Mode::Shared {
+            after = after.max(MS * 20);
+        }
+        after = self.queue.pacing.lock().reserve_poll(after, now);
+        if !remaining.is_zero() && pacing::backoff(waited) < MAX_POLL_INTERVAL {
+            after = after.min(remaining);
+        }
+        if let (KeyState::Available { idle }, Some((_, expires_in))) = (&status.key, status.first) {
+            after = after.min(expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
+        }
+        NextPoll { after, wakes_on_release: status.ahead <= 1 }
+    }
+}
+
+fn is_plain(leases: &[Lease]) -> bool {
+    matches!(leases, [Lease { mode: Mode::Exclusive, once_per: None, .. }])
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let permit = self.permit.take();
+        if self.queue.env.is_forked() {
+            // A thread that had locked the semaphore is not there to unlock it.
+            std::mem::forget(permit);
+            return;
+        }
+        if !self.may_exist {
+            return;
+        }
+        let (queue, lease) = (Arc::clone(&self.queue), self.lease.clone());
+        let request = WaitlistRequest { is_cleanup: true, ..WaitlistRequest::new(self.id, Duration::ZERO) };
+        self.queue.env.spawn(Box::pin(async move {
+            let timeout = queue.env.sleep_until(queue.env.now() + CLEANUP_TIMEOUT);
+            // If this fails, the place expires.
+            until(timeout, pin!(queue.store.waitlist(&lease, request))).await;
+            drop(permit);
+        }));
+    }
+}

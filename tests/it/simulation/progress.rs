@@ -1,0 +1,183 @@
+//! Progress as a property of seeded workloads that mix modes, key sets, waits, cancellations and dead waiters: a free key
+//! goes to a live waiter within a bound, and no waiter is overtaken without limit.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lockattr::{Locker, Wait};
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::chance::Chance;
+use super::fairness::Database;
+use super::seeds;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const RUN: Duration = Duration::from_secs(3);
+const LONG_WAIT: Duration = Duration::from_secs(30);
+/// A writer that has given up keeps sharers out for this long.
+const WRITER_RESERVATION: Duration = Duration::from_millis(2_500);
+const KEY_SETS: [&[&str]; 8] =
+    [&["a"], &["a"], &["a"], &["b"], &["b"], &["a", "b"], &["b", "c"], &["a", "b", "c"]];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Store {
+    Waitlist,
+    /// As on Redis, it orders only exclusive calls with one key.
+    Queue,
+    Unordered,
+}
+
+#[derive(Clone, Debug)]
+struct Call {
+    process: usize,
+    keys: &'static [&'static str],
+    is_shared: bool,
+    wait: Duration,
+    /// Times since the start of the run.
+    started: Duration,
+    /// When it acquired the lock or gave up.
+    answered: Duration,
+    released: Option<Duration>,
+}
+
+impl Call {
+    fn overlaps(&self, other: &Self) -> bool {
+        self.keys.iter().any(|key| other.keys.contains(key))
+    }
+
+    fn is_plain(&self) -> bool {
+        self.keys.len() == 1 && !self.is_shared
+    }
+
+    /// The longest time during its wait in which nobody held any of its keys. `calls` are in the order of their grants.
+    fn longest_idle(&self, calls: &[Self]) -> Duration {
+        let (mut free_since, mut longest) = (self.started, Duration::ZERO);
+        for holder in calls.iter().filter(|other| other.overlaps(self) && other.answered < self.answered) {
+            let Some(released) = holder.released else { continue };
+            longest = longest.max(holder.answered.saturating_sub(free_since));
+            free_since = free_since.max(released);
+        }
+        longest.max(self.answered.saturating_sub(free_since))
+    }
+
+    /// The conflicting calls that arrived later and were served first.
+    fn overtakers<'a>(&'a self, calls: &'a [Self]) -> impl Iterator<Item = &'a Self> {
+        let conflicts = |other: &&Self| other.overlaps(self) && !(other.is_shared && self.is_shared);
+        let was_first = |other: &&Self| other.started > self.started && other.answered < self.answered;
+        calls.iter().filter(|other| other.released.is_some()).filter(conflicts).filter(was_first)
+    }
+}
+
+async fn task(
+    locker: Locker,
+    process: usize,
+    is_mixed: bool,
+    mut chance: Chance,
+    log: Arc<Mutex<Vec<Call>>>,
+    start: Instant,
+) {
+    while start.elapsed() < RUN {
+        let keys = if is_mixed { chance.pick(&KEY_SETS) } else { KEY_SETS[0] };
+        // Readers and permits conflict on one key.
+        let is_shared = is_mixed && keys.len() == 1 && chance.percent(30);
+        let request = match (is_shared, keys[0]) {
+            (true, "a") => locker.lock("a").read(true),
+            (true, key) => locker.lock(key).permits(2),
+            (false, _) => locker.lock_many(keys.iter().copied()),
+        };
+        let wait = chance.pick(&[MS * 50, MS * 500, LONG_WAIT, LONG_WAIT]);
+        let cancel_after = if chance.percent(15) { chance.up_to(MS * 100) } else { LONG_WAIT * 2 };
+        let started = start.elapsed();
+        let result = timeout(cancel_after, request.wait(wait).acquire()).await;
+        let mut call =
+            Call { process, keys, is_shared, wait, started, answered: start.elapsed(), released: None };
+        if let Ok(Ok(guard)) = result {
+            sleep(chance.up_to(MS * 20)).await;
+            call.released = Some(start.elapsed());
+            guard.release().await.unwrap();
+        }
+        log.lock().unwrap().push(call);
+        sleep(chance.up_to(MS * 5)).await;
+    }
+}
+
+/// Returns the calls in the order of their results, and the number of tasks.
+async fn play(seed: u64, store: Store) -> (Vec<Call>, usize) {
+    let mut chance = Chance::new(seed);
+    let hints = store == Store::Queue || chance.percent(50);
+    let mut database = Database::with(seed, |weather| {
+        (weather.hints, weather.queue, weather.waitlist) =
+            (hints, store == Store::Queue, store == Store::Waitlist);
+    });
+    // A dead waiter in a granting queue is a crashed holder, which costs `expires`.
+    let dead = if store == Store::Queue { 0 } else { chance.below(3) };
+    let guard = database.process().0.lock_many(["a", "b"]).acquire().await.unwrap();
+    for _ in 0..dead {
+        let (locker, wire) = database.process();
+        tokio::spawn(locker.lock_many(chance.pick(&KEY_SETS).iter().copied()).wait(Wait::Forever).acquire());
+        sleep(MS * 300).await;
+        wire.cut(true);
+    }
+    let (processes, tasks, is_mixed) = (1 + chance.below(3), chance.pick(&[1, 3, 10]), chance.percent(80));
+    let (log, start, mut running) = (Arc::default(), Instant::now(), JoinSet::new());
+    for process in 0..processes {
+        let (locker, _) = database.process();
+        for _ in 0..tasks {
+            running.spawn(task(locker.clone(), process, is_mixed, chance.split(), Arc::clone(&log), start));
+        }
+    }
+    guard.release().await.unwrap();
+    running.join_all().await;
+    let mut calls = std::mem::take(&mut *log.lock().unwrap());
+    calls.sort_by_key(|call| call.answered);
+    (calls, processes * tasks)
+}
+
+fn check(store: Store) {
+    for seed in seeds(160) {
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let (calls, tasks) = runtime.block_on(play(seed, store));
+        assert!(calls.iter().any(|call| call.released.is_some()), "seed {seed}: nothing was granted");
+        let is_mixed = !calls.iter().all(Call::is_plain);
+        let has_sharers = calls.iter().any(|call| call.is_shared);
+        for call in &calls {
+            let idle = call.longest_idle(&calls);
+            let bound = SECOND * 11 / 10 + if has_sharers { WRITER_RESERVATION } else { Duration::ZERO };
+            assert!(idle <= bound, "seed {seed}: the keys were free for {idle:?} during {call:?}");
+
+            // A last attempt is made out of turn.
+            let in_turn =
+                || call.overtakers(&calls).filter(|other| other.answered < other.started + other.wait);
+            let local =
+                in_turn().filter(|other| other.process == call.process && other.keys.len() == 1).count();
+            assert!(local == 0 || call.keys.len() > 1, "seed {seed}: {local} local calls overtook {call:?}");
+
+            let is_ordered = store == Store::Waitlist || store == Store::Queue && !is_mixed;
+            let passed = in_turn().filter(|other| is_ordered || other.process == call.process).count();
+            let limit = 3 * tasks * call.keys.len() + 4;
+            assert!(passed <= limit, "seed {seed}: {passed} calls of {tasks} tasks overtook {call:?}");
+            assert!(
+                !is_ordered || call.answered < call.started + LONG_WAIT,
+                "seed {seed}: {call:?} has starved"
+            );
+        }
+    }
+}
+
+#[test]
+fn calls_make_progress_with_a_waitlist() {
+    check(Store::Waitlist);
+}
+
+#[test]
+fn calls_make_progress_with_a_granting_queue() {
+    check(Store::Queue);
+}
+
+#[test]
+fn calls_make_progress_without_order_in_the_store() {
+    check(Store::Unordered);
+}
