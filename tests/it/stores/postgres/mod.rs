@@ -2,10 +2,12 @@
 
 mod access;
 mod faults;
+mod handoff;
 mod hosted;
 pub(crate) mod server;
 #[cfg(feature = "postgres-tls")]
 mod tls;
+mod wrapper;
 
 lockattr::conformance! {
     name: suite,
@@ -20,7 +22,7 @@ lockattr::conformance! {
         token_floor: yes,
         watch: yes,
         one_step: yes,
-        queue: "waiters poll",
+        queue: "it has a waitlist, and hands off only to its first waiter",
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,

@@ -63,12 +63,16 @@ pub(crate) fn shared() -> String {
 /// A storage of the conformance suite: a table on a server that all storages share. Its store has every feature on, and its
 /// user has only the rights that the guide names.
 pub(crate) async fn storage(name: String) -> PostgresStore {
+    storage_with(name, "&lockattr_notify=true").await
+}
+
+pub(crate) async fn storage_with(name: String, parameters: &str) -> PostgresStore {
     let admin = shared();
     let table: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     // PostgreSQL cuts longer names off, and the names differ at their end.
     let table = format!("t{}", &table[table.len().saturating_sub(60)..]);
     let user = admin.replacen("postgres@", "locks@", 1);
-    let url = format!("{user}&lockattr_notify=true&lockattr_table={table}");
+    let url = format!("{user}{parameters}&lockattr_table={table}");
     if let Ok(store) = PostgresStore::connect(&url).await {
         return store;
     }

@@ -30,12 +30,12 @@ const QUOTE: char = '"';
 #[must_use]
 pub struct PostgresOptions {
     sql: SqlOptions,
-    notify: bool,
+    notify: Option<bool>,
 }
 
 impl Default for PostgresOptions {
     fn default() -> Self {
-        Self { sql: SqlOptions::new(QUOTE), notify: false }
+        Self { sql: SqlOptions::new(QUOTE), notify: None }
     }
 }
 
@@ -64,16 +64,17 @@ impl PostgresOptions {
         self
     }
 
-    /// Wakes waiters in other processes with `LISTEN` and `NOTIFY` when a lock is released. Off by default. Waiters
-    /// still poll at least once a second, so a lost notification only delays them.
+    /// Controls the use of `LISTEN` and `NOTIFY`. If this is not set, a release hands the key to the next waiter and
+    /// notifies only that process, which opens one extra connection when it first has to wait. Behind a pooler such as
+    /// `PgBouncer`, waiters poll.
     ///
-    /// Enable it in all processes that share the table. A process with waiters listens on one extra connection, which
-    /// must be direct: behind a pooler such as `PgBouncer`, waiters only poll.
+    /// With `false`, waiters always poll, and the store opens no extra connection.
     ///
-    /// PostgreSQL serializes the commits of all notifying transactions on a server, including your application's,
-    /// which limits throughput. Any user of the database can listen for the keys.
+    /// With `true`, all other releases are announced too, which wakes long-waiting readers and calls with several keys
+    /// sooner. Enable it in all processes that share the table. PostgreSQL serializes the commits of all notifying
+    /// transactions on a server, including your application's, and any user of the database can listen for the keys.
     pub fn notify(mut self, notify: bool) -> Self {
-        self.notify = notify;
+        self.notify = Some(notify);
         self
     }
 
@@ -118,7 +119,7 @@ impl PostgresOptions {
     }
 
     fn open_with(self, settings: Settings<Postgres>) -> PostgresStore {
-        PostgresStore(SqlStore::new(self.sql, settings, State { notifies: self.notify, ..State::default() }))
+        PostgresStore(SqlStore::new(self.sql, settings, State { notify: self.notify, ..State::default() }))
     }
 
     /// Creates a store with a pool's connection settings. It connects lazily.
@@ -177,7 +178,7 @@ mod tests {
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
         assert_eq!(
             (options.sql.migrate, options.notify, options.sql.table.quoted()),
-            (true, true, "\"a\".\"b\"")
+            (true, Some(true), "\"a\".\"b\"")
         );
         let read = options
             .read("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")

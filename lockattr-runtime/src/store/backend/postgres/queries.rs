@@ -20,6 +20,7 @@ pub(super) const LONGEST_WAIT_TO_ACQUIRE: Duration = Duration::from_millis(500);
 /// renewals of other leases, and it is repeated anyway while the lease lasts.
 pub(super) const LONGEST_WAIT_TO_RENEW: Duration = Duration::from_millis(100);
 pub(super) const CLOCK: &str = "clock_timestamp()";
+pub(super) const NOW_US: &str = "(extract(epoch from clock_timestamp()) * 1000000)::bigint";
 
 /// The columns of a record `l`, in the form that `Row` reads.
 pub(super) const COLUMNS: &str = "\
@@ -80,6 +81,10 @@ pub(super) fn schema(table: &Table) -> String {
 }
 
 pub(super) fn text(words: &str) -> String {
+    // None of these bytes can end a literal, which the server plans much faster than a conversion.
+    if words.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
+        return format!("E'{}'::text", words.replace('\x01', "\\x01"));
+    }
     format!("convert_from(decode('{}', 'hex'), 'UTF8')", hexadecimal(words.as_bytes()))
 }
 
@@ -98,32 +103,42 @@ fn after(micros: i64) -> String {
 
 /// Grants a key that was given back or never used to an owner that has not had it last.
 ///
-/// Returns one row: in `granted` the last token, if it did, and the record as it was before, if there was one.
-pub(super) fn take(table: &Table, lease: &Lease) -> String {
+/// Returns the last token in `granted`. With `reads`, it always returns a row, which also has the record as it was before.
+/// That saves a request if the key is held, but takes a quarter longer.
+pub(super) fn take(table: &Table, lease: &Lease, reads: bool) -> String {
     let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
-    let (key, owner, end) = (text(&lease.key), uuid(lease.owner), after(ttl));
+    let (table, key, owner, end) = (table.quoted(), text(&lease.key), uuid(lease.owner), after(ttl));
     let is_plain = format!(
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
         LARGEST_TOKEN - tokens
     );
-    format!(
-        "{alone}with seen as (select {COLUMNS}, l.xmin::text as version, {is_plain} as is_plain \
-           from {table} l where l.lock_key = {key}), \
-         granted as (insert into {table} as l (lock_key, owner, token, ttl_us, expires_at, granted_at, idle_since, \
-             host, pid, label) \
-           select {key}, {owner}, (extract(epoch from {CLOCK}) * 1000000)::bigint + {more}, {ttl}, {end}, {CLOCK}, {end}, \
-             {host}, {pid}, {label} where not exists (select from seen where not is_plain) \
-           on conflict (lock_key) do update set owner = excluded.owner, \
-             token = greatest(l.token + {tokens}, excluded.token), ttl_us = excluded.ttl_us, \
-             expires_at = excluded.expires_at, granted_at = excluded.granted_at, idle_since = excluded.idle_since, \
-             host = excluded.host, pid = excluded.pid, label = excluded.label where {is_plain} returning token) \
-         select g.token as granted, s.* from (select 1) one left join granted g on true left join seen s on true",
-        alone = alone(LONGEST_WAIT_TO_ACQUIRE),
-        table = table.quoted(),
+    // Without this check, a rejected attempt would lock the row.
+    let is_taken = if reads {
+        "seen where not is_plain".to_owned()
+    } else {
+        format!("{table} l where l.lock_key = {key} and not ({is_plain})")
+    };
+    let grant = format!(
+        "insert into {table} as l (lock_key, owner, token, ttl_us, expires_at, granted_at, idle_since, host, pid, label) \
+         select {key}, {owner}, {NOW_US} + {more}, {ttl}, {end}, {CLOCK}, {end}, {host}, {pid}, {label} \
+           where not exists (select from {is_taken}) \
+         on conflict (lock_key) do update set owner = excluded.owner, \
+           token = greatest(l.token + {tokens}, excluded.token), ttl_us = excluded.ttl_us, \
+           expires_at = excluded.expires_at, granted_at = excluded.granted_at, idle_since = excluded.idle_since, \
+           host = excluded.host, pid = excluded.pid, label = excluded.label where {is_plain} returning token as granted",
         more = tokens - 1,
         host = text(&lease.holder.host),
         pid = lease.holder.pid,
         label = text(&lease.holder.label),
+    );
+    let alone = alone(LONGEST_WAIT_TO_ACQUIRE);
+    if !reads {
+        return alone + &grant;
+    }
+    format!(
+        "{alone}with seen as (select {COLUMNS}, l.xmin::text as version, {is_plain} as is_plain \
+           from {table} l where l.lock_key = {key}), granted as ({grant}) \
+         select g.granted, s.* from (select 1) one left join granted g on true left join seen s on true"
     )
 }
 
@@ -164,14 +179,18 @@ pub(super) fn told(tells: bool) -> String {
     if tells { told } else { String::new() }
 }
 
-/// Ends a lease. Returns a row if it was this owner's.
-pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String {
+/// Ends a lease, unless `waitlist` names one that has waiters. Returns a row if it did.
+pub(super) fn give_back(table: &Table, lease: &Lease, waitlist: Option<&str>, notifies: bool) -> String {
+    let table = table.quoted();
+    let is_unwanted = waitlist.map(|list| {
+        format!(" and (select label <> '' from {table} where lock_key = {}) is not true", text(list))
+    });
     format!(
-        "{ALONE}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
-         where l.lock_key = {} and l.owner = {} returning 1 as done{}",
-        table.quoted(),
+        "{ALONE}update {table} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
+         where l.lock_key = {} and l.owner = {}{} returning 1 as done{}",
         text(&lease.key),
         uuid(lease.owner),
+        is_unwanted.unwrap_or_default(),
         told(notifies),
     )
 }

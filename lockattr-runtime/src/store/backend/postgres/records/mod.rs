@@ -4,6 +4,7 @@
 //! because the server reuses the id of a transaction that it lost in a crash.
 
 mod batch;
+mod handoff;
 mod many;
 
 use std::sync::Arc;
@@ -12,13 +13,14 @@ use std::time::Duration;
 use sqlx::Row as _;
 use sqlx::postgres::{PgRow, Postgres};
 
+use super::error;
 use super::queries::{self, ALONE, COLUMNS, LONGEST_WAIT_TO_ACQUIRE, alone, text, uuid};
-use super::{error, watch};
+use super::watch::Subscription;
 use crate::error::StoreError;
-use crate::lease::{AcquiredMany, Lease, Owner, Released};
+use crate::lease::{Acquired, AcquiredMany, Lease, Owner, Released, Waiting};
 use crate::store::adapter::cas::{Seen, Taken};
 use crate::store::adapter::dispatched::{self, owner};
-use crate::store::contract::{Audit, Feature, Watch};
+use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{self, News};
@@ -93,14 +95,16 @@ impl Dialect for Postgres {
         after: &Entry,
         news: Option<&News>,
     ) -> Result<bool, Failed> {
-        let notifies = store.state.notifies && matches!(news, Some(News::Freed(_)));
+        let notifies = store.state.notifies() && matches!(news, Some(News::Freed(_)));
         Ok(!store.ask(patient() + &replace(&store.table, key, seen, after, notifies)).await?.is_empty())
     }
 
     async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
-        let rows = store.run(queries::take(&store.table, lease)).await?;
-        let row = rows.first().ok_or_else(Self::unexpected)?;
+        let reads = store.state.expect_rejection(&lease.key, true);
+        let rows = store.run(queries::take(&store.table, lease, reads)).await?;
+        let Some(row) = rows.first() else { return Ok(Err(None)) };
         if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::unreadable)? {
+            store.state.expect_rejection(&lease.key, false);
             return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
         }
         // If the record was free or missing, another caller was faster, and it has to be read again.
@@ -113,7 +117,23 @@ impl Dialect for Postgres {
     }
 
     async fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
-        Ok(!store.run(queries::give_back(&store.table, lease, store.state.notifies)).await?.is_empty())
+        store.release_unbatched(lease).await
+    }
+
+    async fn release(store: &SqlStore<Self>, lease: &Lease) -> Reply<Option<Released>> {
+        store.release_to_waiter(lease).await
+    }
+
+    async fn join(store: &SqlStore<Self>, lease: &Lease, waiting: Waiting) -> Reply<Acquired> {
+        store.join_or_withdraw(lease, waiting).await
+    }
+
+    async fn waitlist(
+        store: &SqlStore<Self>,
+        lease: &Lease,
+        request: WaitlistRequest,
+    ) -> Reply<WaitlistStatus> {
+        store.enqueue(lease, request).await
     }
 
     async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> Response {
@@ -123,17 +143,23 @@ impl Dialect for Postgres {
     fn supports(store: &SqlStore<Self>, feature: Feature) -> bool {
         match feature {
             Feature::AtomicMany => true,
-            Feature::Watch => store.state.notifies,
+            Feature::Handoff => !store.pool.dispatcher.is_forked() && store.hands_off(),
+            Feature::Watch => store.state.notifies(),
             _ => feature.is_of_records(),
         }
     }
 
     fn watch(store: &SqlStore<Self>) -> Option<Watch> {
-        if !store.state.notifies || store.pool.dispatcher.is_forked() {
+        if store.pool.dispatcher.is_forked() || store.state.notify == Some(false) {
             return None;
         }
-        let (pool, table) = (Arc::clone(&store.pool), store.table.clone());
-        store.state.listener.watch(move |hints| watch::listen(Arc::clone(&pool), table.clone(), hints))
+        let subscription = Subscription {
+            pool: Arc::clone(&store.pool),
+            table: store.table.clone(),
+            offers: Arc::clone(&store.state.offers),
+            wants_releases: store.state.notifies(),
+        };
+        store.state.listener.watch(move |wakes| subscription.clone().listen(wakes))
     }
 
     async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> Reply<AcquiredMany> {

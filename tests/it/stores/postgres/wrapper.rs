@@ -1,0 +1,89 @@
+//! A wrapper as it was written for release 0.1.2, with its conformance table. It forwards neither `join` nor `watch`.
+
+use std::time::Duration;
+
+use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened};
+use lockattr::store::{Audit, Feature, PostgresStore, Store, StoreError, WaitlistRequest, WaitlistStatus};
+
+use super::server;
+
+struct Wrapper(PostgresStore);
+
+impl Store for Wrapper {
+    fn name(&self) -> &'static str {
+        "wrapper"
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::AtomicMany && self.0.supports(feature)
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.0.has_waitlist()
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        self.0.waitlist(lease, request).await
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        self.0.acquire(lease).await
+    }
+
+    async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        self.0.renew(lease).await
+    }
+
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+        self.0.release(lease, keep).await
+    }
+
+    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
+        self.0.inspect(key).await
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
+        self.0.list(prefix, after, limit).await
+    }
+
+    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
+        self.0.force_release(key, token).await
+    }
+
+    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
+        self.0.reopen(key, token).await
+    }
+
+    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        self.0.collect(retention, limit).await
+    }
+
+    async fn audit(&self) -> Result<Audit, StoreError> {
+        self.0.audit().await
+    }
+}
+
+async fn open(name: String) -> Wrapper {
+    Wrapper(server::storage_with(format!("{name} wrapped"), "").await)
+}
+
+lockattr::conformance! {
+    name: suite,
+    open: open,
+    supports: {
+        shared: yes,
+        permits: yes,
+        atomic_many: "it acquires keys one by one",
+        keep: yes,
+        once_per: yes,
+        token_blocks: yes,
+        token_floor: yes,
+        watch: "notifications are off",
+        one_step: yes,
+        queue: "waiters poll",
+        any_executor: yes,
+        processes: "the store's own suite covers them",
+        fresh_clients: "the store's own suite covers them",
+        waitlist: yes,
+    }
+}
