@@ -105,7 +105,8 @@ pub(crate) fn step(
         let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
         let suspected = request.suspect.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
         let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
-        if unused >= USUAL_GAP {
+        // The nearest live waiter acts first, because each shortened place costs its waiter a write.
+        if unused >= USUAL_GAP * count(going_first.len()).min(12) {
             let left = GRACE.saturating_sub(unused).max(MIN_GRACE);
             going_first.iter_mut().for_each(|place| shorten(place, left));
         }

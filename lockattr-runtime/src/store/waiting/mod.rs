@@ -10,7 +10,6 @@ mod pacing;
 mod place;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -34,8 +33,6 @@ pub(crate) struct StoreQueue {
     id: u64,
     pacing: Mutex<Pacing>,
     places: Arc<Semaphore>,
-    /// Whether the store has recorded this locker's last offer.
-    hands_off: AtomicBool,
 }
 
 /// The parameters of an attempt by a caller that waits.
@@ -99,7 +96,7 @@ impl Position {
 impl StoreQueue {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
         let (id, places) = (env.random(), Arc::new(Semaphore::new(MAX_PLACES.into())));
-        Arc::new(Self { store, env, id, pacing: Mutex::default(), places, hands_off: AtomicBool::new(false) })
+        Arc::new(Self { store, env, id, pacing: Mutex::default(), places })
     }
 
     /// Makes one attempt, regardless of other waiters.
@@ -167,7 +164,7 @@ impl StoreQueue {
                 start = probe.map(|(index, _)| (index, false));
             }
             if let Some((index, is_contended)) = start {
-                position.0.get_or_insert_default().wait_at(self, leases, index, is_contended);
+                position.0.get_or_insert_default().wait_at(self, leases, join, index, is_contended);
             }
         }
         if let Some(state) = &mut position.0 {
@@ -184,7 +181,7 @@ impl StoreQueue {
             AcquiredMany::Taken { index, remaining, .. }
                 if join.is_front && !is_window_used(&leases[index]) =>
             {
-                let place = position.0.get_or_insert_default().wait_at(self, leases, index, true);
+                let place = position.0.get_or_insert_default().wait_at(self, leases, join, index, true);
                 if let Some(place) = place {
                     (response.is_queued, response.next_poll) =
                         (place.is_offered(), Some(place.rejected(remaining, sent)));
@@ -203,13 +200,14 @@ impl Places {
         &mut self,
         queue: &Arc<StoreQueue>,
         leases: &[Lease],
+        join: Join,
         index: usize,
         is_contended: bool,
     ) -> Option<&mut Place> {
         self.was_sent_back |= self.places.last().is_some_and(|place| index < place.index);
         self.places.retain(|place| place.index == index || place.index < index && self.was_sent_back);
         if self.places.last().is_none_or(|place| place.index != index) {
-            let Some(place) = Place::new(queue, leases, index, is_contended) else {
+            let Some(place) = Place::new(queue, leases, join, index, is_contended) else {
                 self.places.clear();
                 return None;
             };

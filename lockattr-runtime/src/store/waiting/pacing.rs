@@ -38,7 +38,7 @@ pub(super) fn interval(status: &WaitlistStatus, elapsed: Duration, is_offered: b
         (ahead, KeyState::Held { .. }) if is_offered && status.all_hand_off => {
             (per_turn * (ahead + 1) * 2).min(MAX_POLL_INTERVAL)
         }
-        (ahead, _) => (per_turn * ahead / 2).min(MS * (200 + 3 * ahead)).min(MAX_POLL_INTERVAL),
+        (ahead, _) => (per_turn * ahead / 2).min(MS * (200 + 10 * ahead)).min(MAX_POLL_INTERVAL),
     }
 }
 

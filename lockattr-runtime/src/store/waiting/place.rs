@@ -4,7 +4,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -52,20 +51,21 @@ impl Place {
     pub(super) fn new(
         queue: &Arc<StoreQueue>,
         leases: &[Lease],
+        join: Join,
         index: usize,
         is_contended: bool,
     ) -> Option<Self> {
         let permit = Arc::clone(&queue.places).try_acquire_owned().ok()?;
         // Others ignore the place of an owner that has had the key, as one with several keys may have for a moment.
         let owner = if leases.len() == 1 { leases[0].owner } else { queue.env.owner() };
-        let hands_off = is_plain(leases) && queue.hands_off.load(Ordering::Relaxed);
+        let hands_off = is_plain(leases) && join.waiting.watch != 0;
         Some(Self {
             index,
             queue: Arc::clone(queue),
             permit: Some(permit),
             id: PlaceId::new(hands_off, queue.id, owner),
             lease: leases[index].clone(),
-            started: queue.env.now(),
+            started: join.started,
             is_contended,
             may_exist: false,
             is_unanswered: false,
@@ -114,7 +114,7 @@ impl Place {
     ) -> Option<WaitlistStatus> {
         let (queue, sent) = (Arc::clone(&self.queue), self.queue.env.now());
         // Only an attempt reports a used window.
-        (self.lease, self.started) = (Lease { once_per: None, ..leases[self.index].clone() }, join.started);
+        self.lease = Lease { once_per: None, ..leases[self.index].clone() };
         let remaining = if join.is_front { sent.until(join.deadline) } else { Duration::ZERO };
         let request = WaitlistRequest {
             arrival: *arrival,
@@ -134,7 +134,6 @@ impl Place {
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
         (self.may_exist, self.is_unanswered) = (existed || status.arrival.is_some(), false);
         if request.offer.is_some() {
-            queue.hands_off.store(status.is_offered, Ordering::Relaxed);
             self.offer
                 .iter_mut()
                 .filter(|_| !status.is_offered)
@@ -211,7 +210,10 @@ impl Place {
         let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
         let waited = now.since(self.started);
         let interval = pacing::interval(status, now.since(*at), self.is_offered());
-        let mut after = interval.saturating_sub(now.since(sent)).max(pacing::backoff(waited));
+        // The interval includes the round trip. Far back, it also grows with that, so that polls relieve a slow store.
+        let latency = now.since(sent);
+        let relief = (latency * status.ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
+        let mut after = interval.saturating_sub(latency).max(relief).max(pacing::backoff(waited));
         // Readers all poll as if they were first.
         if self.lease.mode == Mode::Shared {
             after = after.max(MS * 20);

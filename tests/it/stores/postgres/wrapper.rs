@@ -63,13 +63,13 @@ impl Store for Wrapper {
     }
 }
 
-async fn open(name: String) -> Wrapper {
+async fn wrapped(name: String) -> Wrapper {
     Wrapper(server::storage_with(format!("{name} wrapped"), "").await)
 }
 
 lockattr::conformance! {
     name: suite,
-    open: open,
+    open: wrapped,
     supports: {
         shared: yes,
         permits: yes,

@@ -21,6 +21,7 @@ use crate::store::support::sql::{Dialect as _, Failed, Reply, Setup, SqlStore, m
 
 /// A plan that is kept must not scan a table that was small when it was last analyzed.
 const BY_INDEX: &str = "set local enable_seqscan = off; ";
+const UNSYNCED: &str = "set local synchronous_commit = off; ";
 
 impl SqlStore<Postgres> {
     pub(super) fn hands_off(&self) -> bool {
@@ -51,7 +52,7 @@ impl SqlStore<Postgres> {
         let (table, list, id) = (&self.table, waitlist::key_of(&lease.key), format!("{:016x}", request.id.0));
         let is_prepared = self.is_direct();
         // Losing these writes in a crash costs only order.
-        let mut message = patient() + BY_INDEX + "set local synchronous_commit = off; ";
+        let mut message = patient() + BY_INDEX + UNSYNCED;
         if request.is_contended && request.arrival.is_none() {
             let ttl = micros(request.remaining.min(PLACE_TTL)).to_string();
             let is_shared = text(if lease.mode == Mode::Exclusive { "0" } else { "1" });
@@ -108,7 +109,7 @@ impl SqlStore<Postgres> {
         let arguments =
             [text(&lease.key), list.clone(), uuid(lease.owner), digest, self.state.notifies().to_string()];
         let message = format!(
-            "{ALONE}{BY_INDEX}start transaction; {}commit; {ALONE}{BY_INDEX}{}",
+            "{ALONE}{BY_INDEX}start transaction; {}commit; {ALONE}{BY_INDEX}{UNSYNCED}{}",
             HAND_OFF.call(table, is_prepared, arguments),
             NOTIFY.call(table, is_prepared, [list]),
         );
@@ -145,7 +146,7 @@ impl SqlStore<Postgres> {
             return Ok(());
         }
         let statement = format!(
-            "{ALONE}set local synchronous_commit = off; update {} set window_until = null \
+            "{ALONE}{UNSYNCED}update {} set window_until = null \
              where lock_key > {list} and lock_key < {list} || ';' and last_owner = {}",
             self.table.quoted(),
             uuid(lease.owner),
