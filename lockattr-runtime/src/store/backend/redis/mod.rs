@@ -11,7 +11,7 @@
 //!
 //! Invariants: a verb is one script, and so one atomic step. Every accepted eviction policy spares a key that is
 //! held, kept or in an open window: it has no key ttl where that would let the server evict it. Requests go straight into
-//! the queue of a connection, whose task lives on the keeper or on the caller's own runtime, unless there are so many that
+//! the queue of a connection, whose task lives on the keeper, unless there are so many that
 //! `batch.rs` sends them together.
 //!
 //! Dependencies point one way: the lock operations (`records`, `watch`, `audit`) use `connection`, whose `topology` uses
@@ -63,9 +63,7 @@ use crate::store::rules::ops::Reopen;
 /// # Connections
 ///
 /// Clones share one connection per server, which a background thread opens on first use and replaces when it fails.
-/// While the server is unreachable, requests fail with the reason, and the locker retries for the caller's `wait`. A
-/// multi-threaded tokio runtime with I/O enabled gets an additional connection, which saves its tasks a thread
-/// switch.
+/// While the server is unreachable, requests fail with the reason, and the locker retries for the caller's `wait`.
 ///
 /// # Fairness
 ///

@@ -12,11 +12,8 @@ use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Re
 use crate::store::adapter::cas;
 use crate::store::backend::redis::codec::{self, put_keys};
 use crate::store::backend::redis::connection::Connection;
-use crate::store::backend::redis::connection::transport::link::Link;
 use crate::store::backend::redis::connection::transport::node::Node;
-use crate::store::backend::redis::connection::transport::per_runtime::nearest;
-use crate::store::backend::redis::connection::transport::request::{self, Answer};
-use crate::store::backend::redis::error;
+use crate::store::backend::redis::connection::transport::request::Answer;
 use crate::store::backend::redis::queries::{ACQUIRE, FORCE, JOIN, LOOK, OPEN, RELEASE, RENEW};
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
@@ -55,8 +52,7 @@ pub(crate) async fn join(
         }
         return Ok(answer);
     }
-    let link = nearest(&connection.node, connection.node.link().await?);
-    let answer = join_over(connection, link, lease, waiting).await?;
+    let answer = join_queue(connection, lease, waiting).await?;
     if matches!(answer, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full.
         let_others(connection, &lease.key).await;
@@ -93,7 +89,6 @@ pub(crate) async fn release(
     if lease.mode != Mode::Exclusive || lease.is_unused {
         return Box::pin(cas::release(connection, lease, keep)).await;
     }
-    connection.node.forget(lease.owner);
     codec::released(&release_all(connection, std::slice::from_ref(lease), keep).await?)
 }
 
@@ -222,32 +217,19 @@ pub(crate) fn has_queue(connection: &Arc<Connection>) -> bool {
     !connection.node.is_cluster() && !connection.node.is_deaf() && connection.node.replicas() == 0
 }
 
-/// Asks for a lease, or for a place in the queue. Its turn is told on the connection that is asked, if that belongs to a
-/// runtime, and otherwise to the keeper.
-pub(crate) async fn join_over(
+async fn join_queue(
     connection: &Arc<Connection>,
-    link: Arc<Link>,
     lease: &Lease,
     waiting: Waiting,
 ) -> Result<Acquired, StoreError> {
-    let waiters = link.waiters.clone();
-    let channel = waiters.as_ref().map_or(connection.node.turns(), |waiters| &waiters.channel);
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, [&*lease.key]);
         node.put_ending(command);
         codec::put_lease(command, lease);
-        codec::put_waiting(command, channel, waiting);
+        codec::put_waiting(command, node.turns(), waiting);
     };
-    if let Some(waiters) = &waiters {
-        // Before the request, since the turn may come as soon as the answer.
-        waiters.add(lease, waiting);
-    }
-    let answer = request::send_over(&connection.node, link, &JOIN, false, &fill).await?;
-    let answer = answer.map_err(|error| error::of_request(&error, Some(&JOIN)))?;
+    let answer = connection.run(&lease.key, &JOIN, fill).await?;
     let queued = codec::is_queued(&answer.value);
-    if let Some(waiters) = waiters.filter(|_| !queued) {
-        waiters.remove(lease.owner);
-    }
     codec::one(look_at(connection, &answer, std::slice::from_ref(lease)).await?, queued)
 }
 

@@ -73,7 +73,6 @@ impl Dialer {
             let connection = tls::connect(client, config, &self.discovery.tls_names(address)).await?;
             let mut link = Link::new(connection, number, Arc::clone(&self.is_sharded));
             let server = ServerInfo::of(&link).await?;
-            server.run().clone_into(&mut link.run);
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))
         };

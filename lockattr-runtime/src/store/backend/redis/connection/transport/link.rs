@@ -6,23 +6,18 @@
 use std::fmt;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, MutexGuard};
 
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, Value};
-use tokio::runtime::Id;
 use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
 use super::replicas::ReplicaAcks;
-use super::waiters::Waiters;
-use crate::lease::Owner;
 use crate::rt::future::until;
-use crate::rt::sync::Mutex;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
-use crate::time::Moment;
 
 pub(crate) struct Link {
     connection: MultiplexedConnection,
@@ -30,11 +25,6 @@ pub(crate) struct Link {
     pub(crate) number: u64,
     /// Host and port of the server.
     pub(super) address: String,
-    /// The server's name for itself since its start.
-    pub(super) run: String,
-    pub(super) per_runtime: PerRuntime,
-    /// The waiters that hear of their turns here, if it is the connection of their runtime.
-    pub(crate) waiters: Option<Arc<Waiters>>,
     pub(super) acks: ReplicaAcks,
     pub(super) batches: BatchQueue,
     pub(super) subscribed: AtomicBool,
@@ -51,33 +41,6 @@ pub(crate) struct Link {
     pub(super) has_responded: AtomicBool,
     /// Perhaps another server is the primary now.
     pub(super) doubted: AtomicBool,
-}
-
-/// The connections beside that of the keeper.
-#[derive(Default)]
-pub(super) struct PerRuntime(Mutex<Vec<Place>>);
-
-/// The place for the connection of one runtime.
-pub(super) struct Place {
-    pub(super) runtime: Id,
-    /// Tells the connection from those that had the place before.
-    pub(super) number: u64,
-    pub(super) link: Option<Arc<Link>>,
-    /// From when on to connect: not while that may be under way.
-    pub(super) from: Moment,
-}
-
-impl PerRuntime {
-    pub(super) fn places(&self) -> MutexGuard<'_, Vec<Place>> {
-        self.0.lock()
-    }
-
-    /// `owner` waits no longer.
-    pub(super) fn forget(&self, owner: Owner) {
-        for waiters in self.places().iter().filter_map(|place| place.link.as_ref()?.waiters.as_ref()) {
-            waiters.remove(owner);
-        }
-    }
 }
 
 /// Counts as an unanswered request until it is dropped.
@@ -111,9 +74,6 @@ impl Link {
             number,
             is_sharded,
             address: String::new(),
-            run: String::new(),
-            per_runtime: PerRuntime::default(),
-            waiters: None,
             acks: ReplicaAcks::default(),
             batches: BatchQueue::default(),
             subscribed: AtomicBool::new(false),

@@ -1,7 +1,7 @@
-//! The connection to one server: reconnection, batching, replica acknowledgements and per-runtime connections.
+//! The connection to one server: reconnection, batching and replica acknowledgements.
 //!
 //! It reaches the layers above only through two traits, neither of which a request calls: `Discovery` finds the
-//! server, and `Watcher` acts for waiters that cannot.
+//! server, and `Watcher` releases what was granted to a waiter that has gone.
 
 mod batch;
 mod batch_queue;
@@ -13,11 +13,8 @@ mod eviction;
 pub(crate) mod info;
 pub(crate) mod link;
 pub(crate) mod node;
-pub(crate) mod per_runtime;
 mod replicas;
 pub(crate) mod request;
 pub(super) mod staggered;
 pub(crate) mod tls;
-pub(crate) mod waiters;
 mod watchdog;
-mod worker;

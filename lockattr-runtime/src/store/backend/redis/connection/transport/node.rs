@@ -13,7 +13,6 @@ use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use redis::{Cmd, PushInfo, PushKind, RedisError, Value};
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -23,10 +22,9 @@ use super::dial::Dialer;
 use super::eviction::Eviction;
 use super::info::ServerInfo;
 use super::link::Link;
-use super::waiters::Watcher;
 use super::watchdog::watch_over;
 use crate::error::StoreError;
-use crate::lease::Owner;
+use crate::lease::Turn;
 use crate::rt::fork::Process;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
@@ -42,6 +40,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// How often to look whether the server may evict records now: its settings can change while it runs.
 const LOOK: Duration = Duration::from_secs(60);
+
+pub(crate) trait Watcher: Send + Sync {
+    /// Releases, in the background, a lock that was granted to a waiter that has gone.
+    fn give_back(self: Arc<Self>, turn: Turn);
+}
 
 pub(crate) struct Node {
     pub(crate) dialer: Arc<Dialer>,
@@ -185,7 +188,7 @@ impl Node {
 
     /// Opens the connection that the keeper serves.
     async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
-        let number = self.next_number();
+        let number = self.number.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
         let (link, server) = self.dialer.open(number, move |push| received(&weak, number, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
@@ -202,7 +205,7 @@ impl Node {
         let link = Arc::new(link);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
-        tokio::spawn(watch_over(Arc::downgrade(&link), dialer, Handle::current(), move |link| {
+        tokio::spawn(watch_over(Arc::downgrade(&link), dialer, move |link| {
             if let Some(node) = weak.upgrade() {
                 node.lose_and_listen_again(link.number);
             }
@@ -211,20 +214,12 @@ impl Node {
         Ok(link)
     }
 
-    /// A number that no other link of this node has.
-    pub(super) fn next_number(&self) -> u64 {
-        self.number.fetch_add(1, Ordering::Relaxed)
-    }
-
     /// Gives up the connection if it broke, or if another server may be the primary by now.
     pub(super) fn look_at(&self, link: &Link, error: &RedisError) {
         if error::is_misplaced(error) {
             self.lose(link.number);
-        } else if error::takes_no_writes(error)
-            && let State::Up(keepers) = &*self.state()
-            && keepers.number == link.number
-        {
-            keepers.doubt();
+        } else if error::takes_no_writes(error) {
+            link.doubt();
         }
     }
 
@@ -242,10 +237,6 @@ impl Node {
         }
     }
 
-    pub(super) fn watcher(&self) -> Option<Arc<dyn Watcher>> {
-        self.watcher.get()?.upgrade()
-    }
-
     /// Whether this process hears of its turns.
     pub(crate) fn is_listening(&self) -> bool {
         matches!(&*self.state(), State::Up(link) if link.listening.load(Ordering::Acquire))
@@ -254,15 +245,6 @@ impl Node {
     /// The channel on which the keeper hears of turns.
     pub(crate) fn turns(&self) -> &str {
         &self.turns
-    }
-
-    /// `owner` waits no longer, and nobody has to ask for it.
-    pub(crate) fn forget(&self, owner: Owner) {
-        if !self.is_forked()
-            && let State::Up(link) = &*self.state()
-        {
-            link.per_runtime.forget(owner);
-        }
     }
 
     /// Whether the server has refused the subscription, as far as it was tried.
@@ -288,7 +270,8 @@ impl Node {
                 );
             }
         }
-        self.miss();
+        // Notifications may have been sent before this, so every waiter polls once.
+        self.hints.miss();
     }
 
     /// A process that only listens would not notice that the connection broke, and would miss everything until its
@@ -305,15 +288,10 @@ impl Node {
     /// Passes on what the server says to the watch with this number.
     pub(crate) fn tell(&self, watch: u64, wake: Wake) {
         if let Err(Wake::Granted(turn)) = self.hints.tell_at_once(watch, wake)
-            && let Some(watcher) = self.watcher()
+            && let Some(watcher) = self.watcher.get().and_then(Weak::upgrade)
         {
             watcher.give_back(turn);
         }
-    }
-
-    /// The server may have said something that nobody has heard. This makes every waiter ask once.
-    pub(super) fn miss(&self) {
-        self.hints.miss();
     }
 
     pub(crate) fn keeper(&self) -> io::Result<&Arc<Keeper>> {

@@ -10,7 +10,6 @@ use super::batch;
 use super::info::ServerInfo;
 use super::link::Link;
 use super::node::Node;
-use super::per_runtime::nearest;
 use crate::error::{Duty, StoreError};
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
@@ -28,17 +27,7 @@ pub(crate) async fn send(
     is_asking: bool,
     fill: &(impl Fn(&mut Cmd, &Node) + Sync),
 ) -> Result<Result<Answer, RedisError>, StoreError> {
-    send_over(node, nearest(node, node.link().await?), script, is_asking, fill).await
-}
-
-/// The same over a certain connection.
-pub(crate) async fn send_over(
-    node: &Arc<Node>,
-    link: Arc<Link>,
-    script: &Script,
-    is_asking: bool,
-    fill: &(impl Fn(&mut Cmd, &Node) + Sync),
-) -> Result<Result<Answer, RedisError>, StoreError> {
+    let link = node.link().await?;
     node.eviction.check_policy(script)?;
     let command = |verb: &str, script: &str| {
         // Enough for a request about one key, so that the buffer does not grow.

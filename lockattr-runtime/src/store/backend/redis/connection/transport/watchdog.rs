@@ -7,8 +7,6 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::dial::Dialer;
@@ -28,8 +26,8 @@ const GRACE: Duration = Duration::from_millis(100);
 
 /// Ends the connection when it no longer answers or another server has its place, and then calls `lost`. Runs on the keeper.
 ///
-/// A request cannot do this itself, because its caller may have stopped waiting long before. `runtime` drives the link.
-pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, runtime: Handle, lost: impl Fn(&Link)) {
+/// A request cannot do this itself, because its caller may have stopped waiting long before.
+pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, lost: impl Fn(&Link)) {
     for look in 1_usize.. {
         let before = Moment::now();
         sleep(LOOK).await;
@@ -41,7 +39,7 @@ pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, runtime: Hand
         if !has_moved && !was_frozen && link.is_idle() {
             continue;
         }
-        if has_moved || !answers(&link, &of, &runtime, if was_frozen { GRACE } else { LOOK }).await {
+        if has_moved || !answers(&link, &of, if was_frozen { GRACE } else { LOOK }).await {
             lost(&link);
             link.end();
             return;
@@ -51,7 +49,7 @@ pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, runtime: Hand
 }
 
 /// Whether the link responds in time, before a failover, and before a new connection that is opened after `delay`.
-async fn answers(link: &Link, of: &Weak<Dialer>, runtime: &Handle, mut delay: Duration) -> bool {
+async fn answers(link: &Link, of: &Weak<Dialer>, mut delay: Duration) -> bool {
     let ping = pin!(async { !link.ping().await.is_err_and(|error| error.is_io_error()) });
     let failover = pin!(async {
         loop {
@@ -67,7 +65,7 @@ async fn answers(link: &Link, of: &Weak<Dialer>, runtime: &Handle, mut delay: Du
         loop {
             link.has_responded.store(false, Ordering::Relaxed);
             sleep(std::mem::replace(&mut delay, LOOK)).await;
-            if is_silent() && can_connect(of, runtime).await {
+            if is_silent() && can_connect(of).await {
                 sleep(GRACE).await;
                 if is_silent() {
                     return false;
@@ -82,12 +80,9 @@ async fn answers(link: &Link, of: &Weak<Dialer>, runtime: &Handle, mut delay: Du
     timeout(SILENCE, first).await.unwrap_or(false)
 }
 
-/// Connects on the link's own runtime, so that a blocked runtime is not mistaken for a dead connection.
-async fn can_connect(of: &Weak<Dialer>, runtime: &Handle) -> bool {
+async fn can_connect(of: &Weak<Dialer>) -> bool {
     let Some(dialer) = of.upgrade() else { return false };
-    let mut probe = JoinSet::new();
-    probe.spawn_on(async move { dialer.open(0, |_| Ok(())).await.is_ok() }, runtime);
-    matches!(probe.join_next().await, Some(Ok(true)))
+    dialer.open(0, |_| Ok(())).await.is_ok()
 }
 
 async fn has_moved(link: &Link, of: &Weak<Dialer>) -> bool {

@@ -1,4 +1,4 @@
--- A runtime's channel is that of its process and a number. The keeper's, without the number, outlives the runtime.
+-- Earlier releases have a channel for each runtime: that of the process and a number. The process's outlives the runtime.
 local function keeper(channel)
   return channel:match('^%w+:%w+:%w+') or channel
 end
