@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use lockattr::Moment;
@@ -216,6 +217,16 @@ impl Sequence<'_> {
 
 #[tokio::test]
 async fn the_scripts_have_the_same_rules_as_all_other_stores() {
+    assert!(!compare(0).await, "a lone request was batched");
+}
+
+#[tokio::test]
+async fn the_batch_script_has_the_same_rules_as_all_other_stores() {
+    assert!(compare(64).await, "no request was batched");
+}
+
+/// Runs the sequences while `pending` other requests are in flight. Returns whether the last ones were sent as batches.
+async fn compare(pending: usize) -> bool {
     let directory = tempfile::TempDir::new().unwrap();
     let (program, clock) = Clocked::new(Redis::default(), directory.path()).unwrap();
     let server = Server::start(program).unwrap();
@@ -227,6 +238,16 @@ async fn the_scripts_have_the_same_rules_as_all_other_stores() {
     while !matches!(redis.store.join(&waiter, waiting).await.unwrap(), Acquired::Taken { queued: true, .. }) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    // A request counts as in flight until its caller has seen the response.
+    let store = redis.store.clone();
+    let mut in_flight: Vec<_> = (0..pending).map(|_| Box::pin(store.inspect("held"))).collect();
+    in_flight
+        .retain_mut(|request| request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    let mut admin = redis::Client::open(server.url()).unwrap().get_connection().unwrap();
+    redis::cmd("CONFIG")
+        .arg(&["SET", "slowlog-log-slower-than", "0", "slowlog-max-len", "2000"])
+        .exec(&mut admin)
+        .unwrap();
     let chosen = std::env::var("LOCKATTR_RULES_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
     let mut requests = 0;
     for seed in chosen.map_or(0..SEQUENCES, |seed| seed..seed + 1) {
@@ -254,4 +275,6 @@ async fn the_scripts_have_the_same_rules_as_all_other_stores() {
         }
     }
     assert!(chosen.is_some() || requests > SEQUENCES * REQUESTS / 2, "only {requests} were compared");
+    let log: redis::Value = redis::cmd("SLOWLOG").arg(&["GET", "-1"]).query(&mut admin).unwrap();
+    format!("{log:?}").contains("\"acquire\"")
 }

@@ -37,15 +37,24 @@ pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
     put_owner(command, lease.owner);
     command.arg(micros(lease.ttl));
     put_holder(command, &lease.holder);
-    let (delay, tokens) = (micros_up(lease.lock_delay), lease.tokens.max(1));
-    let floor = lease.token_floor.unwrap_or_default();
+    put_rules(command, rules(lease));
+}
+
+/// The lock delay, number of tokens, least token, window and its offset.
+pub(super) type Rules = [u64; 5];
+
+pub(super) fn rules(lease: &Lease) -> Rules {
     let window = lease.once_per.map_or(0, |window| micros(window).max(1));
+    let (tokens, floor) = (lease.tokens.max(1).into(), lease.token_floor.unwrap_or_default());
+    [micros_up(lease.lock_delay), tokens, floor, window, micros(lease.window_offset)]
+}
+
+pub(super) fn put_rules(command: &mut Cmd, [delay, tokens, floor, window, offset]: Rules) {
     if (delay, tokens, floor, window) == (0, 1, 0, 0) {
         command.arg("");
-    } else if lease.window_offset.is_zero() {
+    } else if offset == 0 {
         command.write_arg_fmt(format_args!("{delay} {tokens} {floor} {window}"));
     } else {
-        let offset = micros(lease.window_offset);
         command.write_arg_fmt(format_args!("{delay} {tokens} {floor} {window} {offset}"));
     }
 }

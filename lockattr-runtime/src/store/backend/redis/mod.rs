@@ -68,7 +68,7 @@ use crate::store::rules::ops::Reopen;
 /// # Fairness
 ///
 /// A release hands the lock to the waiting processes in arrival order. The manual's
-/// [concepts page](https://docs.rs/lockattr/latest/lockattr/guide/concepts/index.html#fairness) lists the exceptions.
+/// [Redis page](https://docs.rs/lockattr/latest/lockattr/guide/stores/redis/index.html#implementation-notes) lists the exceptions.
 #[derive(Clone, Debug)]
 pub struct RedisStore(Arc<Connection>);
 

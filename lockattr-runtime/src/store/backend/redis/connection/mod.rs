@@ -11,12 +11,14 @@ use redis::{Cmd, RedisError};
 
 use self::topology::cluster::Cluster;
 use self::topology::endpoint::{Endpoint, Fixed, Topology};
+use self::transport::batch_queue::Operation;
 use self::transport::config::Config;
 use self::transport::node::Node;
 use self::transport::request::{self, Answer};
 use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
+use crate::lease::Lease;
 use crate::store::adapter::cas::Lines;
 use crate::store::support::tls;
 
@@ -55,7 +57,24 @@ impl Connection {
         self.try_run(key, script, fill).await?.map_err(|error| error::of_request(&error, Some(script)))
     }
 
-    /// The same, but returns the server's own error.
+    /// Like [`run`](Self::run), but under load a single lease joins a batch, which is encoded from `operation` instead.
+    pub(super) async fn run_or_batch(
+        &self,
+        leases: &[Lease],
+        operation: Operation,
+        script: &Script,
+        fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
+    ) -> Result<Answer, StoreError> {
+        if let ([lease], None) = (leases, &self.cluster)
+            && let Some(answer) = request::send_batched(&self.node, script, lease, operation).await?
+        {
+            return Ok(answer);
+        }
+        // Boxed, so that the futures of batched requests stay small.
+        Box::pin(self.run(&leases[0].key, script, fill)).await
+    }
+
+    /// Like [`run`](Self::run), but returns the server's own error.
     pub(super) async fn try_run(
         &self,
         key: &str,

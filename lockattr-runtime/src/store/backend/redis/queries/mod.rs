@@ -13,14 +13,12 @@ use redis::Script as Text;
 pub(crate) struct Script {
     pub(super) text: Cow<'static, str>,
     pub(super) hash: String,
-    /// Its name in `batch.lua`, which can do it together with others.
-    pub(super) part: Option<&'static str>,
 }
 
 impl Script {
-    fn new(text: impl Into<Cow<'static, str>>, part: Option<&'static str>) -> Self {
+    fn new(text: impl Into<Cow<'static, str>>) -> Self {
         let text = text.into();
-        Self { hash: Text::new(&text).get_hash().to_owned(), text, part }
+        Self { hash: Text::new(&text).get_hash().to_owned(), text }
     }
 
     /// Whether it is sent to acquire a lock.
@@ -37,9 +35,9 @@ impl Script {
 }
 
 macro_rules! scripts {
-    ($($name:ident $(in $part:literal)?: $($file:literal)+;)+) => {
+    ($($name:ident: $($file:literal)+;)+) => {
         $(pub(super) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new(concat!($(include_str!($file)),+), None$(.or(Some($part)))?));)+
+            LazyLock::new(|| Script::new(concat!($(include_str!($file)),+)));)+
 
         #[cfg(test)]
         fn all() -> Vec<&'static Script> {
@@ -49,12 +47,12 @@ macro_rules! scripts {
 }
 
 scripts! {
-    ACQUIRE in "acquire": "lua/now.lua" "lua/quick_acquire.lua" "lua/keep.lua" "lua/free.lua" "lua/acquire.lua";
-    JOIN in "join": "lua/now.lua" "lua/quick_acquire.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/cut.lua" "lua/begin.lua"
+    ACQUIRE: "lua/now.lua" "lua/quick_acquire.lua" "lua/keep.lua" "lua/free.lua" "lua/acquire.lua";
+    JOIN: "lua/now.lua" "lua/quick_acquire.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/cut.lua" "lua/begin.lua"
         "lua/acquire.lua" "lua/join.lua";
     OPEN: "lua/now.lua" "lua/open.lua";
     RENEW: "lua/now.lua" "lua/keep.lua" "lua/renew.lua";
-    RELEASE in "release": "lua/quick_release.lua" "lua/now.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/cut.lua" "lua/hand.lua"
+    RELEASE: "lua/quick_release.lua" "lua/now.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/cut.lua" "lua/hand.lua"
         "lua/release.lua";
     FORCE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/force.lua";
     LOOK: "lua/now.lua" "lua/look.lua";
@@ -63,17 +61,16 @@ scripts! {
 }
 
 /// [`REPLACE`], when it adds a holder.
-pub(super) static GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone(), None));
+pub(super) static GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
 
-/// Does what several of the others would do one after the other. Each is a function there, and they share the time.
+/// Handles the usual cases of many requests in loops. For the rest it has the other scripts as functions.
 pub(super) static BATCH: LazyLock<Script> = LazyLock::new(|| {
-    let now = include_str!("lua/now.lua");
-    let functions = [&ACQUIRE, &JOIN, &RELEASE].map(|script| {
-        let (name, text) = (script.part.unwrap_or_default(), script.text.replace(now, ""));
-        format!("{name} = function(KEYS, ARGV)\n{text}end,\n")
+    let (now, keep) = (include_str!("lua/now.lua"), include_str!("lua/keep.lua"));
+    let functions = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)].map(|(name, script)| {
+        format!("{name} = function(KEYS, ARGV)\n{}end,\n", script.text.replace(now, ""))
     });
-    let functions = functions.concat();
-    Script::new(format!("{now}local scripts = {{\n{functions}}}\n{}", include_str!("lua/batch.lua")), None)
+    let (functions, batch) = (functions.concat(), include_str!("lua/batch.lua"));
+    Script::new(format!("{now}{keep}local scripts = {{\n{functions}}}\n{batch}"))
 });
 
 #[cfg(test)]

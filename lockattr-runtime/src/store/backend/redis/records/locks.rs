@@ -12,6 +12,7 @@ use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Re
 use crate::store::adapter::cas;
 use crate::store::backend::redis::codec::{self, put_keys};
 use crate::store::backend::redis::connection::Connection;
+use crate::store::backend::redis::connection::transport::batch_queue::Operation;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request::Answer;
 use crate::store::backend::redis::queries::{ACQUIRE, FORCE, JOIN, LOOK, OPEN, RELEASE, RENEW};
@@ -161,7 +162,8 @@ async fn acquire_all(connection: &Arc<Connection>, leases: &[Lease]) -> Result<A
             codec::put_lease(command, lease);
         }
     };
-    look_at(connection, &connection.run(&leases[0].key, &ACQUIRE, fill).await?, leases).await
+    let answer = connection.run_or_batch(leases, Operation::Acquire(None), &ACQUIRE, fill).await?;
+    look_at(connection, &answer, leases).await
 }
 
 /// Reads an answer. If holders who share the key keep a lease waiting, their record is marked, so that they let
@@ -205,7 +207,7 @@ async fn release_all(
             command.arg("1");
         }
     };
-    let answer = connection.run(&leases[0].key, &RELEASE, fill).await?;
+    let answer = connection.run_or_batch(leases, Operation::Release(keep), &RELEASE, fill).await?;
     if keep.is_some() {
         answer.copied(leases[0].ttl).await?;
     }
@@ -228,7 +230,9 @@ async fn join_queue(
         codec::put_lease(command, lease);
         codec::put_waiting(command, node.turns(), waiting);
     };
-    let answer = connection.run(&lease.key, &JOIN, fill).await?;
+    let answer = connection
+        .run_or_batch(std::slice::from_ref(lease), Operation::Acquire(Some(waiting)), &JOIN, fill)
+        .await?;
     let queued = codec::is_queued(&answer.value);
     codec::one(look_at(connection, &answer, std::slice::from_ref(lease)).await?, queued)
 }

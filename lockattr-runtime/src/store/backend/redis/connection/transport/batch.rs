@@ -8,13 +8,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use redis::{Arg, Cmd, RedisError, Value};
+use redis::{Cmd, RedisError, RedisWrite as _, Value};
 use tokio::sync::oneshot;
 
-use super::batch_queue::{MOST, Request};
+use super::batch_queue::{Group, MOST, Operation, Request};
 use super::link::{Link, no_answer};
+use super::node::Node;
 use crate::error::StoreError;
-use crate::rt::keeper::Keeper;
+use crate::lease::{Lease, Waiting};
+use crate::store::backend::redis::codec;
 use crate::store::backend::redis::queries::BATCH;
 
 /// How many requests may be unanswered before further ones are sent together. So many are under way at once only if the
@@ -32,35 +34,33 @@ pub(super) fn is_due(link: &Link) -> bool {
         || !link.batches.queue().waiting.is_empty()
 }
 
-/// Sends `command`, which runs the script of the name `part`, together with others. `None` if it has to be sent alone: it is
-/// about several keys, or failed, and then gets the server's own error, with the line of its own script.
+/// Sends a request together with others. `None` if it has to be sent alone: it failed, and then gets the server's own error,
+/// with the line of its own script.
 pub(super) async fn ask(
+    node: &Arc<Node>,
     link: &Arc<Link>,
-    keeper: &Keeper,
-    part: &'static str,
-    command: Cmd,
+    lease: &Lease,
+    operation: Operation,
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
-    if behind(&command, 2).next() != Some(b"1") {
-        return Ok(None);
-    }
+    let keeper = node.keeper().map_err(StoreError::refused)?;
     let (answer, answered) = oneshot::channel();
     let is_sender_due = {
         let mut queue = link.batches.queue();
-        queue.push(Request { part, command, answer })?;
+        queue.push(Request::new(lease, operation, answer))?;
         let is_due = queue.senders < MESSAGES
             || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MOST);
         queue.senders += usize::from(is_due);
         is_due
     };
     if is_sender_due {
-        keeper.spawn(send_waiting(Arc::clone(link)));
+        keeper.spawn(send_waiting(Arc::clone(node), Arc::clone(link)));
     }
     let answer = pin!(async { answered.await.unwrap_or_else(|_| Err(no_answer())) });
     Ok(link.wait_for(answer).await.transpose())
 }
 
 /// Sends what waits, until nothing does.
-async fn send_waiting(link: Arc<Link>) {
+async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
     loop {
         let mut requests: Vec<_> = {
             let mut queue = link.batches.queue();
@@ -71,45 +71,69 @@ async fn send_waiting(link: Arc<Link>) {
             }
             batch
         };
-        // Releases come last: they write even if memory is full, and after that Redis would let new locks do so, too.
-        requests.sort_by_key(|request| request.part == "release");
-        let command = |verb: &str, script: &str| together(verb, script, &requests);
-        let mut answers = match link.run(&BATCH, false, &command).await {
-            Ok(Value::Array(answers)) => answers.into_iter(),
+        requests.sort_by_key(|request| request.group);
+        let command = |verb: &str, script: &str| encode(&node, verb, script, &requests);
+        match link.run(&BATCH, false, &command).await {
+            Ok(Value::Array(response)) => respond(requests, response),
             Err(error) if error.is_io_error() => {
                 for request in requests {
                     let _ = request.answer.send(Err(error.clone()));
                 }
-                continue;
             }
-            _ => Vec::new().into_iter(),
-        };
-        for request in requests {
-            let answer = answers.next().filter(|answer| *answer != Value::Nil);
-            let _ = request.answer.send(Ok(answer));
+            _ => respond(requests, Vec::new()),
         }
     }
 }
 
-/// The command that carries all these requests.
-fn together(verb: &str, script: &str, requests: &[Request]) -> Cmd {
-    let mut command = Cmd::with_capacity(12 * requests.len(), 256 * requests.len());
-    command.arg(verb).arg(script).arg(requests.len());
-    for key in requests.iter().filter_map(|request| behind(&request.command, 3).next()) {
-        command.arg(key);
-    }
-    for Request { part, command: one, .. } in requests {
-        command.arg(part).arg(behind(one, 4).count());
-        behind(one, 4).for_each(|argument| {
-            command.arg(argument);
-        });
+fn encode(node: &Node, verb: &str, script: &str, requests: &[Request]) -> Cmd {
+    let mut command = Cmd::with_capacity(16 + 4 * requests.len(), 256 + 192 * requests.len());
+    command.arg(verb).arg(script);
+    codec::put_keys(&mut command, requests.iter().map(|request| &*request.key));
+    node.put_ending(&mut command);
+    command.arg(node.turns());
+    let mut holder = None;
+    for group in requests.chunk_by(|one, next| one.group == next.group) {
+        match group[0].group {
+            Group::Acquire { ttl, rules } => {
+                codec::put_rules(command.arg("acquire").arg(group.len()).arg(ttl), rules)
+            }
+            Group::Release { keep } => _ = command.arg("release").arg(group.len()).arg(keep).arg(""),
+        }
+        for request in group {
+            codec::put_owner(&mut command, request.owner);
+            if request.is_release() {
+                continue;
+            }
+            if holder.replace(&request.holder) == Some(&request.holder) {
+                command.arg("");
+            } else {
+                codec::put_holder(&mut command, &request.holder);
+            }
+            match request.waiting {
+                Some(Waiting { watch, asked, stays, .. }) => {
+                    command.write_arg_fmt(format_args!(
+                        "{watch} {} {}",
+                        asked.as_nanos(),
+                        codec::micros(stays)
+                    ));
+                }
+                None => _ = command.arg(""),
+            }
+        }
     }
     command
 }
 
-/// The arguments of a command after the first `count`. They are the verb, the script, the number of keys, the key, and what
-/// the script gets.
-fn behind(command: &Cmd, count: usize) -> impl Iterator<Item = &[u8]> {
-    let all = command.args_iter().skip(count);
-    all.filter_map(|argument| if let Arg::Simple(bytes) = argument { Some(bytes) } else { None })
+/// Gives each request the response that its own script would have given.
+fn respond(requests: Vec<Request>, response: Vec<Value>) {
+    let mut response = response.into_iter().peekable();
+    let token = response.next();
+    for (request, position) in requests.into_iter().zip(1..) {
+        let own = match response.next_if(|next| matches!(next, Value::Int(at) if *at == position)) {
+            Some(_) => response.next().filter(|own| *own != Value::Nil),
+            None if request.is_release() => token.as_ref().map(|_| Value::Int(1)),
+            None => token.clone(),
+        };
+        let _ = request.answer.send(Ok(own));
+    }
 }

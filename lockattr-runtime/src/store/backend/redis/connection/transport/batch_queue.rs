@@ -1,13 +1,16 @@
 //! The bounded queue of requests that wait to be sent in a batch.
 
 use std::collections::VecDeque;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
-use redis::{Cmd, RedisError, Value};
+use redis::{RedisError, Value};
 use tokio::sync::oneshot;
 
 use crate::error::StoreError;
+use crate::lease::{Holder, Lease, Owner, Waiting};
 use crate::rt::sync::Mutex;
+use crate::store::backend::redis::codec::{self, Rules};
 use crate::store::dispatch;
 
 /// The most requests in a message. The server does nothing else meanwhile.
@@ -28,17 +31,53 @@ pub(super) struct Queue {
     pub(super) senders: usize,
 }
 
-pub(super) struct Request {
-    /// The name of its script in `batch.lua`.
-    pub(super) part: &'static str,
-    pub(super) command: Cmd,
-    /// Gets nothing if the request has to be sent alone.
-    pub(super) answer: oneshot::Sender<Result<Option<Value>, RedisError>>,
+#[derive(Clone, Copy)]
+pub(crate) enum Operation {
+    /// With the parameters of a place in the queue, if the caller wants one.
+    Acquire(Option<Waiting>),
+    /// With the minimum hold.
+    Release(Option<Duration>),
 }
 
+/// What the requests of one loop in `batch.lua` have in common.
+///
+/// Releases sort last: they write even if memory is full, and after that Redis would let new locks do so, too.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Group {
+    Acquire { ttl: u64, rules: Rules },
+    Release { keep: u64 },
+}
+
+pub(super) struct Request {
+    pub(super) group: Group,
+    pub(super) key: Arc<str>,
+    pub(super) owner: Owner,
+    pub(super) holder: Arc<Holder>,
+    pub(super) waiting: Option<Waiting>,
+    /// Gets nothing if the request has to be sent alone.
+    pub(super) answer: Reply,
+}
+
+type Reply = oneshot::Sender<Result<Option<Value>, RedisError>>;
+
 impl Request {
+    pub(super) fn new(lease: &Lease, operation: Operation, answer: Reply) -> Self {
+        let (group, waiting) = match operation {
+            Operation::Acquire(waiting) => {
+                (Group::Acquire { ttl: codec::micros(lease.ttl), rules: codec::rules(lease) }, waiting)
+            }
+            Operation::Release(keep) => (Group::Release { keep: keep.map_or(0, codec::micros_up) }, None),
+        };
+        let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));
+        Self { group, key, owner: lease.owner, holder, waiting, answer }
+    }
+
+    pub(super) fn is_release(&self) -> bool {
+        matches!(self.group, Group::Release { .. })
+    }
+
     fn is_wanted(&self) -> bool {
-        self.part == "release" || !self.answer.is_closed()
+        self.is_release() || !self.answer.is_closed()
     }
 }
 
@@ -77,23 +116,27 @@ mod tests {
     use super::*;
 
     /// Returns the caller's end of the request, if it was accepted.
-    fn push(queue: &mut Queue, part: &'static str) -> Option<impl Sized + use<>> {
+    fn push(queue: &mut Queue, operation: Operation) -> Option<impl Sized + use<>> {
         let (answer, caller) = oneshot::channel();
-        queue.push(Request { part, command: Cmd::new(), answer }).ok().map(|()| caller)
+        queue
+            .push(Request::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, answer))
+            .ok()
+            .map(|()| caller)
     }
 
     #[test]
     fn abandoned_releases_do_not_pile_up() {
         let mut queue = Queue::default();
-        assert!((0..4 * MAX_ABANDONED).all(|_| push(&mut queue, "release").is_some()));
+        assert!((0..4 * MAX_ABANDONED).all(|_| push(&mut queue, Operation::Release(None)).is_some()));
         assert!(queue.waiting.len() <= 2 * MAX_ABANDONED);
     }
 
     #[test]
     fn a_full_queue_rejects_the_excess() {
         let mut queue = Queue::default();
-        let callers: Vec<_> = (0..=MAX_WAITING).filter_map(|_| push(&mut queue, "acquire")).collect();
+        let callers: Vec<_> =
+            (0..=MAX_WAITING).filter_map(|_| push(&mut queue, Operation::Acquire(None))).collect();
         assert_eq!(callers.len(), MAX_WAITING);
-        assert!(push(&mut queue, "release").is_none());
+        assert!(push(&mut queue, Operation::Release(None)).is_none());
     }
 }

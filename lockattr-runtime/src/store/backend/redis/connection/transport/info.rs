@@ -68,11 +68,6 @@ impl ServerInfo {
         self.field("role") == "slave"
     }
 
-    /// A number that the server draws when it starts.
-    pub(crate) fn run(&self) -> &str {
-        self.field("run_id")
-    }
-
     /// Why the reported policy may evict held locks. `None` if it cannot, or if the server reports no policy.
     pub(crate) fn eviction(&self) -> Option<String> {
         let policy = self.field("maxmemory_policy");

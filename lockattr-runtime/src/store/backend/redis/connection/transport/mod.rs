@@ -4,7 +4,7 @@
 //! server, and `Watcher` releases what was granted to a waiter that has gone.
 
 mod batch;
-mod batch_queue;
+pub(crate) mod batch_queue;
 pub(crate) mod config;
 pub(super) mod connect_error;
 pub(super) mod dial;

@@ -7,10 +7,12 @@ use std::time::Duration;
 use redis::{Cmd, RedisError, Value};
 
 use super::batch;
+use super::batch_queue::Operation;
 use super::info::ServerInfo;
 use super::link::Link;
 use super::node::Node;
 use crate::error::{Duty, StoreError};
+use crate::lease::Lease;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 use crate::time::Moment;
@@ -37,26 +39,25 @@ pub(crate) async fn send(
         command
     };
     let sent = (node.replicas() > 0).then(Moment::now);
-    let together = match script.part {
-        // The keys of a batch may lie on other nodes.
-        Some(part) if !node.is_cluster() && batch::is_due(&link) => {
-            let keeper = node.keeper().map_err(StoreError::refused)?;
-            // Boxed, so that the futures of the usual requests stay small.
-            Box::pin(batch::ask(&link, keeper, part, command("EVALSHA", &script.hash))).await?
-        }
-        _ => None,
+    Ok(Answer::of(link.run(script, is_asking, &command).await, node, link, sent))
+}
+
+/// Sends a request that `script` would handle in a batch, if the link is busy. `None` if it has to be sent alone.
+pub(crate) async fn send_batched(
+    node: &Arc<Node>,
+    script: &Script,
+    lease: &Lease,
+    operation: Operation,
+) -> Result<Option<Answer>, StoreError> {
+    node.refuse_forks()?;
+    // In a cluster, the keys of a batch may lie on other nodes.
+    let Some(link) = node.found()?.filter(|link| !node.is_cluster() && batch::is_due(link)) else {
+        return Ok(None);
     };
-    let answer = match together {
-        Some(answer) => answer,
-        None => link.run(script, is_asking, &command).await,
-    };
-    Ok(match answer {
-        Ok(value) => Ok(Answer::new(value, node, link, sent)),
-        Err(error) => {
-            node.look_at(&link, &error);
-            Err(error)
-        }
-    })
+    node.eviction.check_policy(script)?;
+    let sent = (node.replicas() > 0).then(Moment::now);
+    let Some(response) = batch::ask(node, &link, lease, operation).await? else { return Ok(None) };
+    Answer::of(response, node, link, sent).map(Some).map_err(|error| error::of_request(&error, Some(script)))
 }
 
 /// Sends one command.
@@ -86,8 +87,14 @@ pub(crate) struct Answer {
 
 impl Answer {
     /// `sent` is when the request was sent, or `None` if replicas need not have its answer.
-    fn new(value: Value, node: &Arc<Node>, link: Arc<Link>, sent: Option<Moment>) -> Self {
-        Self { value, from: sent.map(|sent| (Arc::clone(node), link, sent)) }
+    fn of(
+        response: Result<Value, RedisError>,
+        node: &Arc<Node>,
+        link: Arc<Link>,
+        sent: Option<Moment>,
+    ) -> Result<Self, RedisError> {
+        let value = response.inspect_err(|error| node.look_at(&link, error))?;
+        Ok(Self { value, from: sent.map(|sent| (Arc::clone(node), link, sent)) })
     }
 
     /// Waits until as many replicas have it as the options demand. Until then a lease of `ttl` must not be believed,
