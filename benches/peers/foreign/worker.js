@@ -48,7 +48,7 @@ async function takePart(lock, job, number, done, asked) {
   await sleep(Math.max(0, Number(BigInt(job.from) - now())) / 1e6);
   for (let times = 0; job.times === 0 || times < job.times; times++) {
     const since = (asked[number] = now());
-    const unlock = await lock(key);
+    const unlock = await lock(job.new_keys ? `${key}-${times}` : key);
     const entered = now();
     if (job.section) await sleep(job.section / 1e3);
     const left = now();

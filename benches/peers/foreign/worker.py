@@ -35,7 +35,7 @@ def take_part(job, number, done, asked):
     times = 0
     while job["times"] == 0 or times < job["times"]:
         asked[number] = since = now()
-        lock = new_lock(key)
+        lock = new_lock(f"{key}-{times}" if job["new_keys"] else key)
         lock.acquire()
         entered = now()
         if job["section"]:

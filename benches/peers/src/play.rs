@@ -89,6 +89,7 @@ impl Workers {
             let job = Job {
                 key: format!("peers-{from}"),
                 own_keys: crew.own_keys,
+                new_keys: crew.new_keys,
                 tasks: crew.tasks,
                 times: crew.times,
                 from: after(from, crew.from + late),

@@ -14,6 +14,8 @@ pub(crate) struct Crew {
     pub(crate) tasks: u64,
     /// Whether each task has a key of its own.
     pub(crate) own_keys: bool,
+    /// Whether each section has a key that was never used before.
+    pub(crate) new_keys: bool,
     /// How many sections each task does; 0 means as many as it can.
     pub(crate) times: u64,
     pub(crate) from: Duration,
@@ -83,6 +85,7 @@ pub(crate) const CREW: Crew = Crew {
     processes: 1,
     tasks: 1,
     own_keys: false,
+    new_keys: false,
     times: 0,
     from: Duration::ZERO,
     spread: Duration::ZERO,
@@ -133,7 +136,7 @@ const REALISTIC: Workload = Workload {
     ..CONTENDED
 };
 
-pub(crate) const ALL: [Workload; 14] = [
+pub(crate) const ALL: [Workload; 15] = [
     Workload {
         name: "keys-2ms",
         title: "64 tasks with a key each, 5 ms of work, 2 ms round trip",
@@ -174,6 +177,14 @@ pub(crate) const ALL: [Workload; 14] = [
         text: "One process.",
         measures: &[Measure::Rate],
         crews: &[Crew { tasks: 64, own_keys: true, ..CREW }],
+        ..ALONE
+    },
+    Workload {
+        name: "new-keys",
+        title: "64 tasks, a new key for every call",
+        text: "The same, with keys that the server has never seen, as for `order:{id}`.",
+        measures: &[Measure::Rate],
+        crews: &[Crew { tasks: 64, own_keys: true, new_keys: true, ..CREW }],
         ..ALONE
     },
     Workload {

@@ -119,13 +119,16 @@ async fn serve<C: Contender>(version: &str, url: &str, expiry: Duration) -> Resu
 }
 
 async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Result<Vec<Section>, Failure> {
-    let key = if job.own_keys { format!("{}-{number}", job.key) } else { job.key.clone() };
+    let mut key = if job.own_keys { format!("{}-{number}", job.key) } else { job.key.clone() };
     let unasked = Section { task: number, ..Section::default() };
     let (mut section, mut done) = (unasked, Vec::new());
     let sections = async {
         sleep(Duration::from_nanos((job.from + number * job.stagger * 1000).saturating_sub(now()))).await;
         section.asked = now();
         while job.times == 0 || (done.len() as u64) < job.times {
+            if job.new_keys {
+                key = format!("{}-{number}-{}", job.key, done.len());
+            }
             let outcome = match job.wait {
                 Some(limit) => contender.lock_within(&key, limit).await,
                 None => Ok(Some(contender.lock(&key).await?)),
