@@ -98,7 +98,7 @@ async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
 async fn grants_outlive_a_crash_of_the_server() {
     let mut server = Server::start(ZooKeeper::alone()).unwrap();
     let store = store(&server.url()).await;
-    common::grants_outlive_a_crash(&mut server, &store, &["responded", "lost", "reset"]).await;
+    common::grants_outlive_a_crash(&mut server, &store, &["respond", "lost", "reset"]).await;
 }
 
 /// Its session begins its time anew with the server, and the holder's process has given it up meanwhile.
