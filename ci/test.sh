@@ -11,7 +11,7 @@ say_what_is_missing
 echo "Then runs the checks: about 25 minutes on two cores, and 15 once everything is compiled."
 
 # What makes the next build quick makes the first one slow.
-if [ ! -d "$target/debug/incremental" ]; then export CARGO_INCREMENTAL=0; fi
+if [ -z "$(ls -A "$target/debug/incremental" 2>/dev/null)" ]; then export CARGO_INCREMENTAL=0; fi
 
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
