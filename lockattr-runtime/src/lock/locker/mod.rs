@@ -25,7 +25,7 @@ const MOST_WAITERS: usize = 1_000_000;
 ///
 /// # Fairness
 ///
-/// Tasks waiting for the same key form a FIFO queue, and only the first contacts the store. On release, the
+/// Each key has one FIFO queue for all modes and key sets, and only its front contacts the store. On release, the
 /// lease is handed off to the next task with a larger fencing token, without a round trip.
 ///
 /// While another process is waiting, handoff is limited to 5 ms and 16 tasks. If the store does not report
