@@ -53,4 +53,8 @@ impl Lease {
     pub fn take_remark(&self) -> Option<Remark> {
         self.remarks.place().take()
     }
+
+    pub(crate) fn is_window_used(&self) -> bool {
+        matches!(*self.remarks.place(), Some(Remark::WindowUsed(_)))
+    }
 }

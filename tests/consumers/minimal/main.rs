@@ -13,11 +13,7 @@ use servers::{Failure, Server};
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let server = Server::start(Redis::default())?;
-    let address = server.place.address();
     let _locker = workload::run("Redis", async || Locker::connect(&server.url()).await).await?;
-    // Only the per-runtime connection subscribes to exactly one channel.
-    let clients = Redis::ask(address, &["CLIENT", "LIST"])?;
-    assert!(clients.contains(" sub=1 "), "the fast path is unused: {clients}");
 
     assert!(CryptoProvider::get_default().is_none(), "a plain connection installed a crypto provider");
     Ok(())

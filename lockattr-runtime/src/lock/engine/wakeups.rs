@@ -17,7 +17,7 @@ use crate::store::contract::{Feature, Wake, Watch};
 const LOOK: Duration = Duration::from_secs(30);
 
 /// Starts to listen, unless the locker listens already or its store has nothing to say. Call it from a task
-/// that is already in line. A stream that is about to end looks for waiters once more, and would otherwise
+/// that is already queued. A stream that is about to end looks for waiters once more, and would otherwise
 /// miss that task.
 pub(crate) fn start(shared: &Arc<Shared>) {
     if shared.watching.swap(true, Ordering::AcqRel) {
@@ -74,7 +74,7 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
                 }
                 drop(watch);
                 shared.watching.store(false, Ordering::Release);
-                // A task may have joined the line meanwhile, and found that the locker was listening.
+                // A task may have joined the queue meanwhile, and found that the locker was listening.
                 if shared.queue.waiting() > 0 {
                     start(&shared);
                 }

@@ -18,7 +18,7 @@ use self::pacing::Pacing;
 use self::place::Place;
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Remark, Waiting};
+use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Waiting};
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
@@ -179,7 +179,7 @@ impl StoreQueue {
         let mut response = self.attempt(leases, Some(join.waiting)).await?;
         match response.acquired {
             AcquiredMany::Taken { index, remaining, .. }
-                if join.is_front && !is_window_used(&leases[index]) =>
+                if join.is_front && !leases[index].is_window_used() =>
             {
                 let place = position.0.get_or_insert_default().wait_at(self, leases, join, index, true);
                 if let Some(place) = place {
@@ -224,11 +224,4 @@ impl Places {
         }
         place.poll(leases, join, &mut self.arrival).await
     }
-}
-
-fn is_window_used(lease: &Lease) -> bool {
-    let remark = lease.take_remark();
-    remark
-        .inspect(|remark| lease.remark(remark.clone()))
-        .is_some_and(|remark| matches!(remark, Remark::WindowUsed(_)))
 }

@@ -133,11 +133,11 @@ impl Place {
         let status =
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
         (self.may_exist, self.is_unanswered) = (existed || status.arrival.is_some(), false);
-        if request.offer.is_some() {
-            self.offer
-                .iter_mut()
-                .filter(|_| !status.is_offered)
-                .for_each(|(.., until)| *until = offered_until);
+        if request.offer.is_some()
+            && !status.is_offered
+            && let Some((.., until)) = &mut self.offer
+        {
+            *until = offered_until;
         }
         *arrival = status.arrival.or(*arrival);
         let now = queue.env.now();

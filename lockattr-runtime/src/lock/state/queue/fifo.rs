@@ -67,7 +67,7 @@ pub(super) struct Fifo {
     pub(super) reserved_since: Option<Moment>,
     /// When the front was last polled, or became the front.
     pub(super) polled: Moment,
-    /// The lease that the last holder has left for the front.
+    /// The lease that the last holder has left for the front. If nobody claims it, the keeper releases it.
     pub(super) handoff: Option<(Owner, HandoffRequirements)>,
     /// How long the last lease was passed from task to task.
     pub(super) last_relay: Duration,

@@ -171,8 +171,10 @@ impl Waiter {
             if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
                 entry.is_in_flight = false;
             }
-            if blocked_at.is_none() || matches!(fifo.response, LastResponse::Failed(_)) {
-                fifo.response = if blocked_at.is_none() { response.clone() } else { LastResponse::None };
+            if blocked_at.is_none() {
+                fifo.response = response.clone();
+            } else if matches!(fifo.response, LastResponse::Failed(_)) {
+                fifo.response = LastResponse::None;
             }
         }
         // An attempt out of turn changes no order.

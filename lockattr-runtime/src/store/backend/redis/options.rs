@@ -67,7 +67,7 @@ impl RedisOptions {
 
     /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
-    /// `give` runs on the store's background thread or on a runtime that uses locks, and must not block. It times out
+    /// `give` runs on the store's background thread, and must not block. It times out
     /// after five seconds, and its error is included in the lock error. Sentinels use the credentials in the URL.
     ///
     /// ```no_run

@@ -35,7 +35,7 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a connection that the current runtime serves, and that gives `received` what the server sends by itself.
+    /// Opens a connection on the keeper, which gives `received` what the server sends by itself.
     pub(super) async fn open(
         &self,
         number: u64,

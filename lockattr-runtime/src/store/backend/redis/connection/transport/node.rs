@@ -186,7 +186,7 @@ impl Node {
         }
     }
 
-    /// Opens the connection that the keeper serves.
+    /// Opens the connection.
     async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
