@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions, Postgres};
 use sqlx::{AssertSqlSafe, Error, Executor as _, Row as _};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -95,7 +96,11 @@ impl Subscription {
                 let subscribe = async {
                     listener.unlisten_all().await?;
                     let lock = AssertSqlSafe(format!("select pg_advisory_lock({session})"));
-                    let is_locked = listener.execute(sqlx::raw_sql(lock)).await.is_ok();
+                    let is_locked = match listener.execute(sqlx::raw_sql(lock)).await {
+                        Ok(_) => true,
+                        Err(error) if is_denied(&error) => false,
+                        Err(error) => return Err(error),
+                    };
                     listener
                         .listen_all([&*grants].into_iter().chain(self.wants_releases.then_some(&*channel)))
                         .await?;
@@ -124,6 +129,12 @@ impl Subscription {
             }
         }
     }
+}
+
+/// Whether the role or the server will never allow the statement, as opposed to a transient failure.
+fn is_denied(error: &Error) -> bool {
+    let code = error.as_database_error().and_then(DatabaseError::code);
+    code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
 
 fn silent() -> Error {
