@@ -81,7 +81,7 @@ fn seconds(text: &str) -> Result<Duration, Failure> {
 
 #[derive(Debug, Subcommand)]
 enum Instead {
-    /// Compares lockattr with its previous release and with the databases' native locks
+    /// Compares lockattr with the databases' native locks
     Databases(databases::Options),
     /// Writes the report again from the existing results
     Report,

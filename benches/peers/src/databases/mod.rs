@@ -1,14 +1,11 @@
-//! Compares lockattr with its previous release and with native locks, one store at a time.
+//! Compares lockattr with native locks, one store at a time.
 
 mod report;
 mod store;
 mod workloads;
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand, ValueEnum as _};
 use lockattr_peers::Failure;
-use tokio::process::Command;
 
 use self::store::Store;
 use self::workloads::{Case, Link};
@@ -19,10 +16,8 @@ use crate::libraries::{self, Library, OURS, of};
 use crate::results::{Measured, Results};
 use crate::workload::Workload;
 
-const PREVIOUS: &str = "0.1.1";
-const PREVIOUS_COMMIT: &str = "c73f257";
 const NATIVE: &str = "native";
-const LIBRARIES: [Library; 3] = [of(Rust, OURS), of(Rust, PREVIOUS), of(Rust, NATIVE)];
+const LIBRARIES: [Library; 2] = [of(Rust, OURS), of(Rust, NATIVE)];
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -38,8 +33,6 @@ pub(crate) struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Instead {
-    /// Builds the previous release without measuring anything
-    Build,
     /// Writes the report again from the existing results
     Report,
 }
@@ -47,19 +40,12 @@ enum Instead {
 pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Failure> {
     let directory = common.directory("databases");
     let mut results = Results::read(&directory)?;
-    match options.instead {
-        Some(Instead::Build) => return build_previous().map(drop),
-        Some(Instead::Report) => return report::write(&results, &directory),
-        None => {}
+    if let Some(Instead::Report) = options.instead {
+        return report::write(&results, &directory);
     }
     let plan = plan(common, options)?;
     let libraries = chosen(LIBRARIES, |library| library.name, &common.libraries)?;
-    let previous =
-        libraries.iter().any(|library| library.name == PREVIOUS).then(build_previous).transpose()?;
-    let worker = |library: &Library| match &previous {
-        Some(program) if library.name == PREVIOUS => Ok(Command::new(program)),
-        _ => libraries::rust_worker(),
-    };
+    let worker = |_: &Library| libraries::rust_worker();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut is_sound = true;
     for runs in plan.chunk_by(|one, next| one.0 == next.0) {
@@ -87,7 +73,7 @@ pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Fail
 }
 
 pub(crate) fn list() {
-    println!("\n`databases` has the libraries {OURS}, {PREVIOUS} and {NATIVE}, and these workloads:");
+    println!("\n`databases` has the libraries {OURS} and {NATIVE}, and these workloads:");
     for Case { workload, stores, .. } in workloads::ALL {
         let stores: Vec<_> = stores.iter().map(|store| store.title()).collect();
         println!("{}: {} ({})", workload.name, workload.title, stores.join(", "));
@@ -116,14 +102,4 @@ fn plan(common: &crate::Options, options: &Options) -> Result<Vec<(Store, Case, 
 /// The name of a measurement in the results.
 fn key(workload: &Workload, store: Store, link: Link) -> String {
     format!("{}, {}, {}", workload.name, store.title(), link.title())
-}
-
-/// Builds the previous release's worker with this program's profile, and returns its path.
-fn build_previous() -> Result<PathBuf, Failure> {
-    let profile = if cfg!(debug_assertions) { "dev" } else { "release" };
-    let mut build = std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/previous/build.sh"));
-    if !build.arg(PREVIOUS_COMMIT).arg(libraries::target_directory()?).arg(profile).status()?.success() {
-        return Err(format!("failed to build {PREVIOUS}; `--libraries {OURS},{NATIVE}` skips it").into());
-    }
-    Ok(std::env::current_exe()?.with_file_name("lockattr-previous"))
 }
