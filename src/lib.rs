@@ -21,6 +21,8 @@ pub use lockattr_macros::distributed_lock;
 pub use lockattr_runtime::Moment;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", feature = "sqlite-system"))]
 pub use lockattr_runtime::PinTransaction;
+#[doc(inline)]
+pub use lockattr_runtime::lease::FencingToken;
 #[cfg(feature = "cron")]
 pub use lockattr_runtime::{InvalidSchedule, Schedule};
 #[cfg(feature = "testing")]

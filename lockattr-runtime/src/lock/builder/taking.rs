@@ -2,6 +2,7 @@
 //!
 //! Invariant: a result of the caller's own body is never taken for an answer about the lock.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use super::LockBuilder;
@@ -9,6 +10,27 @@ use crate::error::LockError;
 use crate::held::Held;
 use crate::lock::guard::Guard;
 use crate::lock::on_busy::unless_taken;
+
+/// Awaiting the builder is the same as [`acquire`](LockBuilder::acquire), plus one allocation.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # use lockattr::{Locker, LockError, store::MemoryStore};
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+/// let locker = Locker::new(MemoryStore::new());
+/// let guard = locker.lock("report").await?;
+/// assert!(locker.lock("report").await.is_err_and(|error| error.is_busy()));
+/// guard.release().await?;
+/// # Ok(()) }
+/// ```
+impl IntoFuture for LockBuilder {
+    type Output = Result<Guard, LockError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}
 
 impl LockBuilder {
     /// Acquires the lock, waiting up to [`wait`](Self::wait), and returns a guard that releases it when
