@@ -94,7 +94,7 @@ fn wrong_use_is_told_from_all_else() {
         assert_code(user.lockattr(words), 64, "");
     }
     // The locks of this machine alone would keep no other host out.
-    assert_code(User::of("").lockattr("run -k k -- true"), 64, "`redis:`");
+    assert_code(User::of("").lockattr("run -k k -- true"), 64, "`redis://HOST:6379`");
     let mut empty = user.lockattr("run -k");
     empty.args(["", "--", "true"]);
     assert_code(empty, 64, "the key is empty");

@@ -95,14 +95,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_scheme_lists_the_known_ones_and_hides_the_rest() {
+    async fn an_unknown_url_gets_examples_and_is_not_echoed() {
         let text = refusal("consul://user:hunter2@host:8500/0").await;
         assert!(
-            text.contains("`consul:`")
-                && text.contains("`valkey+unix:` (feature `redis`")
-                && text.contains("`memory:`")
-                && text.contains("`sqlite:` (feature `sqlite`")
+            text.contains("`consul:`") && text.contains("`redis://HOST:6379`") && text.len() < 250,
+            "{text}"
         );
+        for dsn in
+            ["ann:hunter2@tcp(db:3306)/shop", "host=db user=ann password=hunter2", "ann:hunter2@db/shop"]
+        {
+            let text = refusal(dsn).await;
+            assert!(
+                text.contains("`postgres://") && !text.contains("ann:") && !text.contains("hunter2"),
+                "{text}"
+            );
+        }
         assert!(!text.contains("hunter2") && !text.contains("host"), "{text}");
         assert!(!refusal("//user:hunter2@host").await.contains("user"));
         assert!(refusal("locks.db").await.contains("has no scheme"));

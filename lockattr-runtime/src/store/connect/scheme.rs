@@ -4,6 +4,9 @@ use super::stores::{Driver, STORES, StoreEntry, setup};
 use crate::error::LockError;
 use crate::store::support::scheme::normalize;
 
+const EXAMPLES: &str =
+    "use a URL such as `postgres://USER:PASSWORD@HOST/DB`, `redis://HOST:6379` or `sqlite:locks.db`";
+
 /// The schemes by the port that their servers usually have.
 const PORTS: [(&str, &str); 6] = [
     ("2181", "zookeeper"),
@@ -22,7 +25,7 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
         ));
     }
     let Some((scheme, rest)) = url.split_once(':') else {
-        return Err(setup(format!("the URL has no scheme; use one of {}", schemes())));
+        return Err(no_scheme());
     };
     let scheme = scheme.to_ascii_lowercase();
     // Some write `redis-sentinel:`.
@@ -31,7 +34,12 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
             return Ok((scheme.clone(), rest));
         }
     }
-    Err(instead(&scheme, rest).map_or_else(|| unknown(&scheme), setup))
+    Err(match instead(&scheme, rest) {
+        Some(advice) => setup(advice),
+        None if rest.starts_with("//") => unknown(&scheme),
+        // In `user:password@tcp(host)/db`, the text before the colon is a username.
+        None => no_scheme(),
+    })
 }
 
 /// Returns a single store's URL with the store's own scheme, without connecting. For the CLI; not public API.
@@ -85,20 +93,12 @@ pub(super) fn unknown(scheme: &str) -> LockError {
         }
         // A mistyped URL may have anything before its first colon, so that part is not shown.
         _ if !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)) => {
-            format!("the URL has no scheme; use one of {}", schemes())
+            return no_scheme();
         }
-        _ => format!("unknown URL scheme `{scheme}:`; use one of {}", schemes()),
+        _ => format!("unknown URL scheme `{scheme}:`; {EXAMPLES}"),
     })
 }
 
-fn schemes() -> String {
-    let lists = STORES.iter().map(|StoreEntry { feature, schemes, driver }| {
-        let names = schemes.iter().map(|name| format!("`{name}:`")).collect::<Vec<_>>().join(", ");
-        match feature {
-            Some(feature) if driver.is_some() => format!("{names} (feature `{feature}`)"),
-            Some(feature) => format!("{names} (feature `{feature}`, disabled)"),
-            None => names,
-        }
-    });
-    lists.collect::<Vec<_>>().join("; ")
+fn no_scheme() -> LockError {
+    setup(format!("the URL has no scheme that lockattr knows; {EXAMPLES}"))
 }
