@@ -126,7 +126,7 @@ pub(crate) enum Command {
     #[command(after_help = ticket::EXAMPLE)]
     Renew(TicketArguments),
     /// Release the lock in LOCKATTR_TICKET
-    #[command(after_help = ticket::EXAMPLE)]
+    #[command(alias = "unlock", after_help = ticket::EXAMPLE)]
     Release(TicketArguments),
     /// List held locks
     List {
@@ -200,11 +200,11 @@ pub(crate) struct Run {
     pub(crate) nonblock: bool,
 
     /// Maximum time to wait for the store and the lock, or `forever`
-    #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = wait)]
+    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "10s", value_parser = wait)]
     pub(crate) wait: Wait,
 
     /// Lease duration (TTL), renewed while the command runs. After a crash, the lock expires within this time
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
+    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "60s", value_parser = duration)]
     pub(crate) expires: Duration,
 
     /// Extra delay before acquiring a lock that expired without being released. `doctor` reports whether the store

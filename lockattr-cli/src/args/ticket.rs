@@ -28,11 +28,11 @@ pub(crate) struct Acquire {
     nonblock: bool,
 
     /// Maximum time to wait for the store and the lock, or `forever`
-    #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = wait)]
+    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "10s", value_parser = wait)]
     wait: Wait,
 
     /// Lease duration (TTL). The lock expires unless `lockattr renew` is run within this time
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
+    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "60s", value_parser = duration)]
     expires: Duration,
 
     /// Extra delay before acquiring a lock that expired without being released. `doctor` reports whether the store

@@ -131,7 +131,9 @@ fn still_held(mut failure: Failure, ticket: &Ticket, command: &str) -> Failure {
 
 fn read(arguments: &TicketArguments) -> Result<Ticket, Failure> {
     if !arguments.misplaced.is_empty() {
-        return Err(Failure::usage(format!("unexpected argument; pass the ticket in {VARIABLE}")));
+        return Err(Failure::usage(format!(
+            "unexpected argument; pass the ticket in {VARIABLE}, or use `lockattr break` to release a lock by its key"
+        )));
     }
     match std::env::var_os(VARIABLE).filter(|text| !text.is_empty()) {
         Some(text) => Ok(text.to_string_lossy().parse()?),

@@ -120,6 +120,15 @@ fn a_mistyped_option_is_never_the_command() {
 }
 
 #[test]
+fn the_words_of_other_tools_work_or_get_a_hint() {
+    let user = User::new();
+    assert_code(user.lockattr("run -k k --timeout 1 --ttl 30 -- echo ran"), 0, "ran");
+    for words in ["unlock report", "release report"] {
+        assert_code(user.lockattr(words), 64, "`lockattr break`");
+    }
+}
+
+#[test]
 fn advice_is_for_users_of_the_command() {
     let user = User::new();
     for words in ["--url foo list", "--url foo:bar doctor", "--url foo migrate", "--url foo run -k k -- true"]
