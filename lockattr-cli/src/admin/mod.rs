@@ -6,6 +6,7 @@ mod table;
 mod watch;
 
 use std::fmt::Write as _;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use lockattr::Locker;
@@ -17,7 +18,7 @@ pub(crate) use self::migrate::migrate;
 pub(crate) use self::watch::watch;
 use crate::address::typed;
 use crate::args::StoreArguments;
-use crate::exit::{Answer, BUSY, Failure};
+use crate::exit::{Answer, BUSY, Failure, complain};
 use crate::store::{open_existing, place_of};
 use crate::text::{
     BOLD, DIM, holder, holders, left, milliseconds, person, quoted, record, shown, styled, time,
@@ -29,23 +30,27 @@ const PAGE: usize = 1000;
 pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
     let locker = open_existing(store).await?;
     let records = all(&locker, prefix).await?;
-    if records.is_empty() && !json {
-        let place = place_of(&locker);
-        return Ok(match prefix {
-            "" => format!("No locks are held in {place}."),
-            // What was typed may be a URL.
-            _ => format!("No locks with that prefix are held in {place}."),
-        }
-        .into());
+    if records.is_empty() && json {
+        mention_fallback(store, &locker, json);
     }
-    Ok(listed(&records, json).into())
+    Ok(listed(&locker, prefix, &records, json).into())
 }
 
-fn listed(records: &[Record], json: bool) -> String {
+/// Under sudo or cron the URL is easily lost, and the default file then looks like a store without locks. A script that
+/// reads JSON is not told, because it may have merged the streams.
+fn mention_fallback(store: &StoreArguments, locker: &Locker, json: bool) {
+    if store.url.is_none() && (!json || std::io::stderr().is_terminal()) {
+        complain(&format!("neither --url nor LOCKATTR_URL is set; using {}", place_of(locker)));
+    }
+}
+
+fn listed(locker: &Locker, prefix: &str, records: &[Record], json: bool) -> String {
     if json {
         records.iter().map(record).collect::<Value>().to_string()
     } else if records.is_empty() {
-        "No locks are held.".to_owned()
+        // The prefix is not repeated, because it may be a misplaced URL.
+        let which = if prefix.is_empty() { "" } else { " with that prefix" };
+        format!("No locks{which} are held in {}.", place_of(locker))
     } else {
         table::of(records)
     }
@@ -68,6 +73,10 @@ async fn all(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
 pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Result<Answer, Failure> {
     let locker = open_existing(store).await?;
     let found = locker.inspect(key).await?;
+    if found.as_ref().is_none_or(|found| found.state == RecordState::Free && found.window_remaining.is_none())
+    {
+        mention_fallback(store, &locker, json);
+    }
     if json {
         let free = json!({
             "key": typed(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,

@@ -86,7 +86,7 @@ async fn follow(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure
         is_away = false;
         let locks: Vec<_> = records.iter().map(lasting).collect();
         if before.as_ref() != Some(&locks) {
-            print(&listed(&records, json))?;
+            print(&listed(locker, prefix, &records, json))?;
             before = Some(locks);
         }
         tokio::time::sleep(EVERY).await;
@@ -121,7 +121,7 @@ impl Screen {
     async fn show(&self, locker: &Locker, prefix: &str) -> Result<(), Failure> {
         loop {
             let text = match all(locker, prefix).await {
-                Ok(records) => listed(&records, false),
+                Ok(records) => listed(locker, prefix, &records, false),
                 // A store that is away for a while may come back.
                 Err(failure) => failure.text,
             };

@@ -133,7 +133,7 @@ fn advice_is_for_users_of_the_command() {
     let user = User::new();
     for words in ["--url foo list", "--url foo:bar doctor", "--url foo migrate", "--url foo run -k k -- true"]
     {
-        assert_code(user.lockattr(words), 64, "`redis:`");
+        assert_code(user.lockattr(words), 64, "`redis://HOST:6379`");
     }
     #[cfg(not(feature = "postgres"))]
     {

@@ -31,7 +31,11 @@ fn a_lock_is_listed_and_shown() {
         "{nothing}"
     );
     assert_eq!(object(&user, "list --json"), json!([]));
-    assert_eq!(said(&user, "show k"), "k is free.\n");
+    let free = said(&user, "show k");
+    assert!(
+        free.starts_with("k is free.\nlockattr: neither --url nor LOCKATTR_URL is set; using sqlite:/"),
+        "{free}"
+    );
 
     let holder = user.hold("-k report:7 --label night", "started; exec sleep 1000");
     let shown = object(&user, "show report:7 --json");
@@ -94,7 +98,7 @@ fn a_taken_key_with_its_prefix_is_not_called_free() {
         assert_eq!(code(output.status), ended, "{words}: {}", text(&output));
         assert!(text(&output).contains("the locker's prefix"), "{}", text(&output));
     }
-    assert_eq!(said(&user, "show app:k --prefix app:x"), "app:k is free.\n");
+    assert!(said(&user, "show app:k --prefix app:x").starts_with("app:k is free.\n"));
     stop(holder);
 
     // Only some stores have a prefix by default.
@@ -104,7 +108,7 @@ fn a_taken_key_with_its_prefix_is_not_called_free() {
         (User::of(&server.url()), "lockattr:k is free, but k is held; omit the locker's prefix.\n"),
     ] {
         let holder = user.hold("-k k", "started; exec sleep 1000");
-        assert_eq!(said(&user, "show lockattr:k"), expected);
+        assert!(said(&user, "show lockattr:k").starts_with(expected), "{expected}");
         stop(holder);
     }
 }
