@@ -92,7 +92,7 @@ impl Acquisition<'_> {
             let sleep = shared.env.sleep_until(until);
             match &self.queued {
                 Some(queued) => {
-                    either(pin!(closed), either(pin!(queued.waiter.notify.notified()), sleep)).await
+                    either(pin!(closed), either(pin!(queued.waiter.notify.notified()), sleep)).await;
                 }
                 None => either(pin!(closed), sleep).await,
             }

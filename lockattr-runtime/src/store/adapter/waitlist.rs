@@ -108,11 +108,15 @@ pub(crate) fn step(
         // The nearest live waiter acts first, because each shortened place costs its waiter a write.
         if unused >= USUAL_GAP * count(going_first.len()).min(12) {
             let left = GRACE.saturating_sub(unused).max(MIN_GRACE);
-            going_first.iter_mut().for_each(|place| shorten(place, left));
+            for place in &mut going_first {
+                shorten(place, left);
+            }
         }
     } else if going_first.is_empty() && is_available && matches!(lease.mode, Mode::Permits(_)) {
         // A dead waiter would otherwise keep a permit unused.
-        passed.into_iter().for_each(|place| shorten(place, GRACE));
+        for place in passed {
+            shorten(place, GRACE);
+        }
     }
     let (ahead, first) = (count(going_first.len()), going_first.first().map(|first| **first));
     let is_next = ahead == 0 && is_available;

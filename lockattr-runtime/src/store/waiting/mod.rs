@@ -62,10 +62,10 @@ pub(crate) struct NextPoll {
 
 /// One caller's places in the store. Dropping it gives them up.
 #[derive(Default)]
-pub(crate) struct Position(Option<Box<Places>>);
+pub(crate) struct Position(Option<Box<State>>);
 
 #[derive(Default)]
-struct Places {
+struct State {
     /// In key order. The caller waits at the last.
     places: Vec<Place>,
     /// The same in all waitlists, so that callers with several keys never wait for each other in a cycle.
@@ -82,7 +82,7 @@ impl Position {
 
     /// Keeps only the place at which the caller waits.
     pub(crate) fn leave_earlier_keys(&mut self) {
-        if let Some(Places { places, .. }) = self.0.as_deref_mut() {
+        if let Some(State { places, .. }) = self.0.as_deref_mut() {
             places.drain(..places.len().saturating_sub(1));
         }
     }
@@ -136,7 +136,9 @@ impl StoreQueue {
     pub(crate) fn released(&self, leases: &[Lease], held_for: Duration) {
         if self.store.has_waitlist() {
             let (mut pacing, now) = (self.pacing.lock(), self.env.now());
-            leases.iter().for_each(|lease| pacing.released(&lease.key, held_for, now));
+            for lease in leases {
+                pacing.released(&lease.key, held_for, now);
+            }
         }
     }
 
@@ -194,7 +196,7 @@ impl StoreQueue {
     }
 }
 
-impl Places {
+impl State {
     /// Makes the key at `index` the one to wait at. `None` if the locker has no place left.
     fn wait_at(
         &mut self,

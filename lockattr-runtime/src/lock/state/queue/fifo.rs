@@ -134,8 +134,8 @@ impl Fifo {
     /// A sharer has acquired the key, so there may be room for more. Permits ramp up like a congestion window: if all
     /// waiters tried after each grant, a full semaphore would get a request from each of them.
     pub(super) fn shared(&mut self, mode: Mode, had_to_wait: bool) {
-        let more = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
-        self.credits = self.credits.saturating_add(more).min(capacity(mode) - 1);
+        let extra = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
+        self.credits = self.credits.saturating_add(extra).min(capacity(mode) - 1);
     }
 
     fn admit(&mut self) {

@@ -95,7 +95,7 @@ fn encode(node: &Node, verb: &str, script: &str, requests: &[Request]) -> Cmd {
     for group in requests.chunk_by(|one, next| one.group == next.group) {
         match group[0].group {
             Group::Acquire { ttl, rules } => {
-                codec::put_rules(command.arg("acquire").arg(group.len()).arg(ttl), rules)
+                codec::put_rules(command.arg("acquire").arg(group.len()).arg(ttl), rules);
             }
             Group::Release { keep } => _ = command.arg("release").arg(group.len()).arg(keep).arg(""),
         }
