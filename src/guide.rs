@@ -18,7 +18,7 @@ pages! {
         sqlite: "docs/stores/sqlite.md"
         redis: "docs/stores/redis.md" [needs "redis"]
         postgres: "docs/stores/postgres.md" [needs "postgres"]
-        mysql: "docs/stores/mysql.md"
+        mysql: "docs/stores/mysql.md" [needs "mysql"]
         mongodb: "docs/stores/mongodb.md"
         etcd: "docs/stores/etcd.md"
         zookeeper: "docs/stores/zookeeper.md"

@@ -79,6 +79,21 @@ async fn a_server_that_takes_only_tls_is_not_taken_for_a_wrong_password() {
 }
 
 #[tokio::test]
+async fn a_dropped_table_is_not_blamed_on_an_option_that_is_set() {
+    let server = Server::start(&[]);
+    let store = PostgresOptions::new()
+        .migrate(true)
+        .table("new_schema.locks")
+        .unwrap()
+        .connect(&server.url())
+        .await
+        .unwrap();
+    server.tell("drop table new_schema.locks").await;
+    let text = why(&store.acquire(&lease("job")).await.unwrap_err());
+    assert!(text.contains("dropped") && !text.contains("lockattr_migrate"), "{text}");
+}
+
+#[tokio::test]
 async fn the_error_for_a_missing_table_shows_how_to_create_it() {
     let server = Server::start(&[]);
     let text = refusal(&server.url()).await;

@@ -189,9 +189,8 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
     let name = table.plain();
     match number {
         NO_TABLE => format!(
-            "the MySQL table `{name}` does not exist; create it with `MySqlStore::migrate` or \
-             `lockattr_migrate=true` in the URL{}",
-            table.shown(queries::ddl)
+            "the MySQL table `{name}` does not exist; {}",
+ table.remedy("MySqlStore", queries::ddl)
         ),
         number if lacks_right(number) => format!(
             "the MySQL user lacks permissions: {message}; run `grant select, insert, update, delete on \

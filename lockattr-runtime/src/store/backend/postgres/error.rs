@@ -194,10 +194,13 @@ pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
 pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
     let name = table.plain();
     match code {
-        NO_TABLE | NO_SCHEMA => format!(
-            "the PostgreSQL table `{name}` does not exist; create it with `PostgresStore::migrate` or \
-             `lockattr_migrate=true` in the URL{}",
-            table.shown(queries::ddl)
+        NO_SCHEMA => format!(
+            "the schema of the PostgreSQL table `{name}` does not exist; create it, or name another with \
+             `lockattr_table=SCHEMA.TABLE`"
+        ),
+        NO_TABLE => format!(
+            "the PostgreSQL table `{name}` does not exist; {}",
+ table.remedy("PostgresStore", queries::ddl)
         ),
         NO_RIGHT => format!(
             "the PostgreSQL user lacks permissions: {message}; run `grant select, insert, update, delete \

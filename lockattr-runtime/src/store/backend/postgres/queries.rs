@@ -54,6 +54,15 @@ pub(super) fn ddl(table: &Table) -> String {
     )
 }
 
+/// Creates the table, and its schema if that is missing. `if not exists` would need the privilege even if it is not.
+pub(super) fn migrate(table: &Table) -> String {
+    let Some((schema, _)) = table.quoted().split_once('.') else { return ddl(table) };
+    format!(
+        "do $$ begin if to_regnamespace('{schema}') is null then create schema {schema}; end if; end $$; {}",
+        ddl(table)
+    )
+}
+
 /// Fails if the table is missing, has another shape or may not be read.
 pub(super) fn check(table: &Table) -> String {
     format!("{ALONE}select {COLUMNS} from {} l limit 0", table.quoted())

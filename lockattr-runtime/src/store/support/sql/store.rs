@@ -57,6 +57,7 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     async fn create(&self) -> Reply<()> {
+        self.table.mark_migrated();
         // Check first: a user without the right to create tables may use an existing one.
         let Err(failed) = self.ask(D::PROBE(&self.table)).await else { return Ok(()) };
         if D::IS_LOCKED(&failed) {

@@ -15,6 +15,8 @@ pub(crate) struct Table {
     plain: Box<str>,
     /// Whether an error has shown how to create it.
     is_shown: Arc<AtomicBool>,
+    /// Whether the store was asked to create it.
+    is_migrated: Arc<AtomicBool>,
 }
 
 impl Table {
@@ -28,7 +30,12 @@ impl Table {
             ));
         }
         let quoted: Vec<_> = parts.iter().map(|part| format!("{quote}{part}{quote}")).collect();
-        Ok(Self { quoted: quoted.join(".").into(), plain: name.into(), is_shown: Arc::default() })
+        Ok(Self {
+            quoted: quoted.join(".").into(),
+            plain: name.into(),
+            is_shown: Arc::default(),
+            is_migrated: Arc::default(),
+        })
     }
 
     pub(crate) fn default(quote: char) -> Self {
@@ -36,6 +43,7 @@ impl Table {
             quoted: format!("{quote}{DEFAULT}{quote}").into(),
             plain: DEFAULT.into(),
             is_shown: Arc::default(),
+            is_migrated: Arc::default(),
         }
     }
 
@@ -44,12 +52,21 @@ impl Table {
         &self.quoted
     }
 
-    /// The end of an error about a missing table: the statement that creates it, but not in each call's error again.
-    pub(crate) fn shown(&self, ddl: impl FnOnce(&Self) -> String) -> String {
-        if self.is_shown.swap(true, Ordering::Relaxed) {
-            String::new()
+    pub(crate) fn mark_migrated(&self) {
+        self.is_migrated.store(true, Ordering::Relaxed);
+    }
+
+    /// The end of an error about a missing table. It has the statement that creates it, but not in each call's error again.
+    pub(crate) fn remedy(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
+        let advice = if self.is_migrated.load(Ordering::Relaxed) {
+            "if a migration tool has dropped it, set `lockattr_table=SCHEMA.TABLE` to keep it apart; restart to create it".to_owned()
         } else {
-            format!(", or run:\n{}", ddl(self))
+            format!("create it with `{store}::migrate` or `lockattr_migrate=true` in the URL")
+        };
+        if self.is_shown.swap(true, Ordering::Relaxed) {
+            advice
+        } else {
+            format!("{advice}, or run:\n{}", ddl(self))
         }
     }
 

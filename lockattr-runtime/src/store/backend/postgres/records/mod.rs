@@ -31,7 +31,7 @@ use crate::store::support::sql::{
 
 impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
-    const DDL: fn(&Table) -> String = queries::ddl;
+    const DDL: fn(&Table) -> String = queries::migrate;
     const PROBE: fn(&Table) -> String = queries::check;
     const PAGE: fn(&Table, &str, Option<&str>, usize) -> String = queries::page;
     const IS_LOCKED: fn(&Failed) -> bool = error::is_locked;
