@@ -13,6 +13,9 @@ use crate::error::StoreError;
 use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
 
+/// How many writers at the front of a queue may make a last attempt when they time out.
+const NEAR_FRONT: usize = 4;
+
 /// What another task's lease must be like for a waiter to take it over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffRequirements {
@@ -61,6 +64,8 @@ pub(super) struct Fifo {
     /// How many more may be admitted.
     credits: u32,
     pub(super) response: LastResponse,
+    /// The store has granted or denied the key to one of these waiters.
+    pub(super) is_contended: bool,
     /// A task of this process holds the key exclusively, and will wake the front.
     pub(super) is_held_locally: bool,
     /// Since when the key has been left unused for fronts that wait at a later key.
@@ -117,6 +122,17 @@ impl Fifo {
 
     pub(super) fn is_admitted(&self, arrival: u64) -> bool {
         arrival <= self.admitted || self.is_front(arrival)
+    }
+
+    /// Whether so many writers are ahead that the key counts as busy even between two holders. Otherwise a long queue
+    /// that times out at that moment would flood the store with last attempts.
+    pub(super) fn is_far_back(&self, arrival: u64) -> bool {
+        let mut writers = self
+            .entries
+            .range(..arrival)
+            .take(16 * NEAR_FRONT)
+            .filter(|(_, entry)| entry.mode == Mode::Exclusive);
+        self.is_contended && writers.nth(NEAR_FRONT - 1).is_some()
     }
 
     pub(super) fn front_accepts(&self, requirements: HandoffRequirements) -> bool {

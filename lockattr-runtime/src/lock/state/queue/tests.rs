@@ -112,3 +112,21 @@ fn a_lease_is_left_only_for_a_front_that_can_take_it() {
     assert_eq!(second.leave(&queues, NOW), Some(owner), "a reader cannot take it over");
     assert_eq!(reader.take_handoff(&queues), None);
 }
+
+#[test]
+fn a_long_queue_that_times_out_between_two_holders_makes_few_last_attempts() {
+    let queues = WaitQueues::default();
+    let mut waiters: Vec<_> =
+        (0..100).map(|n| join(&queues, &["from", &format!("to{n}")], Mode::Exclusive)).collect();
+    let uninformed = |waiters: &[Waiter]| {
+        waiters
+            .iter()
+            .filter(|waiter| matches!(waiter.last_response(&queues, NOW).1, LastResponse::None))
+            .count()
+    };
+    // The store may be down, which must not be reported as busy.
+    assert_eq!(uninformed(&waiters), 100);
+    // The key is free, but left to another process.
+    waiters[0].end_attempt(&queues, Some(0), LastResponse::None, NOW);
+    assert_eq!(uninformed(&waiters), 4);
+}

@@ -184,6 +184,7 @@ impl Waiter {
         }
         if let Some(fifo) = self.get(&mut state, stop) {
             (fifo.response, fifo.reserved_since) = (response, None);
+            fifo.is_contended |= blocked_at.is_some();
             fifo.stop_admitting();
         }
     }
@@ -193,7 +194,7 @@ impl Waiter {
         let mut state = queues.0.lock();
         for stop in 0..self.stops() {
             let Some(fifo) = self.get(&mut state, stop) else { continue };
-            (fifo.response, fifo.reserved_since) = (LastResponse::None, None);
+            (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             if self.mode != Mode::Exclusive {
                 fifo.shared(self.mode, had_to_wait);
             } else if stop >= self.window_stops() {
@@ -213,7 +214,9 @@ impl Waiter {
             LastResponse::Busy(Obstacle { window: Some(window), .. }) if window.next <= now => None,
             response => Some((stop.saturating_sub(self.window_stops()).into(), response.clone())),
         });
-        known.unwrap_or_default()
+        let is_far_back = self.get(&mut state, self.at).is_some_and(|fifo| fifo.is_far_back(self.arrival));
+        let index = self.at.saturating_sub(self.window_stops()).into();
+        known.or(is_far_back.then(|| (index, LastResponse::Busy(Obstacle::default())))).unwrap_or_default()
     }
 
     /// Leaves all queues. Returns a lease that was left for this call, if the next cannot take it over.
