@@ -1,6 +1,7 @@
 //! How a ZooKeeper store is opened.
 
 use std::fmt;
+use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -127,9 +128,16 @@ async fn unreachable(hosts: Vec<String>) -> Option<StoreError> {
             let name = host.trim_start_matches(TLS);
             let reached = name
                 .to_socket_addrs()
-                .and_then(|mut addresses| addresses.next().ok_or_else(|| std::io::ErrorKind::NotFound.into()))
+                .and_then(|mut addresses| addresses.next().ok_or_else(|| ErrorKind::NotFound.into()))
                 .and_then(|address| TcpStream::connect_timeout(&address, REASON));
-            reached.err().map(|error| StoreError::refused(format!("{name}: {error}")))
+            // A server at its connection limit accepts and resets, which says nothing about the way there.
+            let was_accepted = |error: &io::Error| {
+                matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
+            };
+            reached
+                .err()
+                .filter(|error| !was_accepted(error))
+                .map(|error| StoreError::refused(format!("{name}: {error}")))
         });
         reasons.collect::<Option<Vec<_>>>()?.into_iter().next()
     };
