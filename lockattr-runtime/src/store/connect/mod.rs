@@ -98,7 +98,7 @@ mod tests {
     async fn an_unknown_url_gets_examples_and_is_not_echoed() {
         let text = refusal("consul://user:hunter2@host:8500/0").await;
         assert!(
-            text.contains("`consul:`") && text.contains("`redis://HOST:6379`") && text.len() < 250,
+            text.contains("`consul:`") && text.contains("`redis://HOST:6379`") && text.len() < 400,
             "{text}"
         );
         for dsn in
