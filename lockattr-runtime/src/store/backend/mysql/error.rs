@@ -190,7 +190,7 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
     match number {
         NO_TABLE => format!(
             "the MySQL table `{name}` does not exist; {}",
- table.remedy("MySqlStore", queries::ddl)
+            table.remedy("MySqlStore", queries::ddl)
         ),
         number if lacks_right(number) => format!(
             "the MySQL user lacks permissions: {message}; run `grant select, insert, update, delete on \

@@ -10,12 +10,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions, Postgres};
 use sqlx::{AssertSqlSafe, Error, Executor as _, Row as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub(super) use self::offers::{Offers, Session};
+use super::error::is_denied;
 use super::queries;
 use crate::error::StoreError;
 use crate::lease::Owner;
@@ -98,7 +98,7 @@ impl Subscription {
                     let lock = AssertSqlSafe(format!("select pg_advisory_lock({session})"));
                     let is_locked = match listener.execute(sqlx::raw_sql(lock)).await {
                         Ok(_) => true,
-                        Err(error) if is_denied(&error) => false,
+                        Err(error) if error.as_database_error().is_some_and(is_denied) => false,
                         Err(error) => return Err(error),
                     };
                     listener
@@ -129,12 +129,6 @@ impl Subscription {
             }
         }
     }
-}
-
-/// Whether the role or the server will never allow the statement, as opposed to a transient failure.
-fn is_denied(error: &Error) -> bool {
-    let code = error.as_database_error().and_then(DatabaseError::code);
-    code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
 
 fn silent() -> Error {
