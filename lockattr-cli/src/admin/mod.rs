@@ -87,7 +87,8 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
         let key = typed(key);
         return Ok(format!(
             "{} is not held, but was already acquired in the current --once-per window, which ends in {}.\n\
-             To allow another run, use `lockattr reopen {}`.",
+             To allow another run, use `lockattr reopen {}`. After a failed run, --rerun-failed needs no \
+             reopening.",
             styled(BOLD, &key),
             time(left),
             quoted(&key)
@@ -150,6 +151,9 @@ pub(crate) async fn end(
     // The answer names the holder. This record has it if its token is the one that ends.
     let before = locker.inspect(key).await?.filter(|record| record.token == token);
     let is_ended = locker.force_release(key, token).await? == Forced::Released;
+    if !is_ended {
+        mention_fallback(store, &locker, json);
+    }
     let state = before.map_or(RecordState::Free, |record| record.state);
     let (by, left) = (holders(&state), left(&state).unwrap_or(Duration::ZERO));
     let code = if is_ended { 0 } else { BUSY };
@@ -184,6 +188,9 @@ pub(crate) async fn end(
 pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Result<Answer, Failure> {
     let locker = open_existing(store).await?;
     let outcome = locker.reopen(key).await?;
+    if outcome == Reopened::NotUsed {
+        mention_fallback(store, &locker, json);
+    }
     let key = typed(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {

@@ -23,6 +23,15 @@ fn object(user: &User, words: &str) -> Value {
 }
 
 #[test]
+fn a_command_that_finds_nothing_mentions_the_fallback_store() {
+    let user = User::new();
+    for command in ["show k", "break k --token 1", "reopen k"] {
+        let stderr = user.lockattr(command).output().unwrap().stderr;
+        assert!(String::from_utf8_lossy(&stderr).contains("neither --url nor LOCKATTR_URL"), "{command}");
+    }
+}
+
+#[test]
 fn a_lock_is_listed_and_shown() {
     let user = User::new();
     let nothing = said(&user, "list");
