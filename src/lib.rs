@@ -6,22 +6,24 @@
 
 #[cfg(doc)]
 pub mod guide;
+pub mod lease;
 pub mod store;
 
 pub use lockattr_runtime::{
     Blocking, FenceGate, Guard, Held, Leader, Leadership, LockBuilder, LockError, LockOptions, Locked,
     Locker, LossCause, OnLost, Scope, StaleToken, Step, Ticket, UsedWindow, Wait, current, holds, install,
-    installed, lease, shutdown, shutdown_blocking, unit,
+    installed, shutdown, shutdown_blocking, unit,
 };
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("distributed_lock.md")]
 #[doc(alias = "mutex", alias = "rwlock", alias = "semaphore", alias = "synchronized")]
 pub use lockattr_macros::distributed_lock;
+// Documented in `store::custom`.
+#[doc(hidden)]
 pub use lockattr_runtime::Moment;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", feature = "sqlite-system"))]
 pub use lockattr_runtime::PinTransaction;
-#[doc(inline)]
 pub use lockattr_runtime::lease::FencingToken;
 #[cfg(feature = "cron")]
 pub use lockattr_runtime::{InvalidSchedule, Schedule};

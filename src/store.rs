@@ -1,7 +1,28 @@
-//! The built-in stores, and the traits for custom ones.
+//! The built-in stores and their options.
 //!
-//! See the guide for [choosing a store](crate::guide::stores) and [writing a custom
-//! store](crate::guide::store_authors).
+//! [`Locker::connect`](crate::Locker::connect) selects one by its URL, so most applications need nothing from this module.
+//! See the guide for [choosing a store](crate::guide::stores), and [`custom`] for writing one.
+
+/// For store authors: the traits that a store implements, and its requests and responses.
+///
+/// Applications need none of this. Start with the [guide](crate::guide::stores::custom).
+pub mod custom {
+    pub use lockattr_runtime::Moment;
+    pub use lockattr_runtime::lease::{
+        Acquired, AcquiredMany, Lease, Owner, Released, Remark, Renewed, Turn, Waiting,
+    };
+    pub use lockattr_runtime::store::{
+        Cell, CellStore, Cells, Change, Feature, Store, TtlRange, WaitlistRequest, WaitlistStatus, Wake,
+        Watch, run_in_background,
+    };
+}
+
+// Documented in `custom`.
+#[doc(hidden)]
+pub use lockattr_runtime::store::{
+    Cell, CellStore, Cells, Change, Feature, Store, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
+    run_in_background,
+};
 
 // Each is named here, because the documentation shows which feature an item needs where this crate says it.
 
@@ -15,10 +36,7 @@
 pub use lockattr_runtime::store::Credentials;
 #[doc(hidden)]
 pub use lockattr_runtime::store::normalize_url;
-pub use lockattr_runtime::store::{
-    Audit, Cell, CellStore, Cells, Change, Feature, Finding, Level, MemoryStore, Quorum, QuorumOptions,
-    Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch, run_in_background,
-};
+pub use lockattr_runtime::store::{Audit, Finding, Level, MemoryStore, Quorum, QuorumOptions, StoreError};
 #[cfg(feature = "etcd")]
 pub use lockattr_runtime::store::{Etcd, EtcdOptions, EtcdStore};
 #[cfg(feature = "testing")]

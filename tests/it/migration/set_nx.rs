@@ -4,7 +4,7 @@ const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call(
 
 pub async fn with_old_lock<T>(client: &Client, work: impl Future<Output = T>) -> RedisResult<Option<T>> {
     let mut redis = client.get_multiplexed_async_connection().await?;
-    let owner = lockattr::lease::Owner::random().as_uuid().to_string();
+    let owner = lockattr::uuid::Uuid::new_v4().to_string();
     let set = ("report", &owner, "NX", "EX", 30);
     if !cmd("SET").arg(set).query_async::<bool>(&mut redis).await? {
         return Ok(None);

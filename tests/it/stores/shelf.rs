@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex};
 
-use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Finding, Level, StoreError};
+use lockattr::store::custom::{Cell, CellStore, Cells, Change};
+use lockattr::store::{Audit, Finding, Level, StoreError};
 
 /// Keeps the bytes of each key in this process.
 #[derive(Clone, Debug, Default)]

@@ -1,0 +1,10 @@
+//! What [`Locker::inspect`](crate::Locker::inspect) and the other administrative methods report about a lock.
+//!
+//! The requests and responses of a store are in [`store::custom`](crate::store::custom).
+
+// Documented in `store::custom` and at the crate root.
+#[doc(hidden)]
+pub use lockattr_runtime::lease::{
+    Acquired, AcquiredMany, FencingToken, Lease, Owner, Released, Remark, Renewed, Turn, Waiting,
+};
+pub use lockattr_runtime::lease::{Forced, Holder, InvalidToken, Mode, Record, RecordState, Reopened};
