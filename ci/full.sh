@@ -97,12 +97,12 @@ dependencies() {
     cargo deny --all-features check
 }
 
-# The example with SeaORM, a workspace of its own.
-sea_orm() {
-    local of=(--manifest-path examples/sea-orm/Cargo.toml)
+# example NAME [COMMAND]: lints an example that is a workspace of its own, then runs the Cargo command.
+example() {
+    local of=(--manifest-path "examples/$1/Cargo.toml")
     cargo fmt "${of[@]}" --check
     cargo clippy --locked "${of[@]}" --target-dir "$target" --all-targets -- --deny warnings
-    cargo test --locked "${of[@]}" --target-dir "$target"
+    if [ $# != 1 ]; then cargo "$2" --locked "${of[@]}" --target-dir "$target"; fi
 }
 
 # One of the other lock libraries is built with it.
@@ -181,7 +181,8 @@ check "consumers, with minimal versions" 3600 ci/consumers.sh
 check "packages" 1800 packages
 check "each feature alone" 3600 alone
 check "API compatibility" 3600 ci/semver.sh
-check "SeaORM" 1800 sea_orm
+check "SeaORM" 1800 example sea-orm test
+check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
 check "workflow" 300 ci/platforms.sh workflow
 check "macOS" 1800 ci/platforms.sh macos
 check "Windows" 3600 ci/platforms.sh windows
