@@ -3,7 +3,8 @@
 
 // The first definition of a link wins, so `links.md` overrides the file paths at the end of each page.
 macro_rules! pages {
-    ($($name:ident: $file:literal $([needs $feature:literal])? $({ $($inner:tt)* })?)*) => {$(
+    ($($(#[$links:meta])* $name:ident: $file:literal $([needs $feature:literal])? $({ $($inner:tt)* })?)*) => {$(
+        $(#[$links])*
         #[doc = include_str!("guide/links.md")]
         // Examples that name a driver are tested only when its feature is enabled.
         #[cfg_attr(any(not(doctest), all($(feature = $feature)?)), doc = include_str!(concat!("../", $file)))]
@@ -46,7 +47,9 @@ pages! {
     command: "docs/cli.md"
     measurements: "docs/measurements.md" {
         torture: "docs/measurements/torture.md"
+        #[doc = include_str!("../docs/measurements/databases/overview.link")]
         databases: "docs/measurements/databases/README.md"
+        #[doc = include_str!("../docs/measurements/peers/overview.link")]
         peers: "docs/measurements/peers/README.md"
     }
 }

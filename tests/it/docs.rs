@@ -169,6 +169,27 @@ fn links_reach_the_same_page_in_the_repository_and_in_rustdoc() {
     }
 }
 
+#[test]
+fn rustdoc_embeds_the_current_version_of_every_image() {
+    let guide = read(&root().join("src/guide.rs"));
+    let mut images = Vec::new();
+    for page in pages() {
+        let text = prose(&read(&page));
+        let linked = text.split("![").skip(1).filter_map(|rest| Some(rest.split_once(']')?.1));
+        for target in linked {
+            assert!(target.starts_with("[overview]"), "{}: rustdoc cannot show an image", page.display());
+            images.push(page.with_file_name("overview.svg"));
+        }
+    }
+    assert_ne!(images.len(), 0);
+    for image in images {
+        let link = image.with_extension("link");
+        let encoded = data_encoding::BASE64.encode(read(&image).as_bytes());
+        assert!(read(&link).ends_with(&format!(",{encoded}\n")), "{} is outdated", link.display());
+        assert!(guide.contains(link.strip_prefix(root()).unwrap().to_str().unwrap()), "{}", link.display());
+    }
+}
+
 /// Otherwise the API documentation cannot be built from the package.
 #[test]
 fn the_package_has_the_pages() {
@@ -180,7 +201,8 @@ fn the_package_has_the_pages() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let files = String::from_utf8_lossy(&output.stdout);
     let guide = read(&root().join("src/guide.rs"));
-    let pages: Vec<_> = guide.split('"').filter(|text| text.starts_with("docs/")).collect();
+    let paths = guide.split('"').map(|text| text.trim_start_matches("../"));
+    let pages: Vec<_> = paths.filter(|text| text.starts_with("docs/")).collect();
     assert!(pages.len() > 8, "{pages:?}");
     for page in pages {
         assert!(files.lines().any(|file| file == page), "{page} is not in the package: {files}");
@@ -225,6 +247,14 @@ fn the_store_of_the_guide_is_the_one_that_passes_the_suite() {
         read(&root().join("docs/stores/custom.md")).contains(store),
         "docs/stores/custom.md has another store than tests/it/stores/shelf.rs"
     );
+}
+
+/// `ci/full.sh` compiles the example.
+#[test]
+fn the_scheduler_recipe_is_the_example() {
+    let example = read(&root().join("examples/tokio-cron-scheduler/src/main.rs"));
+    let (_, program) = example.split_once("\n\n").expect("a module comment");
+    assert!(read(&root().join("docs/guides/scheduled-jobs.md")).contains(program));
 }
 
 /// Its headline figures are copies, and are measured elsewhere.

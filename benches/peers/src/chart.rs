@@ -57,7 +57,11 @@ pub(crate) fn write(panels: &[Panel], directory: &Path) -> Result<(), Failure> {
     for (area, panel) in picture.split_evenly((rows, COLUMNS)).iter().zip(panels) {
         draw(area, panel)?;
     }
-    Ok(picture.present()?)
+    picture.present()?;
+    // rustdoc copies no images, so `src/guide.rs` overrides the page's link with this one.
+    let encoded = data_encoding::BASE64.encode(&std::fs::read(&path)?);
+    let link = format!("[overview]: data:image/svg+xml;base64,{encoded}\n");
+    Ok(std::fs::write(path.with_extension("link"), link)?)
 }
 
 fn draw(area: &Area<'_>, panel: &Panel) -> Result<(), Failure> {

@@ -56,7 +56,7 @@ pub(crate) fn overview(results: &Results) -> String {
     for setting in settings {
         writeln!(text, "- Measured {setting}.").ok();
     }
-    text + "\n![Overview](overview.svg)\n"
+    text + "\n![Overview][overview]\n\n[overview]: overview.svg\n"
 }
 
 /// The text with the tables of all results.
