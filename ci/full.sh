@@ -29,6 +29,9 @@ waiting() {
     nextest --test it -- "$@"
 }
 
+# The simulation and the models use no driver, which would take longer to optimize than a short search takes to run.
+search() { cargo nextest run --locked --no-tests=fail --profile long --release "$@"; }
+
 # Four processes on one account, again and again; the example fails when a withdrawal is lost.
 contention() {
     local round
@@ -217,9 +220,9 @@ check "mutants" 36000 ci/mutants.sh
 check "earlier releases" 3600 ci/versions.sh
 check "contention, $rounds rounds" 3600 contention
 check "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
-    nextest --profile long --release --test it simulation
+    search --package lockattr --test it simulation
 check "model, $LOCKATTR_MODEL_DEPTH deeper" 36000 \
-    nextest --profile long --release --lib --no-capture model
+    search --package lockattr-runtime --features testing --lib --no-capture model
 check "stores and processes, $rounds rounds" 36000 again
 check "torture, $seconds seconds a row" 36000 \
     cargo test "${all[@]}" --test torture -- --seconds "$seconds"
