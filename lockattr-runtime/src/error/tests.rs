@@ -42,7 +42,7 @@ fn texts_show_the_template_and_not_the_key() {
         used_window: None,
     };
     let text =
-        "`user:{email}` is still held by process 7 on web-1 after 5.0s; retry later or increase `wait`";
+        "`user:{email}` was busy for 5.0s, last held by process 7 on web-1; retry later or increase `wait`";
     assert_eq!([error.to_string(), format!("{error:?}")], [text, text]);
     assert_eq!(error.key(), Some("user:ann@example.org"));
 }

@@ -3,7 +3,6 @@
 //! Invariant: what went wrong comes first, what to do last, and no cause is said twice.
 
 use std::error::Error;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::{Locked, REOPENING, Step, StoreError, UsedWindow};
@@ -47,17 +46,13 @@ fn span(time: Duration) -> String {
 }
 
 fn taken(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> String {
+    let by = |phrase| holder.map(|holder| format!("{phrase} {}", brief(holder, locked))).unwrap_or_default();
     // A single attempt takes time as well, but nobody waited.
-    let has_waited = waited >= Duration::from_millis(1);
-    let mut text = format!("{locked} is {}held", if has_waited { "still " } else { "" });
-    if let Some(holder) = holder {
-        text.extend([" by ", &brief(holder, locked)]);
+    if waited < Duration::from_millis(1) {
+        return format!("{locked} is held{}", by(" by"));
     }
-    if has_waited {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, " after {waited:.1?}");
-    }
-    text
+    // The key may have changed hands many times, so the text must not suggest one stuck holder.
+    format!("{locked} was busy for {waited:.1?}{}", by(", last held by"))
 }
 
 pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &StoreError) -> String {
