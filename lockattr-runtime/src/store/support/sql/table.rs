@@ -58,10 +58,14 @@ impl Table {
 
     /// The end of an error about a missing table. It has the statement that creates it, but not in each call's error again.
     pub(crate) fn remedy(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
-        let advice = if self.is_migrated.load(Ordering::Relaxed) {
-            "if a migration tool has dropped it, set `lockattr_table=SCHEMA.TABLE` to keep it apart; restart to create it".to_owned()
-        } else {
+        let advice = if !self.is_migrated.load(Ordering::Relaxed) {
             format!("create it with `{store}::migrate` or `lockattr_migrate=true` in the URL")
+        } else if self.plain.contains('.') {
+            "restart to create it again".to_owned()
+        } else {
+            "if a migration tool has dropped it, set `lockattr_table=SCHEMA.TABLE` to keep it apart; restart to \
+             create it"
+                .to_owned()
         };
         if self.is_shown.swap(true, Ordering::Relaxed) {
             advice
@@ -99,6 +103,25 @@ fn is_name(part: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_table_suggests_only_options_that_are_not_set() {
+        for (name, is_migrated, suggested) in [
+            ("locks", false, &["lockattr_migrate"][..]),
+            ("locks", true, &["lockattr_table"]),
+            ("app.locks", false, &["lockattr_migrate"]),
+            ("app.locks", true, &[]),
+        ] {
+            let table = Table::new(name, '"').unwrap();
+            if is_migrated {
+                table.mark_migrated();
+            }
+            let remedy = table.remedy("PostgresStore", |_| String::new());
+            for option in ["lockattr_migrate", "lockattr_table"] {
+                assert_eq!(remedy.contains(option), suggested.contains(&option), "{remedy}");
+            }
+        }
+    }
 
     #[test]
     fn names_are_quoted_and_nothing_else_gets_through() {
