@@ -90,7 +90,7 @@ impl From<Acquire> for Run {
 #[derive(Debug, Args)]
 pub(crate) struct TicketArguments {
     /// Maximum time to retry while the store is unreachable, or `forever`
-    #[arg(short, long, value_name = "TIME", default_value = "30s", value_parser = wait)]
+    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "30s", value_parser = wait)]
     pub(crate) wait: Wait,
 
     // Catches a ticket passed as an argument, which clap's own error would quote.

@@ -88,7 +88,7 @@ fn renew_and_release_outlast_an_outage() {
     let (_, ticket) = run(&user, "", "acquire -k deploy --expires 15m");
     for command in ["renew", "release"] {
         server.kill().unwrap();
-        let (status, output) = run(&user, &ticket, &format!("{command} --wait 200ms"));
+        let (status, output) = run(&user, &ticket, &format!("{command} --timeout 200ms"));
         assert!(status == 69 && output.contains("deploy is still held"), "{output}");
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| run(&user, &ticket, command));
