@@ -30,7 +30,7 @@ const PAGE: usize = 1000;
 pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
     let locker = open_existing(store).await?;
     let records = all(&locker, prefix).await?;
-    if records.is_empty() && json {
+    if records.is_empty() {
         mention_fallback(store, &locker, json);
     }
     Ok(listed(&locker, prefix, &records, json).into())
@@ -87,8 +87,8 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
         let key = typed(key);
         return Ok(format!(
             "{} is not held, but was already acquired in the current --once-per window, which ends in {}.\n\
-             To allow another run, use `lockattr reopen {}`. After a failed run, --rerun-failed needs no \
-             reopening.",
+             To allow another run, use `lockattr reopen {}`. A failed run that used --rerun-failed \
+             needs no reopening.",
             styled(BOLD, &key),
             time(left),
             quoted(&key)

@@ -17,7 +17,7 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::task::spawn_blocking;
 
-use super::{all, listed};
+use super::{all, listed, mention_fallback};
 use crate::args::StoreArguments;
 use crate::exit::{Answer, Failure, complain, print};
 use crate::run::signals::Signals;
@@ -36,6 +36,10 @@ pub(crate) async fn watch(store: &StoreArguments, prefix: &str, json: bool) -> R
         suspend.thread_block().map_err(unusable)?;
     }
     let locker = open_existing(store).await?;
+    // The table would overwrite the notice, and names the store itself when it is empty.
+    if json {
+        mention_fallback(store, &locker, json);
+    }
     let mut signals = Signals::listen()?;
     let shown = async {
         if !has_screen {

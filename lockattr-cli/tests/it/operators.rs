@@ -25,7 +25,7 @@ fn object(user: &User, words: &str) -> Value {
 #[test]
 fn a_command_that_finds_nothing_mentions_the_fallback_store() {
     let user = User::new();
-    for command in ["show k", "break k --token 1", "reopen k"] {
+    for command in ["list", "show k", "break k --token 1", "reopen k"] {
         let stderr = user.lockattr(command).output().unwrap().stderr;
         assert!(String::from_utf8_lossy(&stderr).contains("neither --url nor LOCKATTR_URL"), "{command}");
     }
@@ -36,7 +36,7 @@ fn a_lock_is_listed_and_shown() {
     let user = User::new();
     let nothing = said(&user, "list");
     assert!(
-        nothing.starts_with("No locks are held in sqlite:/") && nothing.ends_with("/locks.db.\n"),
+        nothing.starts_with("No locks are held in sqlite:/") && nothing.contains("/locks.db.\n"),
         "{nothing}"
     );
     assert_eq!(object(&user, "list --json"), json!([]));
