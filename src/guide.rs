@@ -30,7 +30,7 @@ pages! {
     recipes: "docs/guides/README.md" {
         web_services: "docs/guides/web-services.md"
         scheduled_jobs: "docs/guides/scheduled-jobs.md"
-        duplicate_work: "docs/guides/duplicate-work.md" [needs "postgres"]
+        duplicate_work: "docs/guides/duplicate-work.md"
         leader_election: "docs/guides/leader-election.md"
         tickets: "docs/guides/tickets.md"
         lock_types: "docs/guides/lock-types.md"
@@ -53,6 +53,3 @@ pages! {
         peers: "docs/measurements/peers/README.md"
     }
 }
-
-/// See [Custom stores](stores::custom).
-pub mod store_authors {}

@@ -186,7 +186,8 @@ fn rustdoc_embeds_the_current_version_of_every_image() {
         let link = image.with_extension("link");
         let encoded = data_encoding::BASE64.encode(read(&image).as_bytes());
         assert!(read(&link).ends_with(&format!(",{encoded}\n")), "{} is outdated", link.display());
-        assert!(guide.contains(link.strip_prefix(root()).unwrap().to_str().unwrap()), "{}", link.display());
+        let path = link.strip_prefix(root()).unwrap().to_string_lossy().replace('\\', "/");
+        assert!(guide.contains(&path), "add {path} to src/guide.rs");
     }
 }
 

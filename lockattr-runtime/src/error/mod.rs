@@ -38,7 +38,7 @@ use crate::lease::Holder;
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// The lock was still held when the wait timed out, or its `once_per` window is already used. Nothing was
+    /// The lock was busy until the wait timed out, or its `once_per` window is already used. Nothing was
     /// acquired.
     #[error("{}", text::busy(locked, *waited, holder.as_deref(), used_window.as_deref()))]
     #[non_exhaustive]

@@ -65,7 +65,7 @@ impl EtcdStore {
     }
 }
 
-/// The [`Cells`] backend of an [`EtcdStore`].
+/// The compare-and-swap backend of [`EtcdStore`], which applications use instead.
 pub struct Etcd {
     records: Records,
     listener: Listener,

@@ -62,7 +62,7 @@ impl KubernetesStore {
     }
 }
 
-/// The [`Cells`] of a [`KubernetesStore`].
+/// The compare-and-swap backend of [`KubernetesStore`], which applications use instead.
 pub struct Kubernetes {
     connection: Arc<Connection>,
     codec: Codec,

@@ -61,7 +61,7 @@ impl ZooKeeperStore {
     }
 }
 
-/// The [`Cells`] backend of a [`ZooKeeperStore`].
+/// The compare-and-swap backend of [`ZooKeeperStore`], which applications use instead.
 pub struct ZooKeeper {
     records: Arc<Records>,
     listener: Listener,
