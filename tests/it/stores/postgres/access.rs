@@ -90,7 +90,7 @@ async fn a_dropped_table_is_not_blamed_on_an_option_that_is_set() {
         .unwrap();
     server.tell("drop table new_schema.locks").await;
     let text = why(&store.acquire(&lease("job")).await.unwrap_err());
-    assert!(text.contains("dropped") && !text.contains("lockattr_migrate"), "{text}");
+    assert!(text.contains("restart") && !text.contains("`lockattr_"), "{text}");
 }
 
 #[tokio::test]

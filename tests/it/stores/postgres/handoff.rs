@@ -243,6 +243,8 @@ async fn a_role_without_advisory_locks_releases_and_waits() {
     let first = wait(&server.url(), "first").await;
     until(&server, OFFERS, 1).await;
     let second = wait(&restricted, "second").await;
+    // Until it has a place, it could arrive between two holders and overtake.
+    until(&server, "lockattr_lock where lock_key like '_waitlist:%' and label like '% %'", 1).await;
     guard.release().await.unwrap();
     granted(first).await.release().await.unwrap();
     granted(second).await.release().await.unwrap();
