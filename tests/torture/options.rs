@@ -90,6 +90,9 @@ impl Options {
         let turn = |place: &usize| rows[..*place].iter().filter(|row| row.kind == rows[*place].kind).count();
         let mut order: Vec<usize> = (0..rows.len()).collect();
         order.sort_by_key(turn);
+        // A row that fills batches needs both cores of a small machine, so it runs alone.
+        let (alone, order): (Vec<usize>, Vec<usize>) =
+            order.into_iter().partition(|place| rows[*place].batches);
         let next = AtomicUsize::new(0);
         let done = Mutex::new(Vec::new());
         thread::scope(|scope| {
@@ -107,6 +110,7 @@ impl Options {
             }
         });
         let mut done = done.into_inner().map_err(|_| "a row's thread panicked")?;
+        done.extend(alone.into_iter().map(|place| (place, self.one(rows[place]))));
         done.sort_by_key(|(place, ..)| *place);
         let (mut reports, mut fine) = (Vec::new(), true);
         for (_, (mut report, mut seconds)) in done {
