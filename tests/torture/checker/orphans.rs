@@ -6,12 +6,14 @@ use super::Report;
 use super::grants::{Call, Grant, Story};
 use crate::history::Outcome;
 use crate::nemesis::Nemesis;
-use crate::rows::Rule;
+use crate::rows::{Kind, Rule};
 
 /// How long a lease may stay after an end without a crash, while the store answers.
 const CLEAN: Duration = Duration::from_secs(1);
 /// How much later than its end the store may list a lease.
 const SLACK: Duration = Duration::from_millis(500);
+/// The same on Kubernetes, whose clock counts whole seconds. Its page in the manual states this bound.
+const KUBERNETES_SLACK: Duration = Duration::from_secs(3);
 /// The store lists the last token of a lease. The sections of a process that share a lease have a block of at most
 /// this many tokens.
 const BLOCK: u64 = 64;
@@ -21,7 +23,7 @@ pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
     // for a grant whose caller's thread is blocked, because nobody looks at it.
     let reachable = !report.row.may().contains(&Rule::Failure)
         && !matches!(report.row.nemesis, Nemesis::Kill | Nemesis::Pause | Nemesis::Busy);
-    let lease = ttl + SLACK;
+    let lease = ttl + if report.row.kind == Kind::Kubernetes { KUBERNETES_SLACK } else { SLACK };
     shared(story, report, if reachable { CLEAN } else { lease }, lease);
     let owners: std::collections::BTreeMap<_, _> =
         story.grants.iter().map(|grant| ((grant.key.as_str(), grant.token), grant)).collect();
