@@ -162,8 +162,8 @@ fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
     }
 }
 
-/// What an attempt would find, and whether it is needed even though it will fail: to keep new readers out, to shorten a
-/// lease after the clock went back, or to report a conflicting mode.
+/// What an attempt would find, and whether it is needed out of turn: to keep new readers out, to shorten a lease after
+/// the clock went back, to report a conflicting mode, or to learn of a grant whose notification was lost or late.
 fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
@@ -175,7 +175,7 @@ fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
         Some(expires) => at.now.since(expires + lease.lock_delay),
         None => at.wall.saturating_sub(lock.idle_since).max(Duration::from_micros(1)),
     };
-    (KeyState::Available { idle }, conflicts)
+    (KeyState::Available { idle }, conflicts || lock.owner == Some(lease.owner))
 }
 
 /// The request's place in the dispatcher, where a cleanup follows what its owner has sent before.
@@ -218,6 +218,20 @@ mod tests {
     use super::*;
     use crate::lease::Owner;
     use crate::time::Moment;
+
+    #[test]
+    fn a_waiter_that_already_has_the_lease_attempts_although_others_are_ahead() {
+        let (mut lock, mut list) = (Entry::default(), Entry::default());
+        let at = Reading { now: Moment::default(), wall: Duration::from_secs(1_000) };
+        let [own, other] = [(); 2].map(|()| Lease::new("k", Owner::random(), PLACE_TTL));
+        assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
+        let mut poll = |lease, id| {
+            let status = step(&lock, &mut list, lease, WaitlistRequest::new(PlaceId(id), Duration::MAX), at);
+            (status.ahead, status.should_attempt)
+        };
+        assert_eq!(poll(&other, 1), (0, false));
+        assert_eq!(poll(&own, 2), (1, true));
+    }
 
     /// Polls a held key at this second of the wall clock, and returns the number of waiters ahead.
     fn poll(list: &mut Entry, waiter: u64, second: u64) -> u32 {
