@@ -65,7 +65,13 @@ impl Options {
             }
         }
         if options.jobs == 0 {
-            options.jobs = if options.seconds.is_some() { 1 } else { 3 };
+            // In the full matrix, the servers that are slowest to start would otherwise start together.
+            let is_full = options.all || options.write.is_some();
+            options.jobs = match options.seconds {
+                Some(_) => 1,
+                None if is_full => 2,
+                None => 3,
+            };
         }
         Ok(options)
     }
