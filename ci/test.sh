@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then runs the checks: about 25 minutes on two cores, and 15 once everything is compiled."
+echo "Then runs the checks: 20 to 30 minutes on two cores, and 12 to 20 once everything is compiled."
 
 # What makes the next build quick makes the first one slow.
 if [ -z "$(ls -A "$target/debug/incremental" 2>/dev/null)" ]; then export CARGO_INCREMENTAL=0; fi
