@@ -104,8 +104,8 @@ async fn task(
     }
 }
 
-/// Returns the calls in the order of their results, and the number of tasks.
-async fn play(seed: u64, store: Store) -> (Vec<Call>, usize) {
+/// Returns the calls in the order of their results, the number of tasks, and the keys at which dead processes wait.
+async fn play(seed: u64, store: Store) -> (Vec<Call>, usize, Vec<&'static str>) {
     let mut chance = Chance::new(seed);
     let hints = store == Store::Queue || chance.percent(50);
     let mut database = Database::with(seed, |weather| {
@@ -115,9 +115,11 @@ async fn play(seed: u64, store: Store) -> (Vec<Call>, usize) {
     // A dead waiter in a granting queue is a crashed holder, which costs `expires`.
     let dead = if store == Store::Queue { 0 } else { chance.below(3) };
     let guard = database.process().0.lock_many(["a", "b"]).acquire().await.unwrap();
+    let mut blocked = Vec::new();
     for _ in 0..dead {
-        let (locker, wire) = database.process();
-        tokio::spawn(locker.lock_many(chance.pick(&KEY_SETS).iter().copied()).wait(Wait::Forever).acquire());
+        let ((locker, wire), keys) = (database.process(), chance.pick(&KEY_SETS));
+        blocked.push(keys[0]);
+        tokio::spawn(locker.lock_many(keys.iter().copied()).wait(Wait::Forever).acquire());
         sleep(MS * 300).await;
         wire.cut(true);
     }
@@ -133,13 +135,13 @@ async fn play(seed: u64, store: Store) -> (Vec<Call>, usize) {
     running.join_all().await;
     let mut calls = std::mem::take(&mut *log.lock().unwrap());
     calls.sort_by_key(|call| call.answered);
-    (calls, processes * tasks)
+    (calls, processes * tasks, blocked)
 }
 
 fn check(store: Store) {
     for seed in seeds(160) {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let (calls, tasks) = runtime.block_on(play(seed, store));
+        let (calls, tasks, blocked) = runtime.block_on(play(seed, store));
         assert!(calls.iter().any(|call| call.released.is_some()), "seed {seed}: nothing was granted");
         let is_mixed = !calls.iter().all(Call::is_plain);
         let has_sharers = calls.iter().any(|call| call.is_shared);
@@ -156,7 +158,12 @@ fn check(store: Store) {
             assert!(local == 0 || call.keys.len() > 1, "seed {seed}: {local} local calls overtook {call:?}");
 
             let is_ordered = store == Store::Waitlist || store == Store::Queue && !is_mixed;
-            let passed = in_turn().filter(|other| is_ordered || other.process == call.process).count();
+            // While this call waits for a dead waiter's place to expire, a process without a place finds the key free.
+            let is_blocked = call.keys.iter().any(|key| blocked.contains(key));
+            let ordered_from = call.started + if is_blocked { SECOND } else { Duration::ZERO };
+            let counts =
+                |other: &&Call| other.process == call.process || is_ordered && other.answered > ordered_from;
+            let passed = in_turn().filter(counts).count();
             let limit = 3 * tasks * call.keys.len() + 4;
             assert!(passed <= limit, "seed {seed}: {passed} calls of {tasks} tasks overtook {call:?}");
             assert!(
