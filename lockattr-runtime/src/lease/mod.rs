@@ -56,7 +56,11 @@ impl Owner {
     }
 
     pub(crate) fn provisional(self) -> Self {
-        Self(uuid::Builder::from_custom_bytes(self.0.into_bytes()).into_uuid())
+        // The oldest supported uuid crate cannot build version 8, so this sets the version and the variant (RFC 9562).
+        let mut bytes = self.0.into_bytes();
+        bytes[6] = (bytes[6] & 0x0f) | 0x80;
+        bytes[8] = (bytes[8] & 0x3f) | 0x80;
+        Self(Uuid::from_bytes(bytes))
     }
 }
 
