@@ -134,7 +134,7 @@ impl<F: Future> Future for Watched<'_, F> {
 
 impl<F> Drop for Watched<'_, F> {
     fn drop(&mut self) {
-        self.scene.witness.op(self.op, |op| op.body_alive = false);
+        self.scene.body_ended(self.op);
     }
 }
 

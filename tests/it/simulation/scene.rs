@@ -123,6 +123,30 @@ impl Scene {
         }
     }
 
+    /// A dropped guard, a cancelled call and a panic return no error, so only the handle shows that their lock was lost.
+    pub(super) fn body_ended(&self, op: u64) {
+        let checked = self.witness.op(op, |op| {
+            op.body_alive = false;
+            op.belief.as_ref().map(|belief| belief.held.check())
+        });
+        if let Some(Some(Err(LockError::Lost { cause, .. }))) = checked
+            && cause != LossCause::GivenBack
+        {
+            self.lost(op, cause);
+        }
+    }
+
+    /// Records the loss of a lock, which must have a reason.
+    fn lost(&self, op: u64, cause: LossCause) {
+        let is_explained = self.witness.op(op, |op| {
+            op.lost = true;
+            explains(op, cause, &self.weather, self.clock.elapsed())
+        });
+        if is_explained == Some(false) {
+            self.witness.fault(Fault::FalseLoss, || format!("{op} lost its lock: {cause:?}"));
+        }
+    }
+
     /// Whether `op` believes that it has its lock. If so, no other request may believe it, and the store must agree.
     fn look(&self, op: u64) -> bool {
         let Some(Some(belief)) = self.witness.op(op, |op| op.belief.clone()) else { return false };
@@ -197,7 +221,6 @@ impl Scene {
         let now = self.clock.elapsed();
         let still = self.witness.op(op, |op| {
             op.answered.get_or_insert(now);
-            op.lost = matches!(ended, Some(Err(LockError::Lost { .. })));
             op.belief.as_ref().is_some_and(|belief| belief.held.is_held())
         });
         if still == Some(true) {
@@ -217,10 +240,7 @@ impl Scene {
                 self.host(op.machine, host)
             }),
             LockError::Lost { cause, .. } => {
-                let explained = self.witness.op(op, |op| explains(op, *cause, weather, self.clock.elapsed()));
-                if explained == Some(false) {
-                    self.witness.fault(Fault::FalseLoss, || format!("{op}: {error}"));
-                }
+                self.lost(op, *cause);
                 Some(true)
             }
             _ => Some(false),
