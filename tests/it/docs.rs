@@ -216,14 +216,17 @@ fn the_readme_is_short() {
     assert!(lines <= LONGEST_README, "README.md has {lines} lines; move something to a page of docs/");
 }
 
+/// Asserts that `page` contains the source file, without its module comment.
+#[track_caller]
+fn assert_shows(page: &str, file: &str) {
+    let source = read(&root().join(file));
+    let (_, code) = source.split_once("\n\n").expect("a module comment");
+    assert!(read(&root().join(page)).contains(code), "{page} differs from {file}");
+}
+
 #[test]
 fn the_first_program_pays_one_after_the_other() {
-    let program = read(&root().join("examples/payment.rs"));
-    let (_, program) = program.split_once("\n\n").expect("a head");
-    assert!(
-        read(&root().join("README.md")).contains(program),
-        "examples/payment.rs is not the README's program"
-    );
+    assert_shows("README.md", "examples/payment.rs");
 
     let directory = tempfile::tempdir().unwrap();
     let mut output = tempfile::tempfile().unwrap();
@@ -242,20 +245,13 @@ fn the_first_program_pays_one_after_the_other() {
 
 #[test]
 fn the_store_of_the_guide_is_the_one_that_passes_the_suite() {
-    let store = read(&root().join("tests/it/stores/shelf.rs"));
-    let (_, store) = store.split_once("\n\n").expect("a head");
-    assert!(
-        read(&root().join("docs/stores/custom.md")).contains(store),
-        "docs/stores/custom.md has another store than tests/it/stores/shelf.rs"
-    );
+    assert_shows("docs/stores/custom.md", "tests/it/stores/shelf.rs");
 }
 
 /// `ci/full.sh` compiles the example.
 #[test]
 fn the_scheduler_recipe_is_the_example() {
-    let example = read(&root().join("examples/tokio-cron-scheduler/src/main.rs"));
-    let (_, program) = example.split_once("\n\n").expect("a module comment");
-    assert!(read(&root().join("docs/guides/scheduled-jobs.md")).contains(program));
+    assert_shows("docs/guides/scheduled-jobs.md", "examples/tokio-cron-scheduler/src/main.rs");
 }
 
 /// Its headline figures are copies, and are measured elsewhere.
