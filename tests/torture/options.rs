@@ -66,14 +66,19 @@ impl Options {
         }
         if options.jobs == 0 {
             // In the full matrix, the servers that are slowest to start would otherwise start together.
-            let is_full = options.all || options.write.is_some();
             options.jobs = match options.seconds {
                 Some(_) => 1,
-                None if is_full => 2,
-                None => 3,
+                None if options.is_sample() => 3,
+                None => 2,
             };
         }
         Ok(options)
+    }
+
+    /// Whether to run only the sample of the matrix, because no option asks for more or selects rows.
+    fn is_sample(&self) -> bool {
+        let selects = self.store.is_some() || self.nemesis.is_some() || self.batched.is_some();
+        !self.all && self.seconds.is_none() && self.write.is_none() && !selects
     }
 
     fn wants(&self, row: &Row) -> bool {
@@ -85,9 +90,7 @@ impl Options {
 
     /// Runs the selected rows, prints the table, and returns whether every row did what it must.
     pub(crate) fn run(&self) -> Result<bool, Failure> {
-        let has_a_choice = self.store.is_some() || self.nemesis.is_some() || self.batched.is_some();
-        let is_short = !self.all && self.seconds.is_none() && self.write.is_none() && !has_a_choice;
-        let mut rows = if is_short { rows::sample()? } else { rows::all() };
+        let mut rows = if self.is_sample() { rows::sample()? } else { rows::all() };
         rows.retain(|row| self.wants(row));
         if rows.is_empty() {
             return Err("no row matches the options".into());
