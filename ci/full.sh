@@ -100,12 +100,12 @@ dependencies() {
     cargo deny --all-features check
 }
 
-# example NAME [COMMAND]: lints an example that is a workspace of its own, then runs the Cargo command.
+# Lints and tests an example that is a workspace of its own.
 example() {
     local of=(--manifest-path "examples/$1/Cargo.toml")
     cargo fmt "${of[@]}" --check
     cargo clippy --locked "${of[@]}" --target-dir "$target" --all-targets -- --deny warnings
-    if [ $# != 1 ]; then cargo "$2" --locked "${of[@]}" --target-dir "$target"; fi
+    cargo test --locked "${of[@]}" --target-dir "$target"
 }
 
 # One of the other lock libraries is built with it.
@@ -184,7 +184,7 @@ check "consumers, with minimal versions" 3600 ci/consumers.sh
 check "packages" 1800 packages
 check "each feature alone" 3600 alone
 check "API compatibility" 3600 ci/semver.sh
-check "SeaORM" 1800 example sea-orm test
+check "SeaORM" 1800 example sea-orm
 check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
 check "workflow" 300 ci/platforms.sh workflow
 check "macOS" 1800 ci/platforms.sh macos
