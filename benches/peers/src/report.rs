@@ -14,7 +14,7 @@ use crate::workload::{self, Workload};
 
 const HEAD: &str = "# Comparison with other lock libraries
 
-`cargo run --release --manifest-path benches/peers/Cargo.toml` measures everything again and writes this file.
+`cargo run --release --manifest-path benches/peers/Cargo.toml --features redisson` measures everything again and writes this file.
 
 Every library does the same work on one Redis server, with the same expiry. It runs in separate processes, and is used
 as its documentation recommends. The libraries alternate, and the figures are medians of the rounds.
