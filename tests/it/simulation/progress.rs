@@ -188,3 +188,23 @@ fn calls_make_progress_with_a_granting_queue() {
 fn calls_make_progress_without_order_in_the_store() {
     check(Store::Unordered);
 }
+
+/// The simulated store replaces one notification in ten with `Wake::Missed`.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_no_longer_in_front_learns_of_a_grant_without_its_notification() {
+    for seed in 0..100 {
+        let mut database = Database::with(seed, |weather| {
+            (weather.hints, weather.queue, weather.waitlist) = (true, true, false);
+        });
+        let (locker, _) = database.process();
+        let mut calls = JoinSet::new();
+        // When the first call ends, the store grants `b` to the third, and the second moves ahead of that one.
+        for keys in [&["a", "b"][..], &["a", "b"], &["b"]] {
+            let request = locker.lock_many(keys.iter().copied()).wait(Wait::Forever);
+            calls.spawn(request.run(async |_| sleep(MS * 20).await));
+            sleep(MS * if calls.len() == 1 { 0 } else { 5 }).await;
+        }
+        let results = timeout(SECOND * 3, calls.join_all()).await;
+        assert!(results.is_ok_and(|results| results.iter().all(Result::is_ok)), "seed {seed}");
+    }
+}

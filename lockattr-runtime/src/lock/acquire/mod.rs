@@ -181,8 +181,11 @@ impl<'a> Acquisition<'a> {
         }
         let shared = &self.locker.shared;
         let attempt = self.queued.as_ref().map(|queued| queued.waiter.begin_attempt(&shared.queue));
+        // Only the front keeps a place in the store's queue.
+        let is_displaced = matches!(attempt, Some(Attempt { is_front: false, .. }))
+            && self.lease.as_ref().is_some_and(Claim::has_place);
         let lease = self.lease_to_ask_for(attempt.as_ref().map_or(1, |attempt| self.tokens(attempt)));
-        let stays = self.retry.stays(sent);
+        let stays = if is_displaced { Duration::ZERO } else { self.retry.stays(sent) };
         let join = attempt.map(|Attempt { is_front, .. }| Join {
             waiting: Waiting::new(self.watch(), sent, stays),
             started: self.request.started,

@@ -145,7 +145,9 @@ impl Acquisition<'_> {
                     if deadline <= now && !self.retry.has_attempted() {
                         self.report_last_response(now)?;
                     }
-                    deadline.max(self.next.at)
+                    // The store may hold the key for this call, and then the front would wait for it to expire.
+                    let is_in_doubt = self.lease.as_ref().is_some_and(|claim| claim.may_be_granted(now));
+                    if is_in_doubt { self.next.at } else { deadline.max(self.next.at) }
                 }
             };
             return Ok((now < due).then(|| due.min(recheck)));

@@ -88,3 +88,27 @@ async fn many_are_renewed_in_the_time_of_one() {
     tokio::time::sleep(10 * SECOND).await;
     guard.release().await.expect("none was lost");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_in_doubt_retries_after_an_earlier_one_has_moved_ahead_of_it() {
+    for permits in [None, Some(1)] {
+        let store = FaultStore::new(store());
+        let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+        let holder = locker.lock("a").acquire().await.expect("it is free");
+        let both = tokio::spawn(locker.lock_many(["a", "b"]).wait(Wait::Forever).run(async |_| ()));
+        tokio::time::sleep(SECOND * 5).await;
+
+        store.faults().once(Verb::Acquire, Fault::LoseAnswer);
+        let request = permits.into_iter().fold(locker.lock("b"), crate::LockBuilder::permits);
+        let single = tokio::spawn(request.wait(Wait::Forever).run(async |_| ()));
+        while !is_taken(&locker, "b").await {
+            tokio::task::yield_now().await;
+        }
+        holder.release().await.expect("it was ours");
+
+        for call in [single, both] {
+            let ended = tokio::time::timeout(SECOND, call).await;
+            ended.expect("nobody waits for the lease to expire").expect("no panic").expect("it waits");
+        }
+    }
+}

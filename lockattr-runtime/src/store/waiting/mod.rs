@@ -38,7 +38,7 @@ pub(crate) struct StoreQueue {
 /// The parameters of an attempt by a caller that waits.
 #[derive(Clone, Copy)]
 pub(crate) struct Join {
-    /// `stays` is zero for the last attempt.
+    /// `stays` is zero for the last attempt, and for one that gives up its place.
     pub(crate) waiting: Waiting,
     pub(crate) started: Moment,
     pub(crate) deadline: Moment,

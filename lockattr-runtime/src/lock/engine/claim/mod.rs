@@ -111,6 +111,11 @@ impl Claim {
         self.state.is_clear()
     }
 
+    /// Whether a request without a response, or a place in the store's queue, may have a lease at `now`.
+    pub(crate) fn may_be_granted(&self, now: Moment) -> bool {
+        self.state.left_until(now).is_some()
+    }
+
     /// Whether a grant that no body has used may occupy a `once_per` window.
     pub(crate) fn may_waste_window(&self) -> bool {
         self.is_unused && !self.is_idle()
