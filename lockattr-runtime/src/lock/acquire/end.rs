@@ -25,8 +25,14 @@ impl Acquisition<'_> {
         // Nothing has run under this lease, so it goes back without a minimum hold.
         self.refuse_closed()?;
         let (shared, request) = (&self.locker.shared, self.request);
+        let now = shared.env.now();
         if let Some(queued) = &self.queued {
-            queued.waiter.granted(&shared.queue, &lease.leases()[0].holder, self.answers.taken.is_some());
+            queued.waiter.granted(
+                &shared.queue,
+                &lease.leases()[0].holder,
+                self.answers.taken.is_some(),
+                now,
+            );
         }
         let (options, locked) = (request.options, request.names[0].clone());
         let hold = lease.begin(grant, request.names, request.place, options.min_hold);
@@ -43,7 +49,7 @@ impl Acquisition<'_> {
             Wait::AtMost(limit) if !waited_for_window => Some(limit),
             _ => None,
         };
-        let (store, waited) = (shared.store.name(), shared.env.now().since(request.started));
+        let (store, waited) = (shared.store.name(), now.since(request.started));
         if let Some(before) = &self.answers.taken_over {
             observe::taken_over(&locked, store, before);
         }

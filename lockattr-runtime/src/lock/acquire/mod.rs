@@ -91,7 +91,7 @@ impl Locker {
             {
                 break kept;
             }
-            acquisition.end_attempt(answer, now);
+            acquisition.end_attempt(answer, sent, now);
             match next {
                 Next::Enter(_) => {}
                 Next::Again { at, fresh } => {
@@ -217,10 +217,10 @@ impl<'a> Acquisition<'a> {
         Some((answer, tokens))
     }
 
-    fn end_attempt(&mut self, answer: Answer, now: Moment) {
+    fn end_attempt(&mut self, answer: Answer, sent: Moment, now: Moment) {
         if let Some(queued) = &mut self.queued {
             let (blocked_at, response) = self.answers.for_queue(answer);
-            queued.waiter.end_attempt(&self.locker.shared.queue, blocked_at, response, now);
+            queued.waiter.end_attempt(&self.locker.shared.queue, blocked_at, response, sent, now);
         }
     }
 

@@ -157,7 +157,7 @@ impl Acquisition<'_> {
     /// Fails a call that has timed out in the queue. If the store has said nothing about its keys, it makes one attempt.
     fn report_last_response(&self, now: Moment) -> Result<(), LockError> {
         let Some(queued) = &self.queued else { return Ok(()) };
-        match queued.waiter.last_response(&self.locker.shared.queue, now) {
+        match queued.waiter.last_response(&self.locker.shared.queue, self.request.started, now) {
             (_, LastResponse::None) => Ok(()),
             (index, LastResponse::Busy(obstacle)) => Err(self.request.busy(index, obstacle, now)),
             (_, LastResponse::Failed(source)) => Err(self.store_failed(source)),

@@ -263,3 +263,22 @@ async fn a_waiter_that_is_not_polled_keeps_no_other_from_a_free_key_for_long() {
         left.await.expect("it is free").release().await.expect("it was ours");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_behind_an_unanswered_request_does_not_report_an_old_holder() {
+    let memory = store();
+    let other = Locker::simulated(memory.clone(), &SimMachine::new(2));
+    let store = FaultStore::new(memory);
+    store.faults().hide(Feature::Watch);
+    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let guard = other.lock("k").acquire().await.expect("it is free");
+    let front = spawn_waiter(&locker, "k");
+    tokio::time::sleep(10 * SECOND).await;
+    store.faults().cut_with(Fault::Hang);
+    guard.release().await.expect("it was ours");
+    tokio::time::sleep(2 * SECOND).await;
+
+    let error = locker.lock("k").wait(SECOND).acquire().await.expect_err("the store is silent");
+    assert!(matches!(error, LockError::Store { .. }), "{error}");
+    front.abort();
+}

@@ -64,6 +64,8 @@ pub(super) struct Fifo {
     /// How many more may be admitted.
     credits: u32,
     pub(super) response: LastResponse,
+    /// When `response` was last known to be true.
+    pub(super) response_at: Moment,
     /// The store has granted or denied the key to one of these waiters.
     pub(super) is_contended: bool,
     /// A task of this process holds the key exclusively, and will wake the front.

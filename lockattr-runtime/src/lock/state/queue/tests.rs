@@ -30,11 +30,11 @@ fn attempting(queues: &WaitQueues, waiters: &mut [Waiter]) -> usize {
 }
 
 fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
-    waiter.end_attempt(queues, Some(index), LastResponse::Busy(Obstacle::default()), now);
+    waiter.end_attempt(queues, Some(index), LastResponse::Busy(Obstacle::default()), now, now);
 }
 
 fn grant(queues: &WaitQueues, waiter: &Waiter) {
-    waiter.granted(queues, &Arc::default(), true);
+    waiter.granted(queues, &Arc::default(), true, NOW);
     assert_eq!(waiter.leave(queues, NOW), None);
 }
 
@@ -121,12 +121,12 @@ fn a_long_queue_that_times_out_between_two_holders_makes_few_last_attempts() {
     let uninformed = |waiters: &[Waiter]| {
         waiters
             .iter()
-            .filter(|waiter| matches!(waiter.last_response(&queues, NOW).1, LastResponse::None))
+            .filter(|waiter| matches!(waiter.last_response(&queues, NOW, NOW).1, LastResponse::None))
             .count()
     };
     // The store may be down, which must not be reported as busy.
     assert_eq!(uninformed(&waiters), 100);
     // The key is free, but left to another process.
-    waiters[0].end_attempt(&queues, Some(0), LastResponse::None, NOW);
+    waiters[0].end_attempt(&queues, Some(0), LastResponse::None, NOW, NOW);
     assert_eq!(uninformed(&waiters), 4);
 }

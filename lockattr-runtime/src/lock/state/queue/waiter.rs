@@ -20,6 +20,8 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long earlier keys are left unused for a call that waits at a later one. Busy keys are rarely free together, so
 /// this grows each time that it was too short.
 pub(super) const RESERVATION: Duration = Duration::from_millis(250);
+/// The front polls about once a second. A response that is older when a call begins suggests an outage, not a busy key.
+const MAX_AGE: Duration = Duration::from_millis(1_100);
 
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
@@ -157,6 +159,7 @@ impl Waiter {
         queues: &WaitQueues,
         blocked_at: Option<usize>,
         response: LastResponse,
+        sent: Moment,
         now: Moment,
     ) {
         let mut state = queues.0.lock();
@@ -183,14 +186,14 @@ impl Waiter {
             self.has_passed_all = !awaits_window;
         }
         if let Some(fifo) = self.get(&mut state, stop) {
-            (fifo.response, fifo.reserved_since) = (response, None);
+            (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
             fifo.is_contended |= blocked_at.is_some();
             fifo.stop_admitting();
         }
     }
 
     /// Records a grant for those behind, who are woken when the call [leaves](Self::leave).
-    pub(crate) fn granted(&self, queues: &WaitQueues, holder: &Arc<Holder>, had_to_wait: bool) {
+    pub(crate) fn granted(&self, queues: &WaitQueues, holder: &Arc<Holder>, had_to_wait: bool, now: Moment) {
         let mut state = queues.0.lock();
         for stop in 0..self.stops() {
             let Some(fifo) = self.get(&mut state, stop) else { continue };
@@ -200,19 +203,29 @@ impl Waiter {
             } else if stop >= self.window_stops() {
                 fifo.response =
                     LastResponse::Busy(Obstacle { holder: Some(Arc::clone(holder)), window: None });
-                fifo.is_held_locally = true;
+                (fifo.response_at, fifo.is_held_locally) = (now, true);
                 fifo.stop_admitting();
             }
         }
     }
 
-    /// The last response about any of the keys, with that key's index.
-    pub(crate) fn last_response(&self, queues: &WaitQueues, now: Moment) -> (usize, LastResponse) {
+    /// The last response about any of the keys, with that key's index, for a call that began at `started`.
+    pub(crate) fn last_response(
+        &self,
+        queues: &WaitQueues,
+        started: Moment,
+        now: Moment,
+    ) -> (usize, LastResponse) {
         let mut state = queues.0.lock();
-        let known = (0..self.stops()).find_map(|stop| match &self.get(&mut state, stop)?.response {
-            LastResponse::None => None,
-            LastResponse::Busy(Obstacle { window: Some(window), .. }) if window.next <= now => None,
-            response => Some((stop.saturating_sub(self.window_stops()).into(), response.clone())),
+        let known = (0..self.stops()).find_map(|stop| {
+            let fifo = self.get(&mut state, stop)?;
+            let is_current = match &fifo.response {
+                LastResponse::None => false,
+                LastResponse::Busy(Obstacle { window: Some(window), .. }) => now < window.next,
+                LastResponse::Busy(_) => started.since(fifo.response_at) <= MAX_AGE,
+                LastResponse::Failed(_) => true,
+            };
+            is_current.then(|| (stop.saturating_sub(self.window_stops()).into(), fifo.response.clone()))
         });
         let is_far_back = self.get(&mut state, self.at).is_some_and(|fifo| fifo.is_far_back(self.arrival));
         let index = self.at.saturating_sub(self.window_stops()).into();
