@@ -194,6 +194,31 @@ async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_standby_that_loses_a_race_does_not_back_off() {
+    let mut races = 0;
+    for seed in 0..10 {
+        let mut database = Database::with(seed, |weather| weather.queue = false);
+        let guard = database.lock("k").acquire().await.unwrap();
+        let standby = wait(database.lock("k"));
+        sleep(SECOND * 70).await;
+        guard.release().await.unwrap();
+        // Between the standby's read of the waitlist and its attempt.
+        let before = database.scene.ledger.calls();
+        while database.scene.ledger.calls() == before {
+            sleep(MS).await;
+        }
+        let Ok(guard) = database.lock("k").acquire().await else { continue };
+        races += 1;
+        sleep(MS * 10).await;
+        guard.release().await.unwrap();
+        let released = Instant::now();
+        let idle = standby.await.unwrap().saturating_duration_since(released);
+        assert!(idle < SECOND, "seed {seed}: {idle:?}");
+    }
+    assert!(races > 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn several_keys_readers_and_permits_are_not_starved() {
     let mut database = Database::new();
     database.contend("a", 4, 2, MS * 50);

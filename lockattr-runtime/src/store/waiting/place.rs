@@ -150,11 +150,15 @@ impl Place {
     /// An attempt has found the key unavailable for `remaining`.
     pub(super) fn rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let waited = self.queue.env.now().since(self.started);
+        // If the list showed the key as available, the attempt has only lost a race.
+        let is_chronic = |status: &WaitlistStatus| {
+            matches!(status.key, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
+        };
         let after = match &self.status {
             _ if self.is_unanswered => pacing::after_rejections(1, waited),
             None => Duration::ZERO,
             // This recurs behind readers and on a pinned key, and costs up to four requests each time.
-            Some(_) if self.rejections > 1 || self.rejections == 1 && !pacing::backoff(waited).is_zero() => {
+            Some((status, _)) if self.rejections > 1 || self.rejections == 1 && is_chronic(status) => {
                 pacing::after_rejections(self.rejections, waited)
             }
             Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
