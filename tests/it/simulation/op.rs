@@ -21,7 +21,7 @@ pub(super) struct Op {
     pub(super) forced: Option<Duration>,
     /// Whether its machine stood still, its clock jumped, or its locker was shut down.
     pub(super) disturbed: bool,
-    /// The keys whose last renewal has no answer.
+    /// The keys whose last renewal has no answer, or whose last answer came when the lease was as good as over.
     pub(super) unanswered_renewals: BTreeSet<Arc<str>>,
     pub(super) store_said_lost: bool,
     pub(super) body_alive: bool,

@@ -130,6 +130,10 @@ impl Witness {
         seen.entered += 1;
         if let Some(entry) = seen.ops.get_mut(&op) {
             entry.answered = Some(now);
+            // Timers fire at whole milliseconds, which is too late to renew this.
+            if belief.held.remaining() <= Duration::from_millis(2) {
+                entry.unanswered_renewals.extend(belief.tokens.iter().map(|(key, _)| key.as_str().into()));
+            }
             entry.belief = Some(belief);
         }
     }
@@ -234,7 +238,7 @@ impl Witness {
     /// A renewal of `key` is on its way, or has ended `well`.
     pub(super) fn renewing(&self, op: u64, key: &Arc<str>, well: bool) {
         self.op(op, |op| {
-            if well {
+            if well && op.belief.as_ref().is_none_or(|belief| belief.held.is_held()) {
                 op.unanswered_renewals.remove(key);
             } else {
                 op.unanswered_renewals.insert(Arc::clone(key));
