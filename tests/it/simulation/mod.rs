@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use run::run;
-use weather::{Flaw, Sharing, Weather};
+use weather::{Flaw, ONE_BY_ONE_DELAY, Sharing, Weather};
 use witness::Fault;
 
 /// The total of which each test runs its share.
@@ -44,66 +44,66 @@ fn seeds(plain: u64) -> Range<u64> {
     0..plain * number("LOCKATTR_SIM_SEEDS").unwrap_or(DEFAULT_SEEDS) / SEEDS
 }
 
-/// If a seed was chosen, runs it and shows its trace.
-fn show_one(adjust: impl Fn(u64, &mut Weather)) {
+#[derive(Default)]
+struct Totals {
+    entered: u64,
+    passed_on: u64,
+    together: u64,
+}
+
+/// Runs every seed, then fails with the faults of all. If `LOCKATTR_SIM_SEED` is set, shows the trace of that one instead.
+#[track_caller]
+fn search(seeds: Range<u64>, adjust: impl Fn(u64, &mut Weather)) -> Totals {
     if let Some(seed) = number("LOCKATTR_SIM_SEED") {
         let report = run(seed, true, |weather| adjust(seed, weather));
         panic!("seed {seed}\n{}\n{} locks taken\n{:#?}", report.trace, report.entered, report.faults);
     }
+    let (mut totals, mut failed) = (Totals::default(), Vec::new());
+    for seed in seeds {
+        let report = run(seed, false, |weather| adjust(seed, weather));
+        totals.entered += report.entered;
+        totals.passed_on += report.passed_on;
+        totals.together += report.together;
+        failed.extend(report.faults.into_iter().map(|(fault, text)| (seed, fault, text)));
+    }
+    let count = failed.len();
+    failed.dedup_by_key(|(seed, fault, _)| (*seed, *fault));
+    failed.truncate(20);
+    assert!(count == 0, "{count} promises broken: {failed:#?}\nset LOCKATTR_SIM_SEED to trace one");
+    totals
 }
 
 #[test]
 fn the_promises_hold_in_any_weather() {
-    show_one(|_, _| ());
-    let (mut entered, mut failed) = (0, Vec::new());
-    for seed in seeds(SEEDS) {
-        let report = run(seed, false, |_| ());
-        entered += report.entered;
-        failed.extend(report.faults.into_iter().map(|(fault, text)| (seed, fault, text)));
-    }
-    if let Some(&(seed, ..)) = failed.first() {
-        let count = failed.len();
-        failed.dedup_by_key(|(seed, fault, _)| (*seed, *fault));
-        failed.truncate(20);
-        panic!(
-            "{count} promises broken: {failed:#?}\nsee one with: LOCKATTR_SIM_SEED={seed} cargo test --test it simulation::the_promises"
-        );
-    }
-    assert!(entered > seeds(SEEDS).end);
+    assert!(search(seeds(SEEDS), |_, _| ()).entered > seeds(SEEDS).end);
 }
 
 /// An attempt is undone by a request of its own. That may arrive late, when a later attempt holds the keys.
 #[test]
 fn several_keys_one_by_one_survive_requests_that_come_late() {
-    for seed in seeds(300) {
-        let report = run(seed, false, |weather| {
-            weather.atomic_many = false;
-            weather.keys = 2;
-            weather.machines = 2;
-            weather.tasks = 3;
-            weather.rounds = 3;
-            (weather.lost, weather.late) = (15, 25);
-            weather.delay = weather.small_delay();
-        });
-        assert!(report.faults.is_empty(), "seed {seed}: {:#?}", report.faults);
-    }
+    search(seeds(300), |_, weather| {
+        weather.atomic_many = false;
+        weather.keys = 2;
+        weather.machines = 2;
+        weather.tasks = 3;
+        weather.rounds = 3;
+        (weather.lost, weather.late) = (15, 25);
+        weather.delay = weather.small_delay();
+    });
 }
 
 /// A request whose caller has given up may arrive when the same caller and others have had the key since.
 #[test]
 fn requests_that_come_late_keep_no_free_key_taken() {
-    for seed in seeds(300) {
-        let report = run(seed, false, |weather| {
-            weather.brief = true;
-            (weather.keys, weather.machines, weather.tasks, weather.rounds) = (1, 3, 2, 4);
-            weather.ttls = const { &[Duration::from_secs(60)] };
-            (weather.late, weather.repeated) = (25, 0);
-            weather.belated = Duration::from_secs(20);
-            weather.delay = Duration::from_millis(1);
-            (weather.jumps, weather.back_steps) = (false, false);
-        });
-        assert!(report.faults.is_empty(), "seed {seed}: {:#?}", report.faults);
-    }
+    search(seeds(300), |_, weather| {
+        weather.brief = true;
+        (weather.keys, weather.machines, weather.tasks, weather.rounds) = (1, 3, 2, 4);
+        weather.ttls = const { &[Duration::from_secs(60)] };
+        (weather.late, weather.repeated) = (25, 0);
+        weather.belated = Duration::from_secs(20);
+        weather.delay = Duration::from_millis(1);
+        (weather.jumps, weather.back_steps) = (false, false);
+    });
 }
 
 /// Leases pass from section to section, while requests and answers are lost or late.
@@ -116,14 +116,7 @@ fn short_sections_of_one_process_share_leases_in_any_weather() {
         weather.tasks = 6;
         weather.rounds = 4;
     };
-    show_one(adjust);
-    let (mut entered, mut passed_on) = (0, 0);
-    for seed in seeds(600) {
-        let report = run(seed, false, |weather| adjust(seed, weather));
-        assert!(report.faults.is_empty(), "seed {seed}: {:#?}", report.faults);
-        entered += report.entered;
-        passed_on += report.passed_on;
-    }
+    let Totals { entered, passed_on, .. } = search(seeds(600), adjust);
     assert!(passed_on > entered / 10, "{passed_on} of {entered}");
 }
 
@@ -136,16 +129,9 @@ fn keys_are_shared_in_any_weather() {
         weather.keys = 1 + weather.keys % 2;
         weather.machines = weather.machines.max(2);
         weather.tasks += 2;
-        // Several keys, taken one by one, need a round trip each, and an attempt has only a second.
-        weather.delay = weather.delay.min(Duration::from_millis(100));
+        weather.delay = weather.delay.min(ONE_BY_ONE_DELAY);
     };
-    show_one(adjust);
-    let mut together = 0;
-    for seed in seeds(900) {
-        let report = run(seed, false, |weather| adjust(seed, weather));
-        assert!(report.faults.is_empty(), "seed {seed}: {:#?}", report.faults);
-        together += report.together;
-    }
+    let Totals { together, .. } = search(seeds(900), adjust);
     assert!(together > seeds(900).end, "{together}");
 }
 

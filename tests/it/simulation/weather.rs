@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use super::chance::Chance;
 
+/// Several keys, taken one by one, need a round trip each, and an attempt has only a second.
+pub(super) const ONE_BY_ONE_DELAY: Duration = Duration::from_millis(100);
+
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -135,6 +138,9 @@ impl Weather {
         };
         if weather.is_calm() {
             weather.delay = weather.small_delay();
+            if !weather.atomic_many {
+                weather.delay = weather.delay.min(ONE_BY_ONE_DELAY);
+            }
         }
         weather
     }
