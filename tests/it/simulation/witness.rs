@@ -248,6 +248,8 @@ impl Witness {
 
     pub(super) fn report(&self) -> Report {
         let seen = &mut *self.seen();
+        // Their handles refer to the store, and that to this witness, so a long search would run out of memory.
+        seen.ops.clear();
         Report {
             faults: std::mem::take(&mut seen.faults),
             trace: std::mem::take(&mut seen.trace),
