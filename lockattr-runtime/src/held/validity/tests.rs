@@ -244,3 +244,17 @@ fn a_lease_is_retrying_from_a_failed_renewal_to_a_successful_one() {
     term.renewed(at(21_000), at(21_000), TTL, 0);
     assert!(!term.is_retrying());
 }
+
+#[test]
+fn a_throttled_renewal_is_deferred_by_at_most_half_of_the_time_left() {
+    for (delay, due) in [(1, 21_398), (60, 36_898)] {
+        let mut term = term(true, None);
+        term.defer_renewal(at(20_398), Duration::from_secs(delay));
+        assert_eq!(term.due(at(20_398)), Due::At(at(due)));
+    }
+}
+
+#[test]
+fn it_has_a_maximum_hold_only_on_request() {
+    assert!(term(true, Some(TTL)).has_max_hold() && !term(true, None).has_max_hold());
+}

@@ -65,6 +65,7 @@ mod tests {
             let started = Moment::default();
             let (mut backoff, mut now) = (Backoff::new(started, started + SECOND * wait), started);
             while let Some(at) = backoff.retry_at(&error, now, 0) {
+                assert!(now < at && at <= started + SECOND * last);
                 assert!(at >= now + error.retry_after().unwrap_or_default());
                 now = at;
             }

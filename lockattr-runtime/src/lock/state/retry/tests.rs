@@ -269,3 +269,27 @@ fn an_expiry_that_moves_more_than_latency_and_less_than_a_renewal_is_a_new_holde
         assert_eq!(retry.has_changed_hands(at(0), TTL / 2 + Duration::from_millis(moved)), is_new, "{moved}");
     }
 }
+
+#[test]
+fn the_deadline_and_the_first_attempt_are_recorded() {
+    let mut retry = retry(TTL);
+    assert_eq!(retry.deadline(), at(60_000));
+    assert!(!retry.has_attempted());
+    retry.answered(at(0), at(1), TAKEN, 0);
+    assert!(retry.has_attempted());
+}
+
+#[test]
+fn the_queue_timeout_shrinks_towards_the_deadline_down_to_a_sixteenth() {
+    let (retry, most) = (retry(TTL), queue_timeout::within(Duration::from_secs(5)));
+    let timeouts = [0, 59_000, 60_000].map(|now| retry.queue_timeout(at(now)));
+    assert_eq!(timeouts, [most, Duration::from_secs(1), most / 16]);
+}
+
+#[test]
+fn only_a_long_wait_with_many_attempts_polls_once_a_second() {
+    for (attempts, now, pause) in [(GROWN, 60_000, 950), (GROWN, 59_999, 1), (GROWN - 1, 60_000, 1)] {
+        let mut retry = Retry { attempts, ..retry(TTL * 2) };
+        assert_eq!(retry.answered(at(now), at(now), TAKEN, 0), again_at(now + pause));
+    }
+}

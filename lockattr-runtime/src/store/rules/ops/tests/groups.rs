@@ -192,3 +192,10 @@ fn advancing_the_record_ages_only_members_renewed_before_the_cutoff() {
     ask(&mut record, Release(&recent, Some(SECOND * 5)), at(10));
     assert_eq!(record.state(at(10).now), RecordState::Kept { remaining: SECOND * 5 });
 }
+
+#[test]
+fn only_live_members_use_permits() {
+    let record = held_by(&[&permit(), &permit()]);
+    let in_use = [2, 10, 11].map(|second| group::permits_in_use(&record, &permit(), at(second).now));
+    assert_eq!(in_use, [2, 1, 0]);
+}

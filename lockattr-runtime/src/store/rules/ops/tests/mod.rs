@@ -266,3 +266,17 @@ fn several_keys_are_taken_together_or_not_at_all() {
     let (answers, _) = release_many(&mut records, &next, None, at(3)).unwrap();
     assert_eq!(answers, [Released::Released; 2]);
 }
+
+#[test]
+fn an_expired_lease_reopens_its_window_only_between_provisional_owners() {
+    for (first, second) in [(true, true), (true, false), (false, true)] {
+        let job = |is_provisional: bool| {
+            let owner = if is_provisional { Owner::random().provisional() } else { Owner::random() };
+            Lease { owner, once_per: Some(SECOND * 3_600), ..lease() }
+        };
+        let mut record = Entry::default();
+        take(&mut record, &job(first), at(0));
+        let answer = ask(&mut record, Acquire(&job(second)), at(11));
+        assert_eq!(matches!(answer, Acquired::Granted { .. }), first && second, "{first}, {second}");
+    }
+}
