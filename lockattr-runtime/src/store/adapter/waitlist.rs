@@ -163,7 +163,7 @@ fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
 }
 
 /// What an attempt would find, and whether it is needed out of turn: to keep new readers out, to shorten a lease after
-/// the clock went back, to report a conflicting mode, or to learn of a grant whose notification was lost or late.
+/// the clock went back, to report a conflicting mode, or to learn of a grant whose response or notification was lost.
 fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
@@ -175,7 +175,8 @@ fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
         Some(expires) => at.now.since(expires + lease.lock_delay),
         None => at.wall.saturating_sub(lock.idle_since).max(Duration::from_micros(1)),
     };
-    (KeyState::Available { idle }, conflicts || lock.owner == Some(lease.owner))
+    let is_own = lock.owner == Some(lease.owner) || group::is_member(lock, lease.owner, at.now);
+    (KeyState::Available { idle }, conflicts || is_own)
 }
 
 /// The request's place in the dispatcher, where a cleanup follows what its owner has sent before.
@@ -221,16 +222,20 @@ mod tests {
 
     #[test]
     fn a_waiter_that_already_has_the_lease_attempts_although_others_are_ahead() {
-        let (mut lock, mut list) = (Entry::default(), Entry::default());
-        let at = Reading { now: Moment::default(), wall: Duration::from_secs(1_000) };
-        let [own, other] = [(); 2].map(|()| Lease::new("k", Owner::random(), PLACE_TTL));
-        assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
-        let mut poll = |lease, id| {
-            let status = step(&lock, &mut list, lease, WaitlistRequest::new(PlaceId(id), Duration::MAX), at);
-            (status.ahead, status.should_attempt)
-        };
-        assert_eq!(poll(&other, 1), (0, false));
-        assert_eq!(poll(&own, 2), (1, true));
+        for mode in [Mode::Exclusive, Mode::Permits(1.try_into().unwrap())] {
+            let (mut lock, mut list) = (Entry::default(), Entry::default());
+            let at = Reading { now: Moment::default(), wall: Duration::from_secs(1_000) };
+            let [own, other] =
+                [(); 2].map(|()| Lease { mode, ..Lease::new("k", Owner::random(), PLACE_TTL) });
+            assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
+            let mut poll = |lease, id| {
+                let status =
+                    step(&lock, &mut list, lease, WaitlistRequest::new(PlaceId(id), Duration::MAX), at);
+                (status.ahead, status.should_attempt)
+            };
+            assert_eq!(poll(&other, 1), (0, false), "{mode:?}");
+            assert_eq!(poll(&own, 2), (1, true), "{mode:?}");
+        }
     }
 
     /// Polls a held key at this second of the wall clock, and returns the number of waiters ahead.

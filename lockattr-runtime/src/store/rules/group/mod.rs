@@ -219,6 +219,10 @@ pub(crate) fn is_group(holder: &Holder) -> bool {
     text::is_group(&holder.label)
 }
 
+pub(crate) fn is_member(entry: &Entry, owner: Owner, now: Moment) -> bool {
+    Group::of(entry, now).is_some_and(|group| group.position(owner).is_some())
+}
+
 /// How many permits are unavailable to `lease`.
 pub(crate) fn permits_in_use(entry: &Entry, lease: &Lease, now: Moment) -> usize {
     let members = Group::of(entry, now).map(|group| group.members).unwrap_or_default();

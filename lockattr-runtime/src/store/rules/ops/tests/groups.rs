@@ -199,3 +199,11 @@ fn only_live_members_use_permits() {
     let in_use = [2, 10, 11].map(|second| group::permits_in_use(&record, &permit(), at(second).now));
     assert_eq!(in_use, [2, 1, 0]);
 }
+
+#[test]
+fn only_an_owner_with_a_lease_is_a_member() {
+    let member = permit();
+    let record = held_by(&[&member]);
+    let are_members = [member.owner, permit().owner].map(|owner| group::is_member(&record, owner, at(1).now));
+    assert_eq!(are_members, [true, false]);
+}
