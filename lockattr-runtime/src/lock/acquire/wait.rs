@@ -154,7 +154,7 @@ impl Acquisition<'_> {
         }
     }
 
-    /// Fails a call that has timed out in the queue. If the store has said nothing about its keys, it makes one attempt.
+    /// Fails a call that has timed out in the queue. Without a recent response about its keys, it makes one attempt.
     fn report_last_response(&self, now: Moment) -> Result<(), LockError> {
         let Some(queued) = &self.queued else { return Ok(()) };
         match queued.waiter.last_response(&self.locker.shared.queue, self.request.started, now) {

@@ -272,7 +272,7 @@ async fn a_call_behind_an_unanswered_request_does_not_report_an_old_holder() {
     store.faults().hide(Feature::Watch);
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     let guard = other.lock("k").acquire().await.expect("it is free");
-    let front = spawn_waiter(&locker, "k");
+    let ahead = [(); 5].map(|()| spawn_waiter(&locker, "k"));
     tokio::time::sleep(10 * SECOND).await;
     store.faults().cut_with(Fault::Hang);
     guard.release().await.expect("it was ours");
@@ -280,5 +280,5 @@ async fn a_call_behind_an_unanswered_request_does_not_report_an_old_holder() {
 
     let error = locker.lock("k").wait(SECOND).acquire().await.expect_err("the store is silent");
     assert!(matches!(error, LockError::Store { .. }), "{error}");
-    front.abort();
+    ahead.iter().for_each(tokio::task::JoinHandle::abort);
 }

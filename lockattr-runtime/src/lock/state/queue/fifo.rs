@@ -37,7 +37,7 @@ pub(crate) struct Window {
     pub(crate) last_holder: Option<Arc<Holder>>,
 }
 
-/// The store's last response to the front. Those that time out behind it report this instead of sending a request.
+/// The store's last response. While it is recent, those that time out in the queue report it instead of sending a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum LastResponse {
     #[default]

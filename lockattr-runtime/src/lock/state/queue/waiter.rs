@@ -20,7 +20,7 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long earlier keys are left unused for a call that waits at a later one. Busy keys are rarely free together, so
 /// this grows each time that it was too short.
 pub(super) const RESERVATION: Duration = Duration::from_millis(250);
-/// The front polls about once a second. A response that is older when a call begins suggests an outage, not a busy key.
+/// The front usually polls once a second. If its last response is older when a call begins, the store may be down.
 const MAX_AGE: Duration = Duration::from_millis(1_100);
 
 pub(crate) struct Waiter {
@@ -198,12 +198,13 @@ impl Waiter {
         for stop in 0..self.stops() {
             let Some(fifo) = self.get(&mut state, stop) else { continue };
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
+            fifo.response_at = now;
             if self.mode != Mode::Exclusive {
                 fifo.shared(self.mode, had_to_wait);
             } else if stop >= self.window_stops() {
                 fifo.response =
                     LastResponse::Busy(Obstacle { holder: Some(Arc::clone(holder)), window: None });
-                (fifo.response_at, fifo.is_held_locally) = (now, true);
+                fifo.is_held_locally = true;
                 fifo.stop_admitting();
             }
         }
@@ -217,17 +218,20 @@ impl Waiter {
         now: Moment,
     ) -> (usize, LastResponse) {
         let mut state = queues.0.lock();
+        let is_recent = |fifo: &Fifo| started.since(fifo.response_at) <= MAX_AGE;
         let known = (0..self.stops()).find_map(|stop| {
             let fifo = self.get(&mut state, stop)?;
             let is_current = match &fifo.response {
                 LastResponse::None => false,
                 LastResponse::Busy(Obstacle { window: Some(window), .. }) => now < window.next,
-                LastResponse::Busy(_) => started.since(fifo.response_at) <= MAX_AGE,
+                LastResponse::Busy(_) => is_recent(fifo),
                 LastResponse::Failed(_) => true,
             };
             is_current.then(|| (stop.saturating_sub(self.window_stops()).into(), fifo.response.clone()))
         });
-        let is_far_back = self.get(&mut state, self.at).is_some_and(|fifo| fifo.is_far_back(self.arrival));
+        let is_far_back = self
+            .get(&mut state, self.at)
+            .is_some_and(|fifo| is_recent(fifo) && fifo.is_far_back(self.arrival));
         let index = self.at.saturating_sub(self.window_stops()).into();
         known.or(is_far_back.then(|| (index, LastResponse::Busy(Obstacle::default())))).unwrap_or_default()
     }
