@@ -144,6 +144,10 @@ impl Claim {
                 self.state.taken(Some(over_at(sent + stays, lease)));
                 self.refused = sent;
             }
+            Answer::Taken { .. } if stays.is_zero() => {
+                self.state.taken(None);
+                self.refused = sent;
+            }
             Answer::Taken { .. } | Answer::Spent => self.state.taken(None),
             Answer::Failed { .. } if was_refused => self.state.did_nothing(),
             Answer::Failed { .. } => self.state.not_answered(),
