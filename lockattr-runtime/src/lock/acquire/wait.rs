@@ -139,15 +139,15 @@ impl Acquisition<'_> {
                     }
                     self.next.at
                 }
-                Status::Behind { is_futile: true } if !self.retry.has_attempted() => now,
-                Status::Behind { .. } => {
+                Status::Behind { is_futile: true, .. } if !self.retry.has_attempted() => now,
+                Status::Behind { reads_with_front, .. } => {
                     queued.position.leave();
                     if deadline <= now && !self.retry.has_attempted() {
                         self.report_last_response(now)?;
                     }
                     // The store may hold the key for this call, and then the front would wait for it to expire.
                     let is_in_doubt = self.lease.as_ref().is_some_and(|claim| claim.may_be_granted(now));
-                    if is_in_doubt { self.next.at } else { deadline.max(self.next.at) }
+                    if is_in_doubt && !reads_with_front { self.next.at } else { deadline.max(self.next.at) }
                 }
             };
             return Ok((now < due).then(|| due.min(recheck)));

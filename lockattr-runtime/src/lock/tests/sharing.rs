@@ -217,3 +217,17 @@ async fn a_permit_that_this_process_gives_back_is_not_busy() {
     let _guard = locker.lock("k").permits(2).acquire().await.expect("it comes back");
     assert!(locker.lock("k").permits(2).acquire().await.expect_err("both are held").is_busy());
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_one_of_many_readers_retries_during_an_outage() {
+    let store = FaultStore::new(store());
+    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    store.faults().cut_with(Fault::Hang);
+    let read = |_| locker.lock("k").read(true).wait(Wait::Forever).run(async |_| ());
+    let readers: tokio::task::JoinSet<_> = (0..100).map(read).collect();
+    tokio::time::sleep(30 * SECOND).await;
+    let requests = store.faults().calls(Verb::Acquire);
+    assert!(requests <= 110, "{requests}");
+    store.faults().heal();
+    assert!(readers.join_all().await.iter().all(Result::is_ok));
+}

@@ -4,7 +4,7 @@
 //! Most stores need only [`Store::join`](super::Store::join). On a store with a waitlist, `place` polls that, and attempts
 //! once the caller is first.
 //!
-//! Invariant: a waitlist only delays attempts, and never the last one. Its errors fail no call.
+//! Invariant: a waitlist only delays attempts, and never one that keeps no place. Its errors fail no call.
 
 mod pacing;
 mod place;

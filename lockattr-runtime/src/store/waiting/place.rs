@@ -150,7 +150,7 @@ impl Place {
     /// An attempt has found the key unavailable for `remaining`.
     pub(super) fn rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let waited = self.queue.env.now().since(self.started);
-        // If the list showed the key as available, the attempt has only lost a race.
+        // If the list showed the key as available, the attempt has probably lost a race.
         let is_chronic = |status: &WaitlistStatus| {
             matches!(status.key, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
         };

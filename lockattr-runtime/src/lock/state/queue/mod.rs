@@ -1,5 +1,5 @@
 //! A locker's wait queues: one per key, in arrival order across modes and key sets. Only the front of a queue contacts the
-//! store, so a thousand waiters cost as many requests as one.
+//! store, and any call that may have been granted the key unawares. So a thousand waiters cost as many requests as one.
 
 mod fifo;
 #[cfg(test)]

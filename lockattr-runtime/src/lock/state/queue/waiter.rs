@@ -45,8 +45,12 @@ pub(crate) enum Status {
     Handoff,
     /// It is at the front, or admitted beside it.
     Ready { is_woken: bool, is_held_locally: bool },
-    /// `is_futile`: the store will reject the call, so it need not wait to find that out.
-    Behind { is_futile: bool },
+    Behind {
+        /// The store will reject the call, so it need not wait to find that out.
+        is_futile: bool,
+        /// Both are readers, so a grant to this call cannot block the front.
+        reads_with_front: bool,
+    },
 }
 
 /// What the queue means for a request to the store.
@@ -105,8 +109,10 @@ impl Waiter {
                 front.mode != self.mode && ![front.mode, self.mode].contains(&Mode::Exclusive)
             };
             let is_futile = is_window_used || fifo.front().is_some_and(conflicts);
+            let reads_with_front =
+                self.mode == Mode::Shared && fifo.front().is_some_and(|front| front.mode == Mode::Shared);
             let period = if self.first < self.at { STALL_TIMEOUT / 2 } else { STALL_TIMEOUT };
-            return (Status::Behind { is_futile }, reserved_until.min(now + period));
+            return (Status::Behind { is_futile, reads_with_front }, reserved_until.min(now + period));
         }
         let is_front = fifo.is_front(self.arrival);
         if is_front {
