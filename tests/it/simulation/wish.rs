@@ -131,9 +131,9 @@ impl Wish {
         self.wait != Wait::AtMost(Duration::ZERO) && self.keys.iter().all(|mine| mine == key)
     }
 
-    /// Whether this request waits to have `key` and others alone.
+    /// Whether this request waits for `key` and others.
     pub(super) fn waits_for_more_than(&self, key: &str) -> bool {
-        let waits = self.wait != Wait::AtMost(Duration::ZERO) && self.sharing == Sharing::Nothing;
+        let waits = self.wait != Wait::AtMost(Duration::ZERO);
         waits && self.keys.iter().any(|mine| mine == key) && !self.waits_only_for(key)
     }
 }

@@ -152,8 +152,8 @@ impl Witness {
         let idle: Vec<_> = {
             let seen = self.seen();
             // A request that waits for several keys may reserve this one. `progress` bounds that.
-            let writers = seen.ops.values().filter(|op| op.wish.waits_for_more_than(key));
-            let since = writers.map(|op| op.answered.unwrap_or(now)).fold(free_since, Duration::max);
+            let reserving = seen.ops.values().filter(|op| op.wish.waits_for_more_than(key));
+            let since = reserving.map(|op| op.answered.unwrap_or(now)).fold(free_since, Duration::max);
             let waiting =
                 seen.ops.iter().filter(|(_, op)| op.answered.is_none() && op.wish.waits_only_for(key));
             waiting.map(|(op, entry)| (*op, now.saturating_sub(entry.started.max(since)))).collect()
