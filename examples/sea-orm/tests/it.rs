@@ -23,7 +23,8 @@ const PART: &str = "LOCKATTR_TEST_SEA_ORM";
 /// Runs the tests of a database in a process of its own, because all hooks of a process share one locker.
 fn in_process_of_its_own(test: &str, url: &str) {
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-    let ended = child.args(["--exact", "scenes", "--ignored", "--nocapture"]).env(PART, url).status().unwrap();
+    let ended =
+        child.args(["--exact", "scenes", "--ignored", "--nocapture"]).env(PART, url).status().unwrap();
     assert!(ended.success(), "{test}: {ended}");
 }
 
