@@ -7,7 +7,7 @@
 #
 #   LOCKATTR_SIM_SEEDS=100000  how many simulations are run
 #   LOCKATTR_MODEL_DEPTH=1     how much further than in `test.sh` the model goes; each step costs 10 to 25 times as much
-#   LOCKATTR_MODEL_STATES=…    after how many states each search of the model stops; at its end by default
+#   LOCKATTR_MODEL_STATES=…    after how many states each search of the model stops; 100 million by default
 #   ROUNDS=50                  how often processes contend
 #   TORTURE_SECONDS=120        how long each row of the torture takes; below 10 some rows have no time to show what they must
 
@@ -18,6 +18,8 @@ source ci/tools.sh
 
 export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-100000}
 export LOCKATTR_MODEL_DEPTH=${LOCKATTR_MODEL_DEPTH:-1}
+# Enough to exhaust the model of one key, but not that of a quorum.
+export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-100000000}
 rounds=${ROUNDS:-50}
 seconds=${TORTURE_SECONDS:-120}
 # The same packages and features in each command, so that dependencies are compiled once.

@@ -13,7 +13,8 @@
 //!
 //! **Not in the model**: whether two clients believe at once that they hold the lock, which depends on the nodes'
 //! clocks; renewals, minimum holds, blocks of tokens, requests that arrive twice; more than three nodes. The unit
-//! tests, the suite and the torture cover those. `LOCKATTR_MODEL_DEPTH=1` lets the clients ask once more.
+//! tests, the suite and the torture cover those. `LOCKATTR_MODEL_DEPTH=1` lets the clients ask once more, which
+//! makes hundreds of times as many states, so `ci/full.sh` limits them with `LOCKATTR_MODEL_STATES`.
 
 mod client;
 mod nodes;
@@ -28,12 +29,14 @@ use self::system::{LEFT_OVER, System, TOKENS};
 
 fn holds(rules: Rules, attempts: u8) {
     let deeper: u8 = std::env::var("LOCKATTR_MODEL_DEPTH").map_or(0, |depth| depth.parse().unwrap());
+    let most: usize = std::env::var("LOCKATTR_MODEL_STATES").map_or(0, |states| states.parse().unwrap());
     let started = Instant::now();
-    let search = System { rules, attempts: attempts + deeper }.checker();
+    let search = System { rules, attempts: attempts + deeper }.checker().target_state_count(most);
     let checker = search.finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
     eprintln!(
-        "{rules:?}: {} states, at most {} steps deep, {:.1} s",
+        "{rules:?}: {} states{}, at most {} steps deep, {:.1} s",
         checker.unique_state_count(),
+        if (1..=checker.state_count()).contains(&most) { " and then stopped" } else { "" },
         checker.max_depth() - 1,
         started.elapsed().as_secs_f64(),
     );
