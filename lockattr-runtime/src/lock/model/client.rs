@@ -151,7 +151,8 @@ impl Client {
     pub(super) fn hear_nothing(&mut self, now: Moment, network: &mut Network) {
         network.forget(self.me);
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Acquiring { retry, state, sent: Some(sent) } => {
+            Phase::Acquiring { retry, mut state, sent: Some(sent) } => {
+                state.not_answered();
                 self.attempted(retry, state, sent, now, Attempt::Failed { undone: false }, network);
             }
             Phase::Holding(mut holding) => {
@@ -238,7 +239,9 @@ impl Client {
         let Phase::Acquiring { retry, state, sent } = &self.phase else { return };
         let Some(term) = retry.turn(rules.counted_from(turn.asked, now), now, 0) else { return };
         let mut state = *state;
-        let answers_the_last = sent.is_none_or(|sent| turn.asked >= sent);
+        // Two requests can share a tick, but never a real timestamp. So a turn cannot name one that has yet to arrive.
+        let answers_the_last =
+            sent.is_none_or(|sent| turn.asked >= sent) && !network.carries_attempt(turn.owner);
         state.granted_by_queue(far(), if answers_the_last { far() } else { Moment::default() });
         network.forget(self.me);
         self.phase = Phase::Holding(Holding {

@@ -98,6 +98,13 @@ impl Network {
         self.0.iter().any(|message| matches!(message, Message::Turn { owner, .. } if *owner == next))
     }
 
+    /// Whether the attempt whose answer `sender` awaits has yet to reach the store.
+    pub(super) fn carries_attempt(&self, sender: Name) -> bool {
+        self.0.iter().any(
+            |message| matches!(message, Message::Acquire { owner, awaited: true, .. } if *owner == sender),
+        )
+    }
+
     /// Each message once.
     pub(super) fn distinct(&self) -> impl Iterator<Item = Message> + '_ {
         let mut last = None;
