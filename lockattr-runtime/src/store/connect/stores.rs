@@ -60,7 +60,8 @@ stores! {
         backend::kubernetes::KubernetesStore::connect(url).await
     );
     "mongodb" if "mongodb-core": ["mongodb"] => MONGODB;
-    "mongodb-srv" if "mongodb-srv": ["mongodb+srv"] => MONGODB;
+    // The application may enable the driver's `dns-resolver` itself, which only the store can detect.
+    "mongodb-srv" if "mongodb-core": ["mongodb+srv"] => MONGODB;
     "mysql" if "mysql": ["mysql", "mariadb"] => driver!(
         |url, _| backend::mysql::MySqlOptions::new().read(url).map_err(setup),
         backend::mysql::MySqlStore::connect(url).await
