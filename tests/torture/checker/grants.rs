@@ -168,8 +168,8 @@ impl Story {
                 }
                 Event::Seen { from, to, key, token, pid } => {
                     // The store looked at some time between `from` and `to`.
-                    let seen = self.seen.entry((key, token)).or_insert(Seen { first: to, last: to, pid });
-                    seen.last = from.max(seen.first);
+                    let seen = self.seen.entry((key, token)).or_insert(Seen { first: to, last: from, pid });
+                    seen.last = from;
                 }
                 Event::SeenShared { from, to, key, pids } => {
                     let pids = pids.into_iter().collect();
