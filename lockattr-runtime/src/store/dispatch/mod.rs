@@ -2,7 +2,8 @@
 //!
 //! An *operation* is one call of a `Store` method, with all the requests that it takes. It runs on the keeper, and queues
 //! for a slot before its first request. It keeps that slot to its end, so under overload some operations finish and the
-//! others are rejected unsent. Renewals, releases and everything else have separate slots.
+//! others are rejected unsent. Renewals, releases and everything else have separate slots, but an
+//! acquisition lets a backlog of releases go first.
 //!
 //! Invariants: a caller whose runtime is blocked holds up nobody. A request that was sent runs to its end. An operation
 //! whose caller has gone sends no further request, unless it is a release.
@@ -18,7 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::timeout;
 
 use self::operation::Operation;
 pub(crate) use self::operation::{Caller, check_caller, has_slot, mark_started, sequence, wait, yield_slot};
@@ -36,6 +38,8 @@ const MAX_PENDING: usize = 32_768;
 /// For a caller that sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
+/// How long an acquisition waits behind earlier releases. They may be blocked on rows that it does not need.
+const MAX_BACKPRESSURE: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
     static ABANDONED: ();
@@ -76,6 +80,14 @@ impl Shared {
             Priority::Release(_) => &self.releases,
             Priority::Acquisition(_) | Priority::Other => &self.others,
         }
+    }
+
+    async fn slot(&self, priority: Priority) -> Option<OwnedSemaphorePermit> {
+        // Nobody awaits the cleanup after a cancelled call, so only this keeps it from piling up ahead of other releases.
+        if matches!(priority, Priority::Acquisition(_)) && self.releases.slots.available_permits() == 0 {
+            drop(timeout(MAX_BACKPRESSURE, self.releases.slots.acquire()).await);
+        }
+        Arc::clone(&self.queue(priority).slots).acquire_owned().await.ok()
     }
 }
 
@@ -135,7 +147,7 @@ impl Dispatcher {
     ) -> impl Future<Output = Result<T, E>> + Send {
         let (shared, request): (_, Boxed<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
         let admitted = async move {
-            operation::admit(&shared.queue(Priority::current()).slots).await?;
+            operation::admit(shared.slot(Priority::current())).await?;
             request.await.inspect(|_| _ = shared.succeeded.fetch_add(1, Ordering::Relaxed))
         };
         async move { self.run(Priority::current(), admitted).await }

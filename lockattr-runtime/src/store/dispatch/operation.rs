@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Priority, Shared, overloaded};
@@ -78,13 +78,15 @@ pub(super) fn belongs_to(dispatcher: &Arc<Shared>) -> bool {
 }
 
 /// Waits for the operation's slot before its first request. Before a later one, checks that its caller is still there.
-pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
+pub(super) async fn admit(
+    slot: impl Future<Output = Option<OwnedSemaphorePermit>>,
+) -> Result<(), StoreError> {
     if has_slot() {
         return check_caller();
     }
-    let slot = wait(Arc::clone(slots).acquire_owned()).await?;
+    let slot = wait(slot).await?;
     with(|operation| {
-        operation.slot.set(slot.ok());
+        operation.slot.set(slot);
         operation.is_admitted.set(true);
     });
     mark_started();

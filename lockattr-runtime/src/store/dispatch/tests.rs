@@ -72,3 +72,19 @@ async fn only_a_store_that_makes_progress_is_overloaded() {
         assert_eq!((error.is_unknown(), error.retry_after().is_some()), (false, is_overloaded));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_acquisition_waits_behind_releases_but_not_for_long() {
+    let short = MAX_BACKPRESSURE / 5;
+    for (latency, delay) in [(short, short * 2), (SECOND * 60, MAX_BACKPRESSURE)] {
+        let (dispatcher, started) = (dispatcher(2), tokio::time::Instant::now());
+        let _ahead =
+            [(); 2].map(|()| start(request(&dispatcher, Priority::Release(Owner::random()), latency)));
+        for priority in [Priority::Renewal, Priority::Other] {
+            request(&dispatcher, priority, Duration::ZERO).await.unwrap();
+        }
+        assert_eq!(started.elapsed(), Duration::ZERO);
+        request(&dispatcher, Priority::Acquisition(Owner::random()), Duration::ZERO).await.unwrap();
+        assert_eq!(started.elapsed(), delay);
+    }
+}
