@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Report;
 use super::grants::{Grant, Story};
-use crate::rows::Rule;
+use crate::rows::{Kind, Rule};
 use crate::share::Share;
 
 /// The longest pause between two attempts of a waiter.
@@ -39,7 +39,8 @@ pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
             if !was_exclusive {
                 continue;
             }
-            if let Some(who) = somebody_waited_too_long(story, dead, *gone, next.map(|next| next.from), ttl) {
+            let next = next.map(|next| next.from);
+            if let Some(who) = somebody_waited_too_long(story, dead, *gone, next, ttl, report.row.kind) {
                 report.add(Rule::LateTakeover, || format!("{who} after {}", dead.show()));
             }
         }
@@ -53,14 +54,15 @@ fn somebody_waited_too_long(
     gone: u64,
     next: Option<u64>,
     ttl: Duration,
+    kind: Kind,
 ) -> Option<String> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    let bound = gone + nanos(ttl + POLL + SLACK);
-    if next.is_some_and(|next| next <= bound) {
-        return None;
-    }
     let waiting = story.calls.values().find(|call| {
+        // On ZooKeeper a later call times the lease itself, because the holder's session outlasts it by seconds.
+        let since = if kind == Kind::ZooKeeper { gone.max(call.asked) } else { gone };
+        let bound = since + nanos(ttl + POLL + SLACK);
         call.keys == [dead.key.as_str()]
+            && next.is_none_or(|next| next > bound)
             && call.asked <= gone + nanos(ttl)
             && call.ended.is_some_and(|ended| ended > bound)
             && call.got.is_none_or(|got| got > bound)
