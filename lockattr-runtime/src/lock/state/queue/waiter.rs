@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use super::fifo::{Entry, Fifo};
 use super::{HandoffRequirements, KeySet, Lane, LastResponse, Obstacle, State, WaitQueues};
 use crate::lease::{Holder, Mode, Owner};
+use crate::lock::state::retry;
 use crate::time::Moment;
 
 /// A front that is not polled for this long is passed over.
@@ -20,8 +21,8 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long earlier keys are left unused for a call that waits at a later one. Busy keys are rarely free together, so
 /// this grows each time that it was too short.
 pub(super) const RESERVATION: Duration = Duration::from_millis(250);
-/// The front usually polls once a second. If its last response is older when a call begins, the store may be down.
-const MAX_AGE: Duration = Duration::from_millis(1_100);
+/// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
+const MAX_AGE: Duration = retry::TOLD.saturating_add(Duration::from_millis(100));
 
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,

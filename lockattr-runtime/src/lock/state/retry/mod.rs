@@ -27,7 +27,7 @@ const SHORTEST: Duration = Duration::from_millis(1);
 const AFTER_EXPIRY: Duration = Duration::from_millis(25);
 /// The store tells these waiters when the key is free or granted to them. They still ask about this often, in
 /// case the message is lost.
-const TOLD: Duration = Duration::from_secs(1);
+pub(super) const TOLD: Duration = Duration::from_secs(1);
 /// How long the store keeps a place in its queue for a waiter that does not ask again.
 const STAYS: Duration = Duration::from_secs(3);
 /// A waiter for the next window asks this often whether the current one has been reopened.
