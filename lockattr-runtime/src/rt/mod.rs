@@ -5,6 +5,8 @@ pub(crate) mod executor;
 pub(crate) mod fork;
 pub(crate) mod future;
 pub(crate) mod keeper;
+#[cfg(test)]
+pub(crate) mod model_check;
 pub(crate) mod queue_timeout;
 pub(crate) mod random;
 pub(crate) mod sync;

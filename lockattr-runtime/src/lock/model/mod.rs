@@ -1,7 +1,7 @@
 //! The rules of the core, tried in every order of events within bounds: a model of two clients of one key.
 //!
-//! **Real** are the state machines [`Retry`](super::state::retry::Retry), [`Cleanup`](crate::held::validity::LeaseState) and
-//! [`Validity`](crate::held::validity::Term), and the rules of the store in `rules::ops`, its queue among them. **Written again**
+//! **Real** are the state machines [`Retry`](super::state::retry::Retry), [`Cleanup`](crate::held::validity::Cleanup) and
+//! [`Validity`](crate::held::validity::Validity), and the rules of the store in `rules::ops`, its queue among them. **Written again**
 //! for the model is the code between them: that a renewal is dropped before the release is sent (`claim::release`),
 //! and that one renewal is on its way at a time (`engine::renewal`).
 //!
@@ -17,9 +17,8 @@
 //! clients; threads. The simulation and the torture have those. The tokens of a quorum have a model of their own, in
 //! `store/quorum`.
 //!
-//! **Bounds**: see [`CASES`]. They are searched to the end, unless `LOCKATTR_MODEL_STATES` says after how
-//! many states, counted with repetition, to stop. `LOCKATTR_MODEL_DEPTH=n` allows `n` more ticks and `n` more
-//! requests. Each step of `n` makes ten to twenty-five times as many states.
+//! **Bounds**: see [`CASES`]. `LOCKATTR_MODEL_DEPTH=n` allows `n` more ticks and `n` more requests.
+//! Each step of `n` makes ten to twenty-five times as many states.
 
 mod client;
 mod moves;
@@ -28,12 +27,9 @@ mod server;
 mod system;
 mod variants;
 
-use std::fmt::Debug;
-use std::str::FromStr;
-use std::time::Instant;
+use stateright::{Checker, Model};
 
-use stateright::{Checker, HasDiscoveries, Model, Path};
-
+use crate::rt::model_check::{assert_holds, assert_violates, extra_depth};
 use system::{Bounds, GRANTS, LEFT_OVER, ONE_BELIEVER, System, TOKENS, WRITES};
 use variants::Rules;
 
@@ -59,44 +55,15 @@ const QUEUED: Bounds = Bounds { ttl: 3, ticks: 4, doubles: 0, queue: true, ..DOU
 const CASES: [(&str, Bounds); 4] =
     [("doubled", DOUBLED), ("three", THREE), ("short", SHORT), ("queued", QUEUED)];
 
-fn setting<T: FromStr<Err: Debug>>(name: &str) -> Option<T> {
-    std::env::var(name).ok().map(|value| value.parse().unwrap())
-}
-
 fn holds(case: &str) {
     let (_, bounds) = CASES.into_iter().find(|(name, _)| *name == case).unwrap();
-    let deeper: u8 = setting("LOCKATTR_MODEL_DEPTH").unwrap_or_default();
+    let deeper = extra_depth();
     let bounds = Bounds { ticks: bounds.ticks + deeper, requests: bounds.requests + deeper, ..bounds };
-    let most: Option<usize> = setting("LOCKATTR_MODEL_STATES");
-    let started = Instant::now();
-    let search = System { rules: Rules::Sound, bounds }
-        .checker()
-        .target_state_count(most.unwrap_or(0))
-        .finish_when(HasDiscoveries::AnyFailures);
-    let checker = search.spawn_dfs().join();
-    eprintln!(
-        "{case}: {} states{}, at most {} steps deep, {:.1} s",
-        checker.unique_state_count(),
-        if most.is_some_and(|most| checker.state_count() >= most) { " and then stopped" } else { "" },
-        checker.max_depth() - 1,
-        started.elapsed().as_secs_f64(),
-    );
-    checker.assert_properties();
+    assert_holds(case, System { rules: Rules::Sound, bounds });
 }
 
-/// Searches until `property` is broken, the shortest ways first.
 fn breaks(rules: Rules, bounds: Bounds, property: &'static str) {
-    let started = Instant::now();
-    let until = HasDiscoveries::AnyOf([property].into());
-    let checker = System { rules, bounds }.checker().finish_when(until).spawn_bfs().join();
-    let way = checker.discovery(property).map(Path::into_actions).unwrap_or_default();
-    eprintln!(
-        "{rules:?}: \"{property}\" is broken in {} steps, after {} states, {:.1} s: {way:#?}",
-        way.len(),
-        checker.unique_state_count(),
-        started.elapsed().as_secs_f64(),
-    );
-    assert!(!way.is_empty(), "{rules:?} was not found out");
+    assert_violates(rules, System { rules, bounds }, property);
 }
 
 #[test]

@@ -14,46 +14,22 @@
 //! **Not in the model**: whether two clients believe at once that they hold the lock, which depends on the nodes'
 //! clocks; renewals, minimum holds, blocks of tokens, requests that arrive twice; more than three nodes. The unit
 //! tests, the suite and the torture cover those. `LOCKATTR_MODEL_DEPTH=1` lets the clients ask once more, which
-//! makes hundreds of times as many states, so `ci/full.sh` limits them with `LOCKATTR_MODEL_STATES`.
+//! makes too many states to exhaust, so `ci/full.sh` limits them with `LOCKATTR_MODEL_STATES`.
 
 mod client;
 mod nodes;
 mod system;
 
-use std::time::Instant;
-
-use stateright::{Checker, HasDiscoveries, Model, Path};
-
 use self::nodes::Rules;
 use self::system::{LEFT_OVER, System, TOKENS};
+use crate::rt::model_check::{assert_holds, assert_violates, extra_depth};
 
 fn holds(rules: Rules, attempts: u8) {
-    let deeper: u8 = std::env::var("LOCKATTR_MODEL_DEPTH").map_or(0, |depth| depth.parse().unwrap());
-    let most: usize = std::env::var("LOCKATTR_MODEL_STATES").map_or(0, |states| states.parse().unwrap());
-    let started = Instant::now();
-    let search = System { rules, attempts: attempts + deeper }.checker().target_state_count(most);
-    let checker = search.finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
-    eprintln!(
-        "{rules:?}: {} states{}, at most {} steps deep, {:.1} s",
-        checker.unique_state_count(),
-        if (1..=checker.state_count()).contains(&most) { " and then stopped" } else { "" },
-        checker.max_depth() - 1,
-        started.elapsed().as_secs_f64(),
-    );
-    checker.assert_properties();
+    assert_holds(rules, System { rules, attempts: attempts + extra_depth() });
 }
 
-/// Searches until `property` is broken, and finds a shortest way to break it.
 fn breaks(rules: Rules, property: &'static str) {
-    let until = HasDiscoveries::AnyOf([property].into());
-    let checker = System { rules, attempts: 2 }.checker().finish_when(until).spawn_bfs().join();
-    let way = checker.discovery(property).map(Path::into_actions).unwrap_or_default();
-    eprintln!(
-        "{rules:?}: \"{property}\" is broken in {} steps, after {} states: {way:#?}",
-        way.len(),
-        checker.unique_state_count()
-    );
-    assert!(!way.is_empty(), "{rules:?} was not found out");
+    assert_violates(rules, System { rules, attempts: 2 }, property);
 }
 
 #[test]
