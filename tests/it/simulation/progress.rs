@@ -30,6 +30,16 @@ enum Store {
     Unordered,
 }
 
+/// The kinds of call in a workload. Readers and permits conflict on one key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mix {
+    OneExclusiveKey,
+    /// Any key set may be read.
+    Readers,
+    /// `a` may be read, and `b` has permits.
+    ReadersAndPermits,
+}
+
 #[derive(Clone, Debug)]
 struct Call {
     process: usize,
@@ -74,19 +84,19 @@ impl Call {
 async fn task(
     locker: Locker,
     process: usize,
-    is_mixed: bool,
+    mix: Mix,
     mut chance: Chance,
     log: Arc<Mutex<Vec<Call>>>,
     start: Instant,
 ) {
     while start.elapsed() < RUN {
-        let keys = if is_mixed { chance.pick(&KEY_SETS) } else { KEY_SETS[0] };
-        // Readers and permits conflict on one key.
-        let is_shared = is_mixed && keys.len() == 1 && chance.percent(30);
-        let request = match (is_shared, keys[0]) {
-            (true, "a") => locker.lock("a").read(true),
-            (true, key) => locker.lock(key).permits(2),
-            (false, _) => locker.lock_many(keys.iter().copied()),
+        let keys = if mix == Mix::OneExclusiveKey { KEY_SETS[0] } else { chance.pick(&KEY_SETS) };
+        let may_share = mix == Mix::Readers || mix == Mix::ReadersAndPermits && keys.len() == 1;
+        let is_shared = may_share && chance.percent(30);
+        let request = if is_shared && mix == Mix::ReadersAndPermits && keys == ["b"] {
+            locker.lock("b").permits(2)
+        } else {
+            locker.lock_many(keys.iter().copied()).read(is_shared)
         };
         let wait = chance.pick(&[MS * 50, MS * 500, LONG_WAIT, LONG_WAIT]);
         let cancel_after = if chance.percent(15) { chance.up_to(MS * 100) } else { LONG_WAIT * 2 };
@@ -123,12 +133,17 @@ async fn play(seed: u64, store: Store) -> (Vec<Call>, usize, Vec<&'static str>) 
         sleep(MS * 300).await;
         wire.cut(true);
     }
-    let (processes, tasks, is_mixed) = (1 + chance.below(3), chance.pick(&[1, 3, 10]), chance.percent(80));
+    let (processes, tasks) = (1 + chance.below(3), chance.pick(&[1, 3, 10]));
+    let mix = if chance.percent(80) {
+        chance.pick(&[Mix::Readers, Mix::ReadersAndPermits])
+    } else {
+        Mix::OneExclusiveKey
+    };
     let (log, start, mut running) = (Arc::default(), Instant::now(), JoinSet::new());
     for process in 0..processes {
         let (locker, _) = database.process();
         for _ in 0..tasks {
-            running.spawn(task(locker.clone(), process, is_mixed, chance.split(), Arc::clone(&log), start));
+            running.spawn(task(locker.clone(), process, mix, chance.split(), Arc::clone(&log), start));
         }
     }
     guard.release().await.unwrap();
