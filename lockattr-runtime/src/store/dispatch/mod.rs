@@ -2,8 +2,8 @@
 //!
 //! An *operation* is one call of a `Store` method, with all the requests that it takes. It runs on the keeper, and queues
 //! for a slot before its first request. It keeps that slot to its end, so under overload some operations finish and the
-//! others are rejected unsent. Renewals, releases and everything else have separate slots, but an
-//! acquisition lets a backlog of releases go first.
+//! others are rejected unsent. Renewals, releases and everything else have separate slots, but
+//! everything else lets a backlog of releases go first.
 //!
 //! Invariants: a caller whose runtime is blocked holds up nobody. A request that was sent runs to its end. An operation
 //! whose caller has gone sends no further request, unless it is a release.
@@ -38,7 +38,9 @@ const MAX_PENDING: usize = 32_768;
 /// For a caller that sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
-/// How long an acquisition waits behind earlier releases. They may be blocked on rows that it does not need.
+/// A queue has a backlog if it has more operations than this for each slot.
+const BACKLOG_PER_SLOT: usize = 4;
+/// How long an operation waits behind a backlog of releases. They may be blocked on rows that it does not need.
 const MAX_BACKPRESSURE: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
@@ -84,8 +86,10 @@ impl Shared {
 
     async fn slot(&self, priority: Priority) -> Option<OwnedSemaphorePermit> {
         // Nobody awaits the cleanup after a cancelled call, so only this keeps it from piling up ahead of other releases.
-        if matches!(priority, Priority::Acquisition(_)) && self.releases.slots.available_permits() == 0 {
-            drop(timeout(MAX_BACKPRESSURE, self.releases.slots.acquire()).await);
+        if !matches!(priority, Priority::Renewal | Priority::Release(_)) && self.releases.has_backlog() {
+            let limit =
+                operation::time_left().map_or(MAX_BACKPRESSURE, |left| MAX_BACKPRESSURE.min(left / 2));
+            drop(timeout(limit, self.releases.slots.acquire()).await);
         }
         Arc::clone(&self.queue(priority).slots).acquire_owned().await.ok()
     }
@@ -94,11 +98,21 @@ impl Shared {
 struct Queue {
     pending: Arc<Semaphore>,
     slots: Arc<Semaphore>,
+    /// The fewest free `pending` permits without a backlog.
+    low_water: usize,
 }
 
 impl Queue {
     fn new(pending: usize, slots: usize) -> Self {
-        Self { pending: Arc::new(Semaphore::new(pending)), slots: Arc::new(Semaphore::new(slots)) }
+        Self {
+            pending: Arc::new(Semaphore::new(pending)),
+            slots: Arc::new(Semaphore::new(slots)),
+            low_water: pending.saturating_sub(slots * BACKLOG_PER_SLOT),
+        }
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.pending.available_permits() < self.low_water
     }
 }
 

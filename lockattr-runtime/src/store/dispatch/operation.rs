@@ -93,6 +93,15 @@ pub(super) async fn admit(
     Ok(())
 }
 
+/// How much longer the operation may queue, if there is a limit.
+pub(super) fn time_left() -> Option<Duration> {
+    deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()))
+}
+
+fn deadline() -> Option<Instant> {
+    with(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
+}
+
 pub(crate) fn has_slot() -> bool {
     with(|operation| operation.is_admitted.get())
 }
@@ -131,8 +140,7 @@ pub(crate) async fn wait<T>(turn: impl Future<Output = T>) -> Result<T, StoreErr
         cancelled()
     });
     let timeout = pin!(async {
-        let Some(deadline) = with(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
-        else {
+        let Some(deadline) = deadline() else {
             return pending().await;
         };
         sleep_until(deadline).await;
