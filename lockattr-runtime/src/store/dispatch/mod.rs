@@ -2,8 +2,7 @@
 //!
 //! An *operation* is one call of a `Store` method, with all the requests that it takes. It runs on the keeper, and queues
 //! for a slot before its first request. It keeps that slot to its end, so under overload some operations finish and the
-//! others are rejected unsent. Renewals, releases and everything else have separate slots, but
-//! everything else lets a backlog of releases go first.
+//! others are rejected unsent. Renewals, releases and everything else have separate slots.
 //!
 //! Invariants: a caller whose runtime is blocked holds up nobody. A request that was sent runs to its end. An operation
 //! whose caller has gone sends no further request, unless it is a release.
@@ -19,8 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, watch};
 
 use self::operation::Operation;
 pub(crate) use self::operation::{Caller, check_caller, has_slot, mark_started, sequence, wait, yield_slot};
@@ -38,10 +36,6 @@ const MAX_PENDING: usize = 32_768;
 /// For a caller that sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
-/// A queue has a backlog if it has more operations than this for each slot.
-const BACKLOG_PER_SLOT: usize = 4;
-/// How long an operation waits behind a backlog of releases. They may be blocked on rows that it does not need.
-const MAX_BACKPRESSURE: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
     static ABANDONED: ();
@@ -83,36 +77,16 @@ impl Shared {
             Priority::Acquisition(_) | Priority::Other => &self.others,
         }
     }
-
-    async fn slot(&self, priority: Priority) -> Option<OwnedSemaphorePermit> {
-        // Nobody awaits the cleanup after a cancelled call, so only this keeps it from piling up ahead of other releases.
-        if !matches!(priority, Priority::Renewal | Priority::Release(_)) && self.releases.has_backlog() {
-            let limit =
-                operation::time_left().map_or(MAX_BACKPRESSURE, |left| MAX_BACKPRESSURE.min(left / 2));
-            drop(timeout(limit, self.releases.slots.acquire()).await);
-        }
-        Arc::clone(&self.queue(priority).slots).acquire_owned().await.ok()
-    }
 }
 
 struct Queue {
     pending: Arc<Semaphore>,
     slots: Arc<Semaphore>,
-    /// The fewest free `pending` permits without a backlog.
-    low_water: usize,
 }
 
 impl Queue {
     fn new(pending: usize, slots: usize) -> Self {
-        Self {
-            pending: Arc::new(Semaphore::new(pending)),
-            slots: Arc::new(Semaphore::new(slots)),
-            low_water: pending.saturating_sub(slots * BACKLOG_PER_SLOT),
-        }
-    }
-
-    fn has_backlog(&self) -> bool {
-        self.pending.available_permits() < self.low_water
+        Self { pending: Arc::new(Semaphore::new(pending)), slots: Arc::new(Semaphore::new(slots)) }
     }
 }
 
@@ -161,7 +135,7 @@ impl Dispatcher {
     ) -> impl Future<Output = Result<T, E>> + Send {
         let (shared, request): (_, Boxed<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
         let admitted = async move {
-            operation::admit(shared.slot(Priority::current())).await?;
+            operation::admit(&shared.queue(Priority::current()).slots).await?;
             request.await.inspect(|_| _ = shared.succeeded.fetch_add(1, Ordering::Relaxed))
         };
         async move { self.run(Priority::current(), admitted).await }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Priority, Shared, overloaded};
@@ -78,28 +78,17 @@ pub(super) fn belongs_to(dispatcher: &Arc<Shared>) -> bool {
 }
 
 /// Waits for the operation's slot before its first request. Before a later one, checks that its caller is still there.
-pub(super) async fn admit(
-    slot: impl Future<Output = Option<OwnedSemaphorePermit>>,
-) -> Result<(), StoreError> {
+pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
     if has_slot() {
         return check_caller();
     }
-    let slot = wait(slot).await?;
+    let slot = wait(Arc::clone(slots).acquire_owned()).await?;
     with(|operation| {
-        operation.slot.set(slot);
+        operation.slot.set(slot.ok());
         operation.is_admitted.set(true);
     });
     mark_started();
     Ok(())
-}
-
-/// How much longer the operation may queue, if there is a limit.
-pub(super) fn time_left() -> Option<Duration> {
-    deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()))
-}
-
-fn deadline() -> Option<Instant> {
-    with(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
 }
 
 pub(crate) fn has_slot() -> bool {
@@ -140,7 +129,8 @@ pub(crate) async fn wait<T>(turn: impl Future<Output = T>) -> Result<T, StoreErr
         cancelled()
     });
     let timeout = pin!(async {
-        let Some(deadline) = deadline() else {
+        let Some(deadline) = with(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
+        else {
             return pending().await;
         };
         sleep_until(deadline).await;

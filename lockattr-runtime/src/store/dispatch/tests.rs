@@ -72,25 +72,3 @@ async fn only_a_store_that_makes_progress_is_overloaded() {
         assert_eq!((error.is_unknown(), error.retry_after().is_some()), (false, is_overloaded));
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn other_operations_wait_behind_a_backlog_of_releases_but_not_for_long() {
-    let (ms, stuck) = (Duration::from_millis(1), SECOND * 60);
-    for priority in [Priority::Acquisition(Owner::random()), Priority::Other] {
-        for (releases, latency, max_queued, delay) in [
-            (4, stuck, SECOND, Duration::ZERO),
-            (5, ms * 10, SECOND, ms * 50),
-            (5, stuck, SECOND, MAX_BACKPRESSURE),
-            (5, stuck, ms * 100, ms * 50),
-        ] {
-            let (dispatcher, started) = (dispatcher(10), tokio::time::Instant::now());
-            let release = |_| start(request(&dispatcher, Priority::Release(Owner::random()), latency));
-            let _ahead: Vec<_> = (0..releases).map(release).collect();
-            request(&dispatcher, Priority::Renewal, Duration::ZERO).await.unwrap();
-            assert_eq!(started.elapsed(), Duration::ZERO);
-            let call = Box::pin(request(&dispatcher, priority, Duration::ZERO));
-            queue_timeout::scope(max_queued, call).await.unwrap();
-            assert_eq!(started.elapsed(), delay, "{releases} releases of {latency:?}");
-        }
-    }
-}
