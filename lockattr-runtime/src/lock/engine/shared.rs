@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::throttle::Throttle;
 use crate::lease::{Holder, Lease, Owner};
@@ -22,6 +22,7 @@ use crate::store::contract::Feature;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::StoreQueue;
 
+const MAX_RECHECKS: usize = 8;
 /// Longest time an attempt to give a lock back may take before it is tried again.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -57,6 +58,8 @@ pub(crate) struct Shared {
     min_timeout: OnceLock<Duration>,
     /// Each loop that gives something back in the background has a clone.
     pub(crate) releasing: Arc<()>,
+    /// Limits the releases that only check for a late grant, which would otherwise queue ahead of those of held locks.
+    pub(crate) rechecks: Semaphore,
 }
 
 impl Shared {
@@ -83,6 +86,7 @@ impl Shared {
             waiting: Waiting::default(),
             min_timeout: OnceLock::new(),
             releasing: Arc::default(),
+            rechecks: Semaphore::new(MAX_RECHECKS),
         });
         let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);

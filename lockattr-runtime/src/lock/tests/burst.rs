@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::LockBuilder;
@@ -78,11 +78,24 @@ impl Cells for Distant {
 
 type Kind = fn(&Locker, String) -> LockBuilder;
 
-/// Returns how many calls of a tenfold burst complete, and how many a steady load would.
-async fn burst(kind: Kind, wait: Duration) -> (usize, usize) {
+const KINDS: [Kind; 6] = [
+    |locker, key| locker.lock(key),
+    |locker, key| locker.lock_many([format!("{key}:from"), format!("{key}:to")]),
+    |locker, key| locker.lock(key).read(true),
+    |locker, key| locker.lock(key).permits(3),
+    |locker, key| locker.lock(key).once_per(3_600 * SECOND),
+    |locker, key| locker.lock(key).min_hold(30 * SECOND),
+];
+
+fn distant_locker() -> Locker {
     let dispatcher = Dispatcher::simulated(Limits { renewals: 4, releases: 3, others: 3 });
     let store = CellStore::new(Distant { dispatcher: dispatcher.clone(), values: Arc::default() });
-    let locker = Locker::simulated(store.dispatched_by(dispatcher), &SimMachine::new(1));
+    Locker::simulated(store.dispatched_by(dispatcher), &SimMachine::new(1))
+}
+
+/// Returns how many calls of a tenfold burst complete, and how many a steady load would.
+async fn burst(kind: Kind, wait: Duration) -> (usize, usize) {
+    let locker = distant_locker();
     let end = Instant::now() + wait.max(WINDOW);
     let steady = (0..8).map(|task| {
         let locker = locker.clone();
@@ -110,15 +123,7 @@ async fn burst(kind: Kind, wait: Duration) -> (usize, usize) {
 
 #[tokio::test(start_paused = true)]
 async fn overload_costs_only_the_excess() {
-    let kinds: [Kind; 6] = [
-        |locker, key| locker.lock(key),
-        |locker, key| locker.lock_many([format!("{key}:from"), format!("{key}:to")]),
-        |locker, key| locker.lock(key).read(true),
-        |locker, key| locker.lock(key).permits(3),
-        |locker, key| locker.lock(key).once_per(3_600 * SECOND),
-        |locker, key| locker.lock(key).min_hold(30 * SECOND),
-    ];
-    for (number, kind) in kinds.into_iter().enumerate() {
+    for (number, kind) in KINDS.into_iter().enumerate() {
         let mut without_wait = None;
         for wait in [Duration::ZERO, SECOND / 2, 15 * SECOND] {
             let (completed, capacity) = burst(kind, wait).await;
@@ -128,5 +133,22 @@ async fn overload_costs_only_the_excess() {
             );
             assert!(completed * 10 >= capacity * 8 && completed >= without_wait, "{case}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_do_not_delay_the_release_of_a_held_lock() {
+    for (number, kind) in KINDS.into_iter().enumerate() {
+        let locker = distant_locker();
+        let held = locker.lock("held").acquire().await.expect("the key is free");
+        // The store keeps up with one release for each of these calls, but not with all their repetitions.
+        for call in 0..60 {
+            let acquire = kind(&locker, call.to_string()).acquire();
+            assert!(timeout(ROUND_TRIP / 2, acquire).await.is_err());
+            sleep(ROUND_TRIP).await;
+        }
+        let started = Instant::now();
+        held.release().await.expect("it was held");
+        assert!(started.elapsed() <= ROUND_TRIP * 10, "kind {number}: {:?}", started.elapsed());
     }
 }
