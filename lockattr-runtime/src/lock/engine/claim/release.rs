@@ -130,9 +130,11 @@ impl Claim {
         let window =
             self.leases[0].once_per.filter(|_| self.is_unused && !self.leases[0].owner.is_provisional());
         let mut reopen_until = window.map(|window| since + window.min(REOPEN_FOR));
-        // A failure was logged.
-        let mut response = self.release().await;
+        let mut permit = None;
         for attempt in 1.. {
+            // A failure was logged.
+            let response = self.release().await;
+            drop(permit.take());
             let retry_after = response.as_ref().err().and_then(StoreError::retry_after).unwrap_or_default();
             let was_found = response.as_ref().is_ok_and(|answer| *answer != Released::NotHeld);
             let now = shared.env.now();
@@ -148,10 +150,13 @@ impl Claim {
                 pause = pause.saturating_mul(1 + crowd).max(now.since(since) / 60);
             }
             shared.env.sleep_until((now + pause.max(retry_after)).min(until)).await;
-            // After a response, only a late grant can be left, and the check for that can skip a turn.
-            let permit = response.is_ok().then(|| shared.rechecks.try_acquire());
-            if !matches!(permit, Some(Err(_))) {
-                response = self.release().await;
+            // After a response, only a late grant can be left. It would expire by itself, but its window would stay used.
+            if response.is_ok() {
+                let turn = pin!(shared.rechecks.acquire());
+                permit = shared.within(shared.env.now().until(until), turn).await;
+                if permit.is_none() && reopen_until.is_none() {
+                    break;
+                }
             }
         }
     }
