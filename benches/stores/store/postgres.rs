@@ -16,7 +16,7 @@ pub(crate) async fn connect(url: &str) -> Result<Sql<Postgres>, sqlx::Error> {
     Ok(Sql {
         connection: std::sync::Arc::new(connection.into()),
         acquire: |lease| statements::take(&Table::default('"'), lease, false),
-        release: |lease| statements::give_back(&Table::default('"'), lease, None, false),
+        release: |lease| statements::give_back(&Table::default('"'), lease, false),
         is_granted,
     })
 }

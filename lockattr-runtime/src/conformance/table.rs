@@ -29,7 +29,7 @@ pub fn check<S: Store, W: Future<Output = S>>(open: impl Fn(String) -> W, rows: 
                 "the `{name}` row does not match `Store::supports`"
             );
         }
-        // With `Feature::Handoff`, a store has a watch that only delivers grants.
+        // A store may have a watch that does not report every release.
         assert!(store.watch().is_some() || !store.supports(Feature::Watch), "`watch` and `supports` differ");
     });
 }

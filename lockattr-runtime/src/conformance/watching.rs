@@ -123,7 +123,7 @@ async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>)
             while_held
         }
     );
-    let is_handed_on = [Feature::Queue, Feature::Handoff].iter().any(|it| locker.shared.store.supports(*it));
+    let is_handed_on = locker.shared.store.supports(Feature::Queue);
     (guard, is_handed_on || requests() > while_held)
 }
 

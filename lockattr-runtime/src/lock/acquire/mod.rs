@@ -162,10 +162,7 @@ impl<'a> Acquisition<'a> {
             return Some(left);
         }
         match self.lease.as_mut()?.take_turn(&self.retry, now) {
-            Ok(Some(grant)) => {
-                self.queued.as_mut()?.position.handed_off();
-                Some((self.lease.take()?, grant))
-            }
+            Ok(Some(grant)) => Some((self.lease.take()?, grant)),
             Ok(None) => None,
             Err(Missed) => {
                 (self.lease, self.takes_turns) = (None, false);
@@ -226,10 +223,7 @@ impl<'a> Acquisition<'a> {
 
     /// Where the store announces a grant for this call. With 0 it makes none, and leaves the key free between holders.
     fn watch(&self) -> u64 {
-        let others = &self.locker.shared.others;
-        // Such a lease counts from the last request, and a call without renewal is entitled to all of it.
-        let accepts = self.takes_turns && (self.request.terms.renews || others.reports_waiters());
-        others.watch().filter(|_| accepts).unwrap_or_default()
+        self.locker.shared.others.watch().filter(|_| self.takes_turns).unwrap_or_default()
     }
 
     /// The lease of the last attempt, or a new one if more tokens are needed. While the store may hold something for the

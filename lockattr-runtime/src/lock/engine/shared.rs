@@ -18,7 +18,6 @@ use crate::rt::env::Env;
 use crate::rt::fork::OfProcess;
 use crate::rt::future::until;
 use crate::rt::sync::Mutex;
-use crate::store::contract::Feature;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::StoreQueue;
 
@@ -104,11 +103,6 @@ impl Shared {
     /// Reports how many tasks wait.
     pub(crate) fn tell_waiting(&self) {
         self.waiting.tell(self.store.name(), || self.queue.waiting());
-    }
-
-    /// Whether a release may grant the key to a waiter, which is announced through the watch.
-    pub(crate) fn grants_at_release(&self) -> bool {
-        self.store.supports(Feature::Queue) || self.store.supports(Feature::Handoff)
     }
 
     pub(crate) fn is_closing(&self) -> bool {

@@ -55,7 +55,7 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
             Some(Some((shared, Some(wake)))) => hear(&shared, &watch, wake),
             // The store has ended the stream, and would end the next one too.
             Some(Some((shared, None))) => {
-                shared.others.listen(0, false, shared.env.now());
+                shared.others.listen(0, shared.env.now());
                 return;
             }
             Some(None) => return,
@@ -63,9 +63,9 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
                 let Some(shared) = weak.upgrade() else { return };
                 // This comes first. Otherwise the store might grant a key to a waiter that arrives now,
                 // through a stream that nobody reads.
-                shared.others.listen(0, false, shared.env.now());
+                shared.others.listen(0, shared.env.now());
                 // A late grant of a lease that is in use would otherwise find nobody, and end the lease.
-                let may_be_granted = shared.grants_at_release()
+                let may_be_granted = shared.store.supports(Feature::Queue)
                     && (shared.leases.count() != (0, 0) || !shared.detached.lock().is_empty());
                 if shared.queue.waiting() > 0 || may_be_granted {
                     listen_for_turns(&shared, &watch);
@@ -87,8 +87,8 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
 /// Has the store send the grants of its queue through `watch`, if it has a queue. A store may learn only from
 /// its server that it has none, so this is asked each time.
 fn listen_for_turns(shared: &Shared, watch: &Watch) {
-    let number = if shared.grants_at_release() { watch.number() } else { 0 };
-    shared.others.listen(number, shared.store.supports(Feature::Queue), shared.env.now());
+    let number = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
+    shared.others.listen(number, shared.env.now());
 }
 
 fn hear(shared: &Arc<Shared>, watch: &Watch, wake: Wake) {

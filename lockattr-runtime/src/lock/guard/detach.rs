@@ -10,6 +10,7 @@ use crate::error::{LockError, LossCause, Step};
 use crate::held::validity::Standing;
 use crate::lock::engine::handoff;
 use crate::lock::ticket::Ticket;
+use crate::store::contract::Feature;
 
 /// How long a notification from the store's queue may still be in flight.
 const LATE_GRANT: Duration = Duration::from_secs(120);
@@ -99,7 +100,7 @@ impl Guard {
     /// A waiter can learn of its grant by polling before the queue's notification arrives. That notification would
     /// find no lease in the table, or no locker, and release the key.
     fn ignore_late_grants(&self) {
-        if self.hold.leases[0].waits.is_zero() || !self.shared.grants_at_release() {
+        if self.hold.leases[0].waits.is_zero() || !self.shared.store.supports(Feature::Queue) {
             return;
         }
         let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());

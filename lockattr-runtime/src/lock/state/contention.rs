@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::rt::sync::Mutex;
@@ -22,7 +22,6 @@ const LASTS: Duration = Duration::from_millis(1_500);
 pub(crate) struct Contention {
     /// The number under which the store sends messages to this locker; 0 if it sends none.
     watch: AtomicU64,
-    reports_waiters: AtomicBool,
     told: Mutex<Told>,
 }
 
@@ -37,15 +36,14 @@ struct Told {
 
 impl Contention {
     /// From `now` on the store announces grants under the number `watch`, unless that is 0.
-    pub(crate) fn listen(&self, watch: u64, reports_waiters: bool, now: Moment) {
+    pub(crate) fn listen(&self, watch: u64, now: Moment) {
         self.missed(now);
-        self.reports_waiters.store(reports_waiters && watch != 0, Ordering::Release);
         self.watch.store(watch, Ordering::Release);
     }
 
     /// Whether the store tells a holder about other waiters.
     pub(crate) fn reports_waiters(&self) -> bool {
-        self.reports_waiters.load(Ordering::Acquire)
+        self.watch().is_some()
     }
 
     /// The number under which the store tells us about grants of its queue, if it does.

@@ -126,10 +126,8 @@ pub(crate) fn step(
         ahead,
         first: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
         others: count(places.len()),
-        all_hand_off: places.iter().all(|place| place.id.hands_off()),
         // In a steady state, the first waiter has waited for one turn of each.
         per_turn: places.first().map_or(Duration::ZERO, |first| since(first.arrival) / count(places.len())),
-        is_offered: false,
         should_attempt: must_attempt || is_next,
         token: lock.token,
         key,
@@ -163,7 +161,7 @@ fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
 }
 
 /// What an attempt would find, and whether it is needed out of turn: to keep new readers out, to shorten a lease after
-/// the clock went back, to report a conflicting mode, or to learn of a grant whose response or notification was lost.
+/// the clock went back, to report a conflicting mode, or to learn of a grant whose response was lost.
 fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);

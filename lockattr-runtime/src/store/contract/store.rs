@@ -328,9 +328,8 @@ pub enum Feature {
     /// [`Store::join`] maintains a wait queue. [`Store::watch`] delivers its grants and
     /// [`Wake::Wanted`](super::Wake::Wanted).
     Queue,
-    /// A release may grant the key to the first waiter in the store's [waitlist](Store::waitlist), and
-    /// [`Store::watch`] delivers that grant. Only built-in stores implement it. A wrapper benefits if it forwards
-    /// `join`, `watch` and the waitlist; otherwise its waiters poll.
+    /// No store supports this, and the locker ignores it. A store that grants a key at its release reports
+    /// [`Queue`](Self::Queue).
     Handoff,
 }
 

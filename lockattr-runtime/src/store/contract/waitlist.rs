@@ -3,39 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::{Holder, Owner, Waiting};
+use crate::lease::{Holder, Owner};
 
 /// The longest time between two polls. It leaves room for refreshing a place within two requests a second.
 pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
 /// How long an available key is left to the waiters ahead, which may be polling at the slowest rate.
 pub(crate) const GRACE: Duration = Duration::from_millis(700);
 
-/// Identifies a place. Earlier releases use random IDs, and drop unknown fields when they rewrite a waitlist. So the ID
-/// itself carries what others need: a byte of flags, three bytes for the locker, and four for the owner.
+/// Identifies a place. Its low four bytes come from the waiter's owner, so that others can tell when it has been granted
+/// the key. A separate field would not do: earlier releases drop unknown fields when they rewrite a waitlist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PlaceId(pub(crate) u64);
 
 impl PlaceId {
-    const POLLS: u64 = 0x80;
-    const HANDS_OFF: u64 = 0xa5;
+    /// The high byte, which tells release 0.1.3 that this waiter neither expects nor makes a handoff.
+    const POLLS: u64 = 0x80 << 56;
 
-    pub(crate) fn new(hands_off: bool, locker: u64, owner: Owner) -> Self {
-        let flags = if hands_off { Self::HANDS_OFF } else { Self::POLLS };
-        Self(flags << 56 | (locker & 0xff_ffff) << 32 | Self::digest(owner))
-    }
-
-    /// Whether this waiter expects a handoff, and will hand the key to the next.
-    pub(crate) fn hands_off(self) -> bool {
-        self.0 >> 56 == Self::HANDS_OFF
+    pub(crate) fn new(owner: Owner) -> Self {
+        let (high, low) = owner.as_uuid().as_u64_pair();
+        Self(Self::POLLS | (high ^ low) & (u64::MAX >> 8))
     }
 
     pub(crate) fn is_of(self, owner: Owner) -> bool {
-        self.0 & 0xffff_ffff == Self::digest(owner)
-    }
-
-    pub(crate) fn digest(owner: Owner) -> u64 {
-        let (high, low) = owner.as_uuid().as_u64_pair();
-        (high ^ low) & 0xffff_ffff
+        (self.0 ^ Self::new(owner).0) << 32 == 0
     }
 }
 
@@ -51,23 +41,13 @@ pub struct WaitlistRequest {
     pub(crate) suspect: Option<(PlaceId, Duration)>,
     /// The caller will almost certainly need a place, so the store may append it without reading the list.
     pub(crate) is_contended: bool,
-    /// Lets a store with [`Feature::Handoff`](super::Feature::Handoff) grant the lease at a later release.
-    pub(crate) offer: Option<Waiting>,
     /// The request must follow the earlier ones of its owner, and run even if its caller has gone.
     pub(crate) is_cleanup: bool,
 }
 
 impl WaitlistRequest {
     pub(crate) fn new(id: PlaceId, remaining: Duration) -> Self {
-        Self {
-            id,
-            arrival: None,
-            remaining,
-            suspect: None,
-            is_contended: false,
-            offer: None,
-            is_cleanup: false,
-        }
+        Self { id, arrival: None, remaining, suspect: None, is_contended: false, is_cleanup: false }
     }
 }
 
@@ -82,12 +62,8 @@ pub struct WaitlistStatus {
     pub(crate) first: Option<(PlaceId, Duration)>,
     /// The number of other waiters, ahead or behind.
     pub(crate) others: u32,
-    /// Whether all of them [hand off](PlaceId::hands_off).
-    pub(crate) all_hand_off: bool,
     /// An estimate of the time between two grants.
     pub(crate) per_turn: Duration,
-    /// Whether the store has recorded the request's offer.
-    pub(crate) is_offered: bool,
     pub(crate) should_attempt: bool,
     /// The key's last token, which shows that it was granted between two polls.
     pub(crate) token: u64,

@@ -123,8 +123,7 @@ impl<S: Store> Store for FaultStore<S> {
             supports_rerun_failed retention);
 
     fn supports(&self, feature: Feature) -> bool {
-        let hides_queue = feature == Feature::Handoff && self.faults.hides(Feature::Queue);
-        !hides_queue && !self.faults.hides(feature) && self.inner.supports(feature)
+        !self.faults.hides(feature) && self.inner.supports(feature)
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

@@ -49,12 +49,10 @@ impl Listener {
         // Before the task: the first thing that it says is for this watcher, too.
         let mut hints = self.hints.watch();
         let task = self.task(listen)?;
-        let number = hints.number();
-        let watch = Watch::new(move |cx| {
+        Some(Watch::new(move |cx| {
             let _task = &task;
             hints.poll(cx)
-        });
-        Some(watch.numbered(number))
+        }))
     }
 
     fn task<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Arc<Task>>

@@ -30,7 +30,6 @@ const MAX_PLACES: u16 = 256;
 pub(crate) struct StoreQueue {
     store: Arc<dyn ErasedStore>,
     env: Env,
-    id: u64,
     pacing: Mutex<Pacing>,
     places: Arc<Semaphore>,
 }
@@ -86,17 +85,12 @@ impl Position {
             places.drain(..places.len().saturating_sub(1));
         }
     }
-
-    /// The store has granted the key at a release, which also removed the place.
-    pub(crate) fn handed_off(&mut self) {
-        self.0.iter_mut().flat_map(|state| &mut state.places).for_each(Place::handed_off);
-    }
 }
 
 impl StoreQueue {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
-        let (id, places) = (env.random(), Arc::new(Semaphore::new(MAX_PLACES.into())));
-        Arc::new(Self { store, env, id, pacing: Mutex::default(), places })
+        let places = Arc::new(Semaphore::new(MAX_PLACES.into()));
+        Arc::new(Self { store, env, pacing: Mutex::default(), places })
     }
 
     /// Makes one attempt, regardless of other waiters.
@@ -184,10 +178,7 @@ impl StoreQueue {
                 if join.is_front && !leases[index].is_window_used() =>
             {
                 let place = position.0.get_or_insert_default().wait_at(self, leases, join, index, true);
-                if let Some(place) = place {
-                    (response.is_queued, response.next_poll) =
-                        (place.is_offered(), Some(place.rejected(remaining, sent)));
-                }
+                response.next_poll = place.map(|place| place.rejected(remaining, sent));
             }
             AcquiredMany::Taken { .. } => position.leave(),
             _ => {}

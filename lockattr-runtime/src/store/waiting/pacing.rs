@@ -26,18 +26,11 @@ pub(super) fn after_rejections(count: u32, waited: Duration) -> Duration {
 }
 
 /// The time until the next poll, given a `status` that is `elapsed` old.
-pub(super) fn interval(status: &WaitlistStatus, elapsed: Duration, is_offered: bool) -> Duration {
+pub(super) fn interval(status: &WaitlistStatus, elapsed: Duration) -> Duration {
     let per_turn = status.per_turn.clamp(MS * 3, MS * 60);
     match (status.ahead, &status.key) {
-        // The holder may be a caller that does not hand off.
-        (0, KeyState::Held { age, .. }) => {
-            ((*age + elapsed) / 16).clamp(if is_offered { MS * 5 } else { MS / 2 }, MS * 20)
-        }
+        (0, KeyState::Held { age, .. }) => ((*age + elapsed) / 16).clamp(MS / 2, MS * 20),
         (0, KeyState::Available { .. }) => (elapsed / 16).clamp(MS / 2, MS * 20),
-        // Only if the handoff is overdue.
-        (ahead, KeyState::Held { .. }) if is_offered && status.all_hand_off => {
-            (per_turn * (ahead + 1) * 2).min(MAX_POLL_INTERVAL)
-        }
         (ahead, _) => (per_turn * ahead / 2).min(MS * (200 + 10 * ahead)).min(MAX_POLL_INTERVAL),
     }
 }

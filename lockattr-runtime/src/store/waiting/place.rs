@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::pacing::{self, MS};
 use super::{Join, NextPoll, Response, StoreQueue};
-use crate::lease::{AcquiredMany, Lease, Mode, Owner};
+use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::until;
 use crate::store::contract::waitlist::{
     KeyState, MAX_POLL_INTERVAL, PlaceId, WaitlistRequest, WaitlistStatus,
@@ -19,8 +19,6 @@ use crate::time::Moment;
 
 /// A waiter reads the list at least this often, to restore a place that others have taken for dead.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
-/// An offer lasts for three of these.
-const OFFER_INTERVAL: Duration = Duration::from_secs(1);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Dropping it removes the place in the background.
@@ -41,8 +39,6 @@ pub(super) struct Place {
     status: Option<(WaitlistStatus, Moment)>,
     /// The first waiter, and since when the key may have been available to it.
     suspect: Option<(PlaceId, Moment)>,
-    /// The owner of the last offer, when it was sent, and until when the store may act on it.
-    offer: Option<(Owner, Moment, Moment)>,
     /// How many attempts in a row were rejected although the list had called for them.
     rejections: u32,
 }
@@ -58,12 +54,11 @@ impl Place {
         let permit = Arc::clone(&queue.places).try_acquire_owned().ok()?;
         // Others ignore the place of an owner that has had the key, as one with several keys may have for a moment.
         let owner = if leases.len() == 1 { leases[0].owner } else { queue.env.owner() };
-        let hands_off = is_plain(leases) && join.waiting.watch != 0;
         Some(Self {
             index,
             queue: Arc::clone(queue),
             permit: Some(permit),
-            id: PlaceId::new(hands_off, queue.id, owner),
+            id: PlaceId::new(owner),
             lease: leases[index].clone(),
             started: join.started,
             is_contended,
@@ -71,7 +66,6 @@ impl Place {
             is_unanswered: false,
             status: None,
             suspect: None,
-            offer: None,
             rejections: 0,
         })
     }
@@ -85,8 +79,8 @@ impl Place {
     ) -> Option<Response> {
         let is_first =
             self.status.as_ref().is_some_and(|(status, _)| status.ahead == 0 && status.arrival.is_some());
-        // An attempt at several keys may write to the earlier ones, and one with an offer could race its handoff.
-        let is_cheap = leases.len() == 1 && !self.is_offered() && !self.is_offer_due(leases, join);
+        // An attempt at several keys may write to the earlier ones.
+        let is_cheap = leases.len() == 1;
         if std::mem::take(&mut self.is_unanswered) || is_first && is_cheap && !self.needs_refresh() {
             return None;
         }
@@ -102,7 +96,7 @@ impl Place {
         };
         let next_poll = join.is_front.then(|| self.next_poll(remaining, join.waiting.asked));
         let acquired = AcquiredMany::Taken { index: self.index, remaining, holder };
-        Some(Response { acquired, is_queued: self.is_offered(), next_poll })
+        Some(Response { acquired, is_queued: false, next_poll })
     }
 
     /// Takes or refreshes the place. `None` if the waitlist is unavailable.
@@ -120,25 +114,14 @@ impl Place {
             arrival: *arrival,
             suspect: self.suspect.map(|(id, since)| (id, sent.since(since))),
             is_contended: join.is_front && self.is_contended && self.status.is_none(),
-            offer: self.is_offer_due(leases, join).then_some(join.waiting),
             ..WaitlistRequest::new(self.id, remaining)
         };
-        let (existed, offered_until) =
-            (self.may_exist, self.offer.map(|(.., until)| until).unwrap_or_default());
+        let existed = self.may_exist;
         (self.may_exist, self.is_unanswered) = (existed || join.is_front, true);
-        if request.offer.is_some() {
-            self.offer = Some((self.lease.owner, sent, sent + join.waiting.stays));
-        }
         let status = queue.store.waitlist(&self.lease, request).await;
         let status =
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
         (self.may_exist, self.is_unanswered) = (existed || status.arrival.is_some(), false);
-        if request.offer.is_some()
-            && !status.is_offered
-            && let Some((.., until)) = &mut self.offer
-        {
-            *until = offered_until;
-        }
         *arrival = status.arrival.or(*arrival);
         let now = queue.env.now();
         queue.pacing.lock().observe(&self.lease.key, &status, self.status.is_none(), now);
@@ -172,30 +155,6 @@ impl Place {
         self.status.as_ref().is_none_or(|(_, at)| self.queue.env.now().since(*at) >= REFRESH_INTERVAL)
     }
 
-    /// Whether a release may grant the key to this caller.
-    pub(super) fn is_offered(&self) -> bool {
-        self.offer.is_some_and(|(.., until)| self.queue.env.now() < until)
-    }
-
-    pub(super) fn handed_off(&mut self) {
-        // A request in flight may restore the place.
-        self.may_exist = self.is_unanswered;
-    }
-
-    fn is_offer_due(&self, leases: &[Lease], join: Join) -> bool {
-        let needs_place = self.is_contended || self.status.is_some();
-        // A store that has declined may still be opening its connection for notifications.
-        let interval = if self.is_offered() { OFFER_INTERVAL } else { REFRESH_INTERVAL / 3 };
-        let is_current = |(owner, sent, _): (Owner, Moment, Moment)| {
-            owner == leases[0].owner && self.queue.env.now().since(sent) < interval
-        };
-        join.is_front
-            && join.waiting.watch != 0
-            && needs_place
-            && is_plain(leases)
-            && !self.offer.is_some_and(is_current)
-    }
-
     /// A grant to a caller without a place counts too, or such callers could hide a dead waiter indefinitely.
     fn update_suspect(&mut self, status: &WaitlistStatus, now: Moment) {
         let first = status.first.map(|(id, _)| id);
@@ -213,7 +172,7 @@ impl Place {
         let now = self.queue.env.now();
         let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
         let waited = now.since(self.started);
-        let interval = pacing::interval(status, now.since(*at), self.is_offered());
+        let interval = pacing::interval(status, now.since(*at));
         // The interval includes the round trip. Far back, it also grows with that, so that polls relieve a slow store.
         let latency = now.since(sent);
         let relief = (latency * status.ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
@@ -231,10 +190,6 @@ impl Place {
         }
         NextPoll { after, wakes_on_release: status.ahead <= 1 }
     }
-}
-
-fn is_plain(leases: &[Lease]) -> bool {
-    matches!(leases, [Lease { mode: Mode::Exclusive, once_per: None, .. }])
 }
 
 impl Drop for Place {

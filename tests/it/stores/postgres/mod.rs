@@ -2,11 +2,11 @@
 
 mod access;
 mod faults;
-mod handoff;
 mod hosted;
 pub(crate) mod server;
 #[cfg(feature = "postgres-tls")]
 mod tls;
+mod waiting;
 mod wrapper;
 
 lockattr::conformance! {
@@ -22,7 +22,7 @@ lockattr::conformance! {
         token_floor: yes,
         watch: yes,
         one_step: yes,
-        queue: "it has a waitlist, and hands off only to its first waiter",
+        queue: "it has a waitlist",
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,

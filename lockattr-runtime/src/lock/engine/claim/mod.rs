@@ -16,7 +16,6 @@ use crate::held::{Grant, HandoffBudget, HeldState, Origin};
 use crate::lease::{Lease, Turn};
 use crate::lock::state::retry::{Answer, News, Retry};
 use crate::lock::state::table::{Missed, Offer};
-use crate::store::contract::Feature;
 use crate::time::Moment;
 
 pub(crate) struct Claim {
@@ -172,13 +171,8 @@ impl Claim {
         }
         let (shared, lease) = (&self.shared, &self.leases[0]);
         let Some(Offer::ByStore(turn)) = shared.leases.take(lease.owner)? else { return Ok(None) };
-        // A queue sees each request, so an older grant had ended before the store said "taken". A waitlist is only read
-        // between two offers, and a read in flight cannot be granted.
-        let has_queue = shared.store.supports(Feature::Queue) || !shared.store.supports(Feature::Handoff);
-        let is_old = has_queue && turn.asked < self.refused;
-        if !has_queue {
-            self.state.did_nothing();
-        }
+        // The queue sees each request, so an older grant had ended before the store said "taken".
+        let is_old = turn.asked < self.refused;
         if !is_old {
             self.state.granted_by_queue(over_at(now, lease), over_at(turn.asked, lease));
         }

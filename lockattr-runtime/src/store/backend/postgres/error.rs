@@ -29,12 +29,8 @@ pub(super) fn is_overtaken(failed: &Failed) -> bool {
 
 /// Whether the role may not run the statement, or the server lacks a view, column, function or setting in it.
 pub(super) fn is_forbidden(failed: &Failed) -> bool {
-    failed.database_error().is_some_and(is_denied)
-}
-
-/// Whether the role or the server will never allow the statement, as opposed to a transient failure.
-pub(super) fn is_denied(error: &dyn DatabaseError) -> bool {
-    error.code().is_some_and(|code| code.starts_with("42") || code == "0A000")
+    let code = failed.database_error().and_then(DatabaseError::code);
+    code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
 
 /// Whether the server, or this user of it, takes no writes.

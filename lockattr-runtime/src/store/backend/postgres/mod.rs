@@ -12,13 +12,12 @@ mod url;
 mod watch;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use sqlx::postgres::{PgPool, Postgres};
 
 pub use self::options::PostgresOptions;
-use self::watch::Offers;
 use crate::error::LockError;
 use crate::store::contract::Store;
 use crate::store::support::listener::Listener;
@@ -48,10 +47,8 @@ pub struct PostgresStore(SqlStore<Postgres>);
 pub(crate) struct State {
     /// The schema of an unqualified table, once it has been checked.
     schema: OnceLock<String>,
-    /// `None` allows handoffs, but does not announce other releases.
-    notify: Option<bool>,
+    notifies: bool,
     listener: Listener,
-    offers: Arc<Offers>,
     /// Hashes of keys that are probably held.
     contended: [AtomicU64; 32],
 }
@@ -62,10 +59,6 @@ impl State {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let slot = &self.contended[usize::from(hash.to_le_bytes()[0]) % self.contended.len()];
         slot.swap(if is_expected { hash } else { 0 }, Ordering::Relaxed) == hash
-    }
-
-    fn notifies(&self) -> bool {
-        self.notify == Some(true)
     }
 }
 

@@ -30,12 +30,12 @@ const QUOTE: char = '"';
 #[must_use]
 pub struct PostgresOptions {
     sql: SqlOptions,
-    notify: Option<bool>,
+    notify: bool,
 }
 
 impl Default for PostgresOptions {
     fn default() -> Self {
-        Self { sql: SqlOptions::new(QUOTE), notify: None }
+        Self { sql: SqlOptions::new(QUOTE), notify: false }
     }
 }
 
@@ -64,17 +64,15 @@ impl PostgresOptions {
         self
     }
 
-    /// Controls the use of `LISTEN` and `NOTIFY`. If this is not set, a release hands the key to the next waiter and
-    /// notifies only that process, which opens one extra connection when it first has to wait. Behind a pooler such as
-    /// `PgBouncer`, waiters poll.
+    /// Announces releases with `NOTIFY`, so that a waiter need not wait for its next poll. Off by default. Enable it in
+    /// all processes that share the table, or in none.
     ///
-    /// With `false`, waiters always poll, and the store opens no extra connection.
+    /// Each waiting process then needs another connection, and the server commits all notifying transactions one at a
+    /// time, including your application's. The [guide] lists all costs.
     ///
-    /// With `true`, all other releases are announced too, which wakes long-waiting readers and calls with several keys
-    /// sooner. Enable it in all processes that share the table. PostgreSQL serializes the commits of all notifying
-    /// transactions on a server, including your application's, and any user of the database can listen for the keys.
+    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/postgres/index.html#waiting
     pub fn notify(mut self, notify: bool) -> Self {
-        self.notify = Some(notify);
+        self.notify = notify;
         self
     }
 
@@ -119,7 +117,7 @@ impl PostgresOptions {
     }
 
     fn open_with(self, settings: Settings<Postgres>) -> PostgresStore {
-        PostgresStore(SqlStore::new(self.sql, settings, State { notify: self.notify, ..State::default() }))
+        PostgresStore(SqlStore::new(self.sql, settings, State { notifies: self.notify, ..State::default() }))
     }
 
     /// Creates a store with a pool's connection settings. It connects lazily.
@@ -178,7 +176,7 @@ mod tests {
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
         assert_eq!(
             (options.sql.migrate, options.notify, options.sql.table.quoted()),
-            (true, Some(true), "\"a\".\"b\"")
+            (true, true, "\"a\".\"b\"")
         );
         let read = options
             .read("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")

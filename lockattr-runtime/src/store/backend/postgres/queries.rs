@@ -167,10 +167,10 @@ pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
 
 /// The beginning of the channel on which releases are notified. A table has the same channel whatever name a process
 /// has for it.
-pub(super) const CHANNEL: &str = "lockattr:";
+const CHANNEL: &str = "lockattr:";
 
-/// A setting that only a session opened for this store has from its beginning. No proxy passes it on, so it shows
-/// whether the session is the store's own.
+/// A setting that only a session opened for this store has from its beginning. Most poolers drop or reject it,
+/// which keeps `LISTEN` out of sessions that they share.
 pub(super) const MARK: &str = "lockattr.listens";
 
 /// The name of the table's channel, as `channel`, and whether the session has the mark, as `is_own`.
@@ -188,18 +188,14 @@ pub(super) fn told(tells: bool) -> String {
     if tells { told } else { String::new() }
 }
 
-/// Ends a lease, unless `waitlist` names one that has waiters. Returns a row if it did.
-pub(super) fn give_back(table: &Table, lease: &Lease, waitlist: Option<&str>, notifies: bool) -> String {
-    let table = table.quoted();
-    let is_unwanted = waitlist.map(|list| {
-        format!(" and (select label <> '' from {table} where lock_key = {}) is not true", text(list))
-    });
+/// Ends a lease. Returns a row if it did.
+pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String {
     format!(
-        "{ALONE}update {table} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
-         where l.lock_key = {} and l.owner = {}{} returning 1 as done{}",
+        "{ALONE}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
+         where l.lock_key = {} and l.owner = {} returning 1 as done{}",
+        table.quoted(),
         text(&lease.key),
         uuid(lease.owner),
-        is_unwanted.unwrap_or_default(),
         told(notifies),
     )
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::{Failed, Row, Server, SqlStore, Table};
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Released, Waiting};
+use crate::lease::{AcquiredMany, Lease, Released};
 use crate::store::adapter::cas::{Seen, Taken};
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::News;
-use crate::store::support::batch::{self, Batch, Response};
+use crate::store::support::batch::{Batch, Response};
 
 /// `None` if the key has no row. Otherwise what the dialect compares besides the row's fields.
 pub(crate) type Version = Option<String>;
@@ -73,28 +73,12 @@ pub(crate) trait Dialect: Server {
         None
     }
 
-    fn join(
-        store: &SqlStore<Self>,
-        lease: &Lease,
-        _: Waiting,
-    ) -> impl Future<Output = Reply<Acquired>> + Send {
-        dispatched::acquire(store, lease)
-    }
-
     fn waitlist(
         store: &SqlStore<Self>,
         lease: &Lease,
         request: WaitlistRequest,
     ) -> impl Future<Output = Reply<WaitlistStatus>> + Send {
         store.update_waitlist(lease, request)
-    }
-
-    /// Releases an exclusive lease. Returns `None` if the record has to be read.
-    fn release(
-        store: &SqlStore<Self>,
-        lease: &Lease,
-    ) -> impl Future<Output = Reply<Option<Released>>> + Send {
-        batch::release(store, lease)
     }
 
     fn acquire_many(

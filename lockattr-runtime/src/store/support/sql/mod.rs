@@ -22,7 +22,7 @@ pub(crate) mod url;
 pub(crate) use self::dialect::{Dialect, Reply, Version};
 pub(crate) use self::login::{Settings, Target};
 pub(crate) use self::options::SqlOptions;
-pub(crate) use self::pool::{Pool, Setup};
+pub(crate) use self::pool::Pool;
 pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::server::{Failed, Server};
 pub(crate) use self::store::SqlStore;

@@ -28,14 +28,14 @@ impl SqlOptions {
     pub(crate) fn apply(
         &mut self,
         url: &str,
-        mut notify: Option<&mut Option<bool>>,
+        mut notify: Option<&mut bool>,
         accepted: &str,
     ) -> Result<String, String> {
         let (for_driver, ours) = parameters(&normalize(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.parse(), &mut notify) {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
-                ("lockattr_notify", Ok(flag), Some(notify)) => **notify = Some(flag),
+                ("lockattr_notify", Ok(flag), Some(notify)) => **notify = flag,
                 ("lockattr_table", ..) => self.set_table(&value)?,
                 _ => return Err(unknown(url, &name, accepted)),
             }

@@ -10,7 +10,7 @@ use super::pool::MOST;
 use super::{Dialect, Failed, Pool, Reply, Row, Server, Settings, SqlOptions, Table, Version};
 use crate::error::{LockError, Step};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::adapter::dispatched::{self, Dispatched};
@@ -171,7 +171,7 @@ impl<D: Dialect> Records for SqlStore<D> {
     }
 
     async fn give_back(&self, lease: &Lease) -> Reply<Option<Released>> {
-        D::release(self, lease).await
+        batch::release(self, lease).await
     }
 }
 
@@ -230,10 +230,6 @@ impl<D: Dialect> Store for SqlStore<D> {
         let (priority, lease) = (waitlist::priority(lease, request), lease.clone());
         dispatched::run(self, priority, |store| async move { D::waitlist(&store, &lease, request).await })
             .await
-    }
-
-    async fn join(&self, lease: &Lease, waiting: Waiting) -> Reply<Acquired> {
-        D::join(self, lease, waiting).await
     }
 
     async fn acquire(&self, lease: &Lease) -> Reply<Acquired> {

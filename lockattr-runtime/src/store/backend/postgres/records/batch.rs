@@ -21,9 +21,8 @@ const BY_INDEX: &str = "set local enable_seqscan = off; set local enable_hashjoi
                         set local enable_mergejoin = off; set local jit = off; ";
 
 pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> Response {
-    let sent = store.ask_batch(batch, |store, verb, leases| {
-        statement(&store.table, verb, leases, store.state.notifies())
-    });
+    let sent = store
+        .ask_batch(batch, |store, verb, leases| statement(&store.table, verb, leases, store.state.notifies));
     match sent.await {
         Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
         Err(failed) => failed.of_batch(|failed| error::of_request(failed, &store.table)),

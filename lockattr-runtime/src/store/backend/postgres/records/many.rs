@@ -37,7 +37,7 @@ impl SqlStore<Postgres> {
                 .zip(&records)
                 .filter(|((_, seen), after)| writes_all || seen.record != **after);
             let texts = changes.map(|((lease, seen), after)| {
-                let tells = self.state.notifies() && news.contains(&News::Freed(Arc::clone(&lease.key)));
+                let tells = self.state.notifies && news.contains(&News::Freed(Arc::clone(&lease.key)));
                 // If another caller has changed one of the records, the error undoes the rest.
                 let text = format!(
                     "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \

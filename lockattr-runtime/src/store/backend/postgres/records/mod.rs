@@ -4,8 +4,8 @@
 //! because the server reuses the id of a transaction that it lost in a crash.
 
 mod batch;
-mod handoff;
 mod many;
+mod waitlist;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,10 @@ use std::time::Duration;
 use sqlx::Row as _;
 use sqlx::postgres::{PgRow, Postgres};
 
-use super::error;
 use super::queries::{self, ALONE, COLUMNS, LONGEST_WAIT_TO_ACQUIRE, alone, text, uuid};
-use super::watch::Subscription;
+use super::{error, watch};
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Owner, Released, Waiting};
+use crate::lease::{AcquiredMany, Lease, Owner, Released};
 use crate::store::adapter::cas::{Seen, Taken};
 use crate::store::adapter::dispatched::{self, owner};
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
@@ -95,7 +94,7 @@ impl Dialect for Postgres {
         after: &Entry,
         news: Option<&News>,
     ) -> Result<bool, Failed> {
-        let notifies = store.state.notifies() && matches!(news, Some(News::Freed(_)));
+        let notifies = store.state.notifies && matches!(news, Some(News::Freed(_)));
         Ok(!store.ask(patient() + &replace(&store.table, key, seen, after, notifies)).await?.is_empty())
     }
 
@@ -117,15 +116,7 @@ impl Dialect for Postgres {
     }
 
     async fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
-        store.release_unbatched(lease).await
-    }
-
-    async fn release(store: &SqlStore<Self>, lease: &Lease) -> Reply<Option<Released>> {
-        store.release_to_waiter(lease).await
-    }
-
-    async fn join(store: &SqlStore<Self>, lease: &Lease, waiting: Waiting) -> Reply<Acquired> {
-        store.join_or_withdraw(lease, waiting).await
+        Ok(!store.run(queries::give_back(&store.table, lease, store.state.notifies)).await?.is_empty())
     }
 
     async fn waitlist(
@@ -133,7 +124,7 @@ impl Dialect for Postgres {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Reply<WaitlistStatus> {
-        store.enqueue(lease, request).await
+        waitlist::update(store, lease, request).await
     }
 
     async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> Response {
@@ -143,23 +134,17 @@ impl Dialect for Postgres {
     fn supports(store: &SqlStore<Self>, feature: Feature) -> bool {
         match feature {
             Feature::AtomicMany => true,
-            Feature::Handoff => !store.pool.dispatcher.is_forked() && store.hands_off(),
-            Feature::Watch => store.state.notifies(),
+            Feature::Watch => store.state.notifies,
             _ => feature.is_of_records(),
         }
     }
 
     fn watch(store: &SqlStore<Self>) -> Option<Watch> {
-        if store.pool.dispatcher.is_forked() || store.state.notify == Some(false) {
+        if store.pool.dispatcher.is_forked() || !store.state.notifies {
             return None;
         }
-        let subscription = Subscription {
-            pool: Arc::clone(&store.pool),
-            table: store.table.clone(),
-            offers: Arc::clone(&store.state.offers),
-            wants_releases: store.state.notifies(),
-        };
-        store.state.listener.watch(move |wakes| subscription.clone().listen(wakes))
+        let (pool, table) = (Arc::clone(&store.pool), store.table.clone());
+        store.state.listener.watch(move |wakes| watch::listen(Arc::clone(&pool), table.clone(), wakes))
     }
 
     async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> Reply<AcquiredMany> {

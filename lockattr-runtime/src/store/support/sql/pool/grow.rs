@@ -5,19 +5,19 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::idle::InUse;
-use super::{MOST, Pool, SLOW_CONNECT, Session};
+use super::{MOST, Pool, SLOW_CONNECT};
 use crate::rt::future::race;
 use crate::store::support::sql::login::NotConnected;
 use crate::store::support::sql::server::Server;
 
 impl<DB: Server> Pool<DB> {
     /// Returns a new connection, or one that another request frees first. The handshake then finishes in the background.
-    pub(super) async fn grow(self: &Arc<Self>, is_urgent: bool) -> Result<InUse<Session<DB>>, NotConnected> {
+    pub(super) async fn grow(
+        self: &Arc<Self>,
+        is_urgent: bool,
+    ) -> Result<InUse<DB::Connection>, NotConnected> {
         let this = Arc::clone(self);
-        let mut connect = Box::pin(async move {
-            let connection = this.login.connect(|| this.idle_list.clear()).await?;
-            Ok(Session { connection, is_set_up: false })
-        });
+        let mut connect = Box::pin(async move { this.login.connect(|| this.idle_list.clear()).await });
         let reuse = pin!(async {
             tokio::time::sleep(SLOW_CONNECT).await;
             if let Ok(permit) = Arc::clone(&self.handshakes).acquire_owned().await

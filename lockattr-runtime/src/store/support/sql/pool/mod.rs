@@ -35,18 +35,9 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// Longer than the core's own five seconds, so the core has gone on by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Session<DB: Server> {
-    connection: DB::Connection,
-    /// Whether it has run the store's [`Setup`].
-    is_set_up: bool,
-}
-
-/// Returns statements that a connection must run once, ahead of a request that relies on them.
-pub(crate) type Setup = Box<dyn FnOnce() -> String + Send>;
-
 pub(crate) struct Pool<DB: Server> {
     pub(crate) login: Login<DB>,
-    idle_list: IdleList<Session<DB>>,
+    idle_list: IdleList<DB::Connection>,
     pub(crate) dispatcher: Dispatcher,
     in_flight: Semaphore,
     silent: Semaphore,
@@ -74,26 +65,14 @@ impl<DB: Server> Pool<DB> {
         self: &Arc<Self>,
         text: impl FnOnce() -> Option<String> + Send + 'static,
     ) -> Result<Vec<DB::Row>, Failed> {
-        self.send_after(None, text).await
-    }
-
-    pub(crate) async fn send_after(
-        self: &Arc<Self>,
-        setup: Option<Setup>,
-        text: impl FnOnce() -> Option<String> + Send + 'static,
-    ) -> Result<Vec<DB::Row>, Failed> {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.answer(setup, text).await }).await
+        self.dispatcher.send(async move { this.answer(text).await }).await
     }
 
-    async fn answer(
-        self: &Arc<Self>,
-        setup: Option<Setup>,
-        text: impl FnOnce() -> Option<String>,
-    ) -> Result<Vec<DB::Row>, Failed> {
+    async fn answer(self: &Arc<Self>, text: impl FnOnce() -> Option<String>) -> Result<Vec<DB::Row>, Failed> {
         let permit = dispatch::wait(self.in_flight.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
-        let mut request = pin!(self.request(setup, text, &was_sent_promptly));
+        let mut request = pin!(self.request(text, &was_sent_promptly));
         if let Ok(answer) = timeout(SILENCE, &mut request).await {
             return answer;
         }
@@ -115,7 +94,6 @@ impl<DB: Server> Pool<DB> {
 
     async fn request(
         self: &Arc<Self>,
-        setup: Option<Setup>,
         text: impl FnOnce() -> Option<String>,
         was_sent_promptly: &AtomicBool,
     ) -> Result<Vec<DB::Row>, Failed> {
@@ -124,18 +102,15 @@ impl<DB: Server> Pool<DB> {
         let started = Instant::now();
         let mut connection = self.connection(is_urgent).await?;
         was_sent_promptly.store(started.elapsed() < SLOW_CONNECT, Ordering::Relaxed);
-        let mut leaves_state = false;
+        let mut opens_transaction = false;
         let rows = async {
             // Operators can still inspect locks while commits are stuck.
-            if priority != Priority::Other && self.commits.are_stuck::<DB>(&mut connection.connection).await?
-            {
+            if priority != Priority::Other && self.commits.are_stuck::<DB>(&mut connection).await? {
                 return Ok(None);
             }
             let Some(text) = text() else { return Ok(Some(Vec::new())) };
-            let setup = setup.filter(|_| !std::mem::replace(&mut connection.is_set_up, true));
-            leaves_state = setup.is_some() || text.contains("start transaction;");
-            let text = if let Some(setup) = setup { setup() + &text } else { text };
-            DB::fetch(&mut connection.connection, text).await.map(Some)
+            opens_transaction = text.contains("start transaction;");
+            DB::fetch(&mut connection, text).await.map(Some)
         };
         match timeout(ANSWER_TIMEOUT, rows).await {
             Ok(Ok(rows)) => {
@@ -150,8 +125,8 @@ impl<DB: Server> Pool<DB> {
             }
             Ok(Err(error)) => {
                 match error.as_database_error() {
-                    // The server has skipped the message's `commit`, or part of the setup. Closing the connection rolls back.
-                    Some(said) if leaves_state && !DB::ends(said) => drop(connection),
+                    // The server has skipped the message's `commit`. Closing the connection rolls back.
+                    Some(said) if opens_transaction && !DB::ends(said) => drop(connection),
                     Some(said) if !DB::ends(said) => connection.give_back(),
                     // Whatever ended this connection has probably ended the others.
                     _ => self.idle_list.clear(),
@@ -172,7 +147,7 @@ impl<DB: Server> Pool<DB> {
 
     /// An idle connection or a new one. If the server refuses a new one, the first that another request of this store
     /// gives back: a server that has no connection left must not keep a lock from being renewed or given back.
-    async fn connection(self: &Arc<Self>, is_urgent: bool) -> Result<InUse<Session<DB>>, Failed> {
+    async fn connection(self: &Arc<Self>, is_urgent: bool) -> Result<InUse<DB::Connection>, Failed> {
         let end = Instant::now() + ANSWER_TIMEOUT;
         loop {
             if let Some(idle) = self.idle_list.idle() {

@@ -1,0 +1,56 @@
+//! Reads a key's waitlist, and appends a new waiter to it in the same message.
+//!
+//! Release 0.1.3 also keeps a note in the waitlist's `host`, and a row for each waiter that offers to be granted the key
+//! at a release. Those rows are never held, so `list` omits them and `collect` removes them. Such a waiter polls too, and
+//! a release of 0.1.3 frees the key if the first waiter has made no offer.
+
+use sqlx::postgres::Postgres;
+
+use super::{patient, read};
+use crate::lease::{Lease, Mode};
+use crate::store::adapter::waitlist::{self, MAX_PLACES, PLACE_TTL};
+use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text};
+use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
+use crate::store::support::sql::{Reply, SqlStore, Table, micros};
+
+/// The length of a place in the waitlist's label, with its separator.
+const PLACE_BYTES: usize = 47;
+/// The table's statistics are often stale, and losing a place in a crash costs only order.
+const SETTINGS: &str = "set local enable_seqscan = off; set local synchronous_commit = off; ";
+
+pub(super) async fn update(
+    store: &SqlStore<Postgres>,
+    lease: &Lease,
+    request: WaitlistRequest,
+) -> Reply<WaitlistStatus> {
+    if request.is_contended || request.arrival.is_some() {
+        store.state.expect_rejection(&lease.key, true);
+    }
+    let list = waitlist::key_of(&lease.key);
+    let mut message = patient() + SETTINGS;
+    if request.is_contended && request.arrival.is_none() {
+        message += &append(&store.table, &list, lease.mode, request);
+    }
+    message += &read(&store.table, &[&lease.key, &list]);
+    let seen = store.run(message).await?.iter().map(SqlStore::<Postgres>::seen).collect::<Reply<_>>()?;
+    waitlist::update(store, lease, request, seen).await
+}
+
+/// Adds a place at the back without reading the list, so that concurrent arrivals do not conflict.
+fn append(table: &Table, list: &str, mode: Mode, request: WaitlistRequest) -> String {
+    let id = text(&format!("{:016x}", request.id.0));
+    let place = format!(
+        "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",
+        ttl = micros(request.remaining.min(PLACE_TTL)),
+        is_shared = u8::from(mode != Mode::Exclusive),
+    );
+    format!(
+        "insert into {table} as w (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
+         values ({list}, 0, 0, 'epoch', {CLOCK}, '', 0, {place}) \
+         on conflict (lock_key) do update set label = ltrim(w.label || ' ' || {place}), idle_since = {CLOCK} \
+         where strpos(w.label, {id}) = 0 and octet_length(w.label) < {max_bytes}; ",
+        table = table.quoted(),
+        list = text(list),
+        max_bytes = PLACE_BYTES * (MAX_PLACES - 1),
+    )
+}

@@ -1,0 +1,76 @@
+//! The connection that listens for releases, with `lockattr_notify=true`. A notification only wakes a waiter.
+//!
+//! Invariant: the store listens only in a session that was opened for it. If a pooler lent that session out again,
+//! it would still get notifications, and the next client's driver might take them for a response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions, Postgres};
+use sqlx::{AssertSqlSafe, Error, Executor as _, Row as _};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::queries;
+use crate::error::StoreError;
+use crate::store::support::broadcast::Broadcast;
+use crate::store::support::sql::{Pool, Server, Table};
+
+/// Applies to connecting, and to each request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the store checks that the connection still works and the table is still the same.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Receives notifications until that fails, and returns the reason.
+pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: Table, wakes: Broadcast) -> StoreError {
+    let options = match pool.login.options().await {
+        Ok(options) => options,
+        Err(why) => return StoreError::refused(why),
+    };
+    let address = Postgres::address(&options);
+    StoreError::refused(match receive(options, &table, &wakes).await {
+        Ok(()) => "the `LISTEN` connection was lost".to_owned(),
+        Err(error) => Postgres::explain_connect(&error, &address).0,
+    })
+}
+
+async fn receive(options: PgConnectOptions, table: &Table, wakes: &Broadcast) -> Result<(), Error> {
+    // The driver's listener accepts only a connection from a pool.
+    let pool = PgPoolOptions::new()
+        .max_connections(1)
+        .acquire_timeout(TIMEOUT)
+        .idle_timeout(None)
+        .max_lifetime(None)
+        .connect_lazy_with(options.options([(queries::MARK, "on")]));
+    let mut listener = PgListener::connect_with(&pool).await?;
+    listener.eager_reconnect(false);
+    let mut subscribed = String::new();
+    loop {
+        let query = sqlx::raw_sql(AssertSqlSafe(queries::channel(table)));
+        let row = timeout(TIMEOUT, listener.fetch_one(query)).await.map_err(|_| timed_out())??;
+        if !row.try_get::<bool, _>("is_own")? {
+            return Err(Error::Io(std::io::Error::other(
+                "`LISTEN` does not work through a connection pooler",
+            )));
+        }
+        let channel: String = row.try_get("channel")?;
+        if channel != subscribed {
+            let subscribe = async {
+                listener.unlisten_all().await?;
+                listener.listen(&channel).await
+            };
+            timeout(TIMEOUT, subscribe).await.map_err(|_| timed_out())??;
+            subscribed = channel;
+            // The server does not repeat earlier notifications. This makes every waiter poll once.
+            wakes.miss();
+        }
+        let next_check = Instant::now() + CHECK_INTERVAL;
+        while let Ok(received) = timeout_at(next_check, listener.try_recv()).await {
+            let Some(notification) = received? else { return Ok(()) };
+            wakes.send(&Arc::from(notification.payload()));
+        }
+    }
+}
+
+fn timed_out() -> Error {
+    Error::Io(std::io::ErrorKind::TimedOut.into())
+}
