@@ -11,14 +11,16 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 all_stores="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
-# The commit of each release (0.1.0, 0.1.1, 0.1.2), and its stores.
+# The commit of each release (0.1.0 to 0.1.3), and its stores.
 releases=(
     "d75f702 sqlite redis postgres mysql mongodb"
     "c73f257 sqlite redis postgres mysql mongodb etcd zookeeper"
     "1abb116 $all_stores"
+    "635c1db $all_stores"
 )
 # These have neither tickets nor waitlists.
 early="d75f702 c73f257"
+before_rerun_failed="$early 1abb116"
 if [ "${1:-}" = --latest ]; then
     releases=("${releases[-1]}")
     shift
@@ -81,8 +83,9 @@ debug = false
 
 [workspace]
 TOML
-    local flags=(--check-cfg 'cfg(early_release)')
+    local flags=(--check-cfg 'cfg(early_release, before_rerun_failed)')
     if [[ $early == *$commit* ]]; then flags+=(--cfg early_release); fi
+    if [[ $before_rerun_failed == *$commit* ]]; then flags+=(--cfg before_rerun_failed); fi
     cargo rustc --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target" -- "${flags[@]}"
 }
 
@@ -97,6 +100,7 @@ for release in "${releases[@]}"; do
     if [ "$mode" = --build ]; then continue; fi
     echo "Beside $commit:"
     LOCKATTR_OLD_IS_EARLY=$([[ $early == *$commit* ]] && echo true || echo false) \
+        LOCKATTR_OLD_RERUNS_FAILED=$([[ $before_rerun_failed == *$commit* ]] && echo false || echo true) \
         LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
         cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "$mode" "${stores[@]}"
 done

@@ -32,6 +32,8 @@ use servers::{Failure, Server};
 const OLD: &str = "LOCKATTR_OLD_WORKER";
 /// `true` if its release has neither tickets nor waitlists.
 const IS_EARLY: &str = "LOCKATTR_OLD_IS_EARLY";
+/// `true` if its release has `rerun_failed`.
+const RERUNS_FAILED: &str = "LOCKATTR_OLD_RERUNS_FAILED";
 /// This program is the worker of this version too.
 const IS_WORKER: &str = "LOCKATTR_IS_WORKER";
 
@@ -73,10 +75,14 @@ fn run() -> Result<(), Failure> {
             records::check_waitlist(store, &url, &old, &new)?;
             if !is_early {
                 shared_state::check_arrival_order(store, &url, &old, &new)?;
+                shared_state::check_shares(store, &url, &old, &new)?;
             }
         }
         if !is_early {
             shared_state::check_tickets(store, &url, &old, &new)?;
+        }
+        if std::env::var(RERUNS_FAILED)?.parse()? {
+            shared_state::check_runs(store, &url, &old, &new)?;
         }
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);

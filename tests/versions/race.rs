@@ -13,6 +13,8 @@ use crate::servers::Failure;
 /// One hold of the key. Times are nanoseconds of the machine's clock.
 #[derive(Debug)]
 pub(crate) struct Hold {
+    /// The index of its worker.
+    pub(crate) worker: usize,
     pub(crate) asked: u64,
     pub(crate) entered: u64,
     pub(crate) left: u64,
@@ -45,8 +47,8 @@ pub(crate) fn race(
         writeln!(worker.stdin.take().ok_or("no input")?, "{}", end.as_nanos())?;
     }
     let mut all = Vec::new();
-    for (mut worker, report) in started.into_iter().zip(reports) {
-        let holds: Vec<_> = report.lines().map(|line| hold(&line?)).collect::<Result<_, _>>()?;
+    for (index, (mut worker, report)) in started.into_iter().zip(reports).enumerate() {
+        let holds: Vec<_> = report.lines().map(|line| hold(index, &line?)).collect::<Result<_, _>>()?;
         let ended = worker.wait()?;
         if !ended.success() || holds.is_empty() {
             return Err(format!("{way}: a worker had the key {} times: {ended}", holds.len()).into());
@@ -71,8 +73,8 @@ pub(crate) fn exclusive(
     }
 }
 
-fn hold(line: &str) -> Result<Hold, Failure> {
+fn hold(worker: usize, line: &str) -> Result<Hold, Failure> {
     let numbers: Vec<u64> = line.split(' ').map(str::parse).collect::<Result<_, _>>()?;
     let [asked, entered, left, token, most] = numbers[..] else { return Err(line.into()) };
-    Ok(Hold { asked, entered, left, token, most: most.try_into()? })
+    Ok(Hold { worker, asked, entered, left, token, most: most.try_into()? })
 }

@@ -1,12 +1,13 @@
-//! What versions since 0.1.2 pass to each other besides locks: tickets, and places in a waitlist.
+//! What versions since 0.1.2 pass to each other besides locks: tickets, places in a waitlist, and the outcome of a run.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::IS_WORKER;
+use crate::race::exclusive;
 use crate::servers::Failure;
+use crate::{IS_WORKER, PROCESSES};
 
 /// Long enough for a waiter to take its place before the next one starts.
 const ARRIVAL_GAP: Duration = Duration::from_millis(400);
@@ -62,5 +63,35 @@ pub(crate) fn check_arrival_order(store: &str, url: &str, old: &Path, new: &Path
         return Err(format!("{store}: waiters were served out of order, with the tokens {tokens:?}").into());
     }
     println!("{store:<9} mixed  waitlist: {} processes in arrival order", tokens.len());
+    Ok(())
+}
+
+/// Neither version starves the other, although 0.1.3 on PostgreSQL grants a key at its release and this one does not.
+pub(crate) fn check_shares(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    for olds in [1, PROCESSES / 2, PROCESSES - 1] {
+        let workers = [vec![old; olds], vec![new; PROCESSES - olds]].concat();
+        let holds = exclusive(&workers, url, &format!("shares:{olds}"), Duration::from_secs(2))?;
+        let of_old = holds.iter().filter(|hold| hold.worker < olds).count();
+        let report = format!("{olds} old of {PROCESSES} processes had {of_old} of {} holds", holds.len());
+        let is_starved = |own: usize, processes: usize| own * PROCESSES * 4 < holds.len() * processes;
+        if is_starved(of_old, olds) || is_starved(holds.len() - of_old, PROCESSES - olds) {
+            return Err(format!("{store}: one version got under a quarter of its share: {report}").into());
+        }
+        println!("{store:<9} mixed  shares: {report}");
+    }
+    Ok(())
+}
+
+/// With `rerun_failed`, each version repeats exactly those of the other's runs that failed or crashed.
+pub(crate) fn check_runs(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    const EXPECTED: &str = "window:failed\nwindow:crashed\nminimum hold:failed\nminimum hold:crashed\n";
+    for (key, first, second) in [("upgrade:run", old, new), ("rollback:run", new, old)] {
+        run(first, [url, key, "start runs"], "")?.ok_or("no runs were started")?;
+        let repeated = run(second, [url, key, "repeat runs"], "")?.unwrap_or_default();
+        if repeated != EXPECTED {
+            return Err(format!("{store}, {key}: these runs were repeated:\n{repeated}").into());
+        }
+        println!("{store:<9} {key}: only failed and crashed runs are repeated");
+    }
     Ok(())
 }

@@ -13,6 +13,7 @@ use lockattr::{LockBuilder, LockError, Locker, Moment};
 const EXPIRES: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(60);
 const SECTION: Duration = Duration::from_millis(20);
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The length of a window of `once_per`.
 pub(crate) const WINDOW: Duration = Duration::from_millis(100);
 pub(crate) const PERMITS: usize = 2;
@@ -51,7 +52,6 @@ async fn wait_for_company(
 
 /// Prints one record of each kind, after it has written it or before it is refused by it.
 async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
-    const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     for kind in ["exclusive", "readers", "permits", "minimum hold", "window"] {
         let key = format!("{prefix}:{kind}");
         let request = || {
@@ -114,6 +114,37 @@ async fn redeem_tickets(locker: &Locker) -> Result<(), Box<dyn Error + Send + Sy
     Ok(())
 }
 
+/// Leaves a `rerun_failed` record for each limit and outcome, or prints those whose run can be repeated.
+#[cfg(not(before_rerun_failed))]
+async fn runs(locker: &Locker, prefix: &str, is_first: bool) -> Result<(), LockError> {
+    for limit in ["window", "minimum hold"] {
+        for outcome in ["succeeded", "failed", "running", "crashed"] {
+            let request = locker.lock(format!("{prefix}:{limit}:{outcome}")).rerun_failed(true);
+            let request = if limit == "window" { request.once_per(YEAR) } else { request.min_hold(PATIENCE) };
+            let (expires, wait) = match outcome {
+                "crashed" => (Duration::from_secs(2), PATIENCE),
+                _ => (PATIENCE, Duration::ZERO),
+            };
+            match request.expires(expires).wait(wait).acquire().await {
+                Ok(guard) if !is_first => {
+                    println!("{limit}:{outcome}");
+                    guard.release().await?;
+                }
+                Ok(guard) if matches!(outcome, "running" | "crashed") => std::mem::forget(guard),
+                Ok(guard) => {
+                    if outcome == "succeeded" {
+                        guard.mark_success();
+                    }
+                    guard.release().await?;
+                }
+                Err(error) if error.is_busy() && !is_first => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Prints a line before it waits for `key`, and the token once it holds it. Releases it when stdin ends.
 async fn wait_once(locker: &Locker, key: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
     println!();
@@ -150,6 +181,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         "issue tickets" => return Ok(issue_tickets(&locker, key).await?),
         #[cfg(not(early_release))]
         "redeem tickets" => return redeem_tickets(&locker).await,
+        #[cfg(not(before_rerun_failed))]
+        "start runs" | "repeat runs" => {
+            runs(&locker, key, way == "start runs").await?;
+            // Like a crash, this closes no session.
+            std::process::exit(0);
+        }
         "wait once" => return wait_once(&locker, key).await,
         _ => {}
     }

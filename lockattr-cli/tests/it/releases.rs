@@ -91,6 +91,15 @@ const V0_1_2: &[Row] = &[
     ),
 ];
 
+const V0_1_3: &[Row] = &[
+    ("lockattr run -k a --timeout 1 --ttl 10s -- true", 0, ""),
+    ("LOCKATTR_TICKET=$(lockattr acquire -k a --timeout 1 --ttl 10s) lockattr unlock --timeout 0", 0, ""),
+    ("lockattr run -k nightly --once-per '30 2 * * *' --time-zone Europe/Berlin -- true", 0, ""),
+    ("lockattr run -k job --once-per 366d --rerun-failed -c 'exit 7'", 7, ""),
+    ("lockattr run -k job --once-per 366d --rerun-failed -- true", 0, ""),
+    ("lockattr run -k job --once-per 366d --rerun-failed -n -E 3 -- true", 3, ""),
+];
+
 fn type_of(value: Option<&Value>) -> &'static str {
     match value {
         None => "missing",
@@ -126,4 +135,9 @@ fn v0_1_1() {
 #[test]
 fn v0_1_2() {
     assert_still_works(V0_1_2);
+}
+
+#[test]
+fn v0_1_3() {
+    assert_still_works(V0_1_3);
 }
