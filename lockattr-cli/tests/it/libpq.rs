@@ -3,17 +3,19 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::path::Path;
 
 use crate::certificate::Authority;
 use crate::servers::Server;
 use crate::servers::postgres::{Postgres, execute};
 use crate::support::{User, code, text};
 
-fn start(authority: &Authority) -> Server {
+/// `identity` is a file with the server's certificate and key.
+fn start(identity: &Path) -> Server {
     let mut server = Server::start(Postgres::default()).unwrap();
-    let (data, identity) = (server.place.directory.join("data"), authority.issue(&["127.0.0.1"]));
+    let data = server.place.directory.join("data");
     for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
-        fs::copy(&identity.both, &file).unwrap();
+        fs::copy(identity, &file).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         chown(&file, Some(data.metadata().unwrap().uid()), None).unwrap();
     }
@@ -23,21 +25,34 @@ fn start(authority: &Authority) -> Server {
     server
 }
 
+fn tcp(server: &Server) -> String {
+    format!("postgres://postgres@{}/postgres?lockattr_migrate=true", server.place.address())
+}
+
+/// Checks the exit code for each query and `NAME=value`, and that the output contains the words or is empty.
+fn check(user: &User, url: &str, cases: &[(&str, &str, i32, &str)]) {
+    for &(query, variable, expected, words) in cases {
+        let mut command = user.lockattr("run -n -k k -- true");
+        command.env("LOCKATTR_URL", format!("{url}&{query}")).env("HOME", user.file(""));
+        let output = command.envs(variable.split_once('=')).output().unwrap();
+        let (status, output) = (code(output.status), text(&output));
+        let is_expected = output.contains(words) && output.is_empty() == words.is_empty();
+        assert!(status == expected && is_expected, "{query} {variable}: {status} {output}");
+    }
+}
+
+fn set_root_crt(user: &User, certificate: &Path) {
+    fs::create_dir_all(user.file(".postgresql")).unwrap();
+    fs::copy(certificate, user.file(".postgresql/root.crt")).unwrap();
+}
+
 #[test]
 fn the_environment_is_applied_or_warned_about() {
     let (trusted, unrelated) = (Authority::new(), Authority::new());
-    let server = start(&trusted);
-    let user = User::new();
-    let run = |query: &str, variable: &str| {
-        let url =
-            format!("postgres://postgres@{}/postgres?lockattr_migrate=true&{query}", server.place.address());
-        let mut command = user.lockattr("run -n -k k -- true");
-        command.env("LOCKATTR_URL", url).env("HOME", user.file("")).envs(variable.split_once('='));
-        let output = command.output().unwrap();
-        (code(output.status), text(&output))
-    };
+    let server = start(&trusted.issue(&["127.0.0.1"]).both);
+    let (user, url) = (User::new(), tcp(&server));
     let [right, wrong] = [&trusted, &unrelated].map(|ca| format!("PGSSLROOTCERT={}", ca.ca.display()));
-    for (query, variable, expected, words) in [
+    let cases = [
         ("sslmode=require", "", 0, ""),
         ("sslmode=verify-full", &*right, 0, ""),
         ("sslmode=require", "PGSSLMODE=nonsense", 0, ""),
@@ -45,18 +60,29 @@ fn the_environment_is_applied_or_warned_about() {
         ("sslmode=require", &*right, 0, "`verify-ca`"),
         ("sslmode=require", &*wrong, 69, "not trusted"),
         ("", "PGSSLROOTCERT=system", 69, "not trusted"),
-        ("sslmode=require", "PGCHANNELBINDING=require", 0, "channel binding"),
         ("sslmode=require", "PGSSLCRL=revoked.crl", 0, "PGSSLCRL"),
         ("", "PGSSLMODE=verify_full", 69, "not trusted"),
         ("", "PGSSLMODE=nonsense", 64, "PGSSLMODE"),
-    ] {
-        let (status, output) = run(query, variable);
-        let is_expected = output.contains(words) && output.is_empty() == words.is_empty();
-        assert!(status == expected && is_expected, "{query} {variable}: {status} {output}");
-    }
-    fs::create_dir(user.file(".postgresql")).unwrap();
-    fs::copy(&unrelated.ca, user.file(".postgresql/root.crt")).unwrap();
-    assert_eq!(run("sslmode=require", "").0, 69);
-    fs::copy(&trusted.ca, user.file(".postgresql/root.crt")).unwrap();
-    assert_eq!(run("sslmode=verify-full", ""), (0, String::new()));
+    ];
+    check(&user, &url, &cases);
+    set_root_crt(&user, &unrelated.ca);
+    check(&user, &url, &[("sslmode=require", "", 69, "not trusted")]);
+    set_root_crt(&user, &trusted.ca);
+    check(&user, &url, &[("sslmode=verify-full", "", 0, "")]);
+}
+
+#[test]
+fn channel_binding_requires_a_verified_certificate() {
+    let authority = Authority::new();
+    let server = start(&authority.issue(&["127.0.0.1"]).both);
+    // This replaces the system's CAs, so the certificate counts as public.
+    let public = format!("SSL_CERT_FILE={}", authority.ca.display());
+    let cases = [
+        ("sslmode=require&channel_binding=require", &*public, 0, ""),
+        ("sslmode=require&channel_binding=require", "", 69, "`channel_binding=prefer`"),
+        ("channel_binding=require", "PGSSLMODE=disable", 69, "`channel_binding=require`"),
+        ("sslmode=require", "PGCHANNELBINDING=require", 69, "`PGCHANNELBINDING`"),
+        ("sslmode=require&channel_binding=prefer", "PGCHANNELBINDING=require", 0, ""),
+    ];
+    check(&User::new(), &tcp(&server), &cases);
 }

@@ -48,6 +48,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     }
     for (url, words) in [
         (format!("{url}&sslaccept=strict"), "not trusted"),
+        (format!("{url}&ssl-mode=required&channel_binding=require"), "`channel_binding=prefer`"),
         (format!("{url}&ssl=true"), "not trusted"),
         (format!("{url}&comment=worker#1&sslmode=verify-full"), "not trusted"),
         (format!("{url}&ca={ca}").replace("127.0.0.1", "localhost"), "hostname"),

@@ -42,7 +42,6 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let url = format!("jdbc:postgresql://{}/postgres?user=ann&password=hunter2", server.0.place.address());
     for (query, is_unverified) in [
         (format!("sslmode=require&channel_binding=require&sslrootcert={ca}"), false),
-        ("sslmode=require&channel_binding=require".to_owned(), true),
         (format!("sslmode=require&sslrootcert={ca}"), true),
         ("sslmode=no-verify".to_owned(), true),
         (format!("sslaccept=strict&sslcert={ca}"), false),
@@ -59,6 +58,13 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     }
     for (url, words) in [
         (format!("{url}&sslmode=verify-full&channel_binding=require"), "not trusted"),
+        (format!("{url}&sslmode=require&channel_binding=require"), "`channel_binding=prefer`"),
+        (format!("{url}&sslmode=no-verify&channel_binding=require"), "`channel_binding=prefer`"),
+        (
+            format!("{url}&sslmode=verify-ca&sslrootcert={ca}&channel_binding=require")
+                .replace("127.0.0.1", "localhost"),
+            "hostname",
+        ),
         (format!("{url}&ssl=true"), "not trusted"),
         (format!("{url}&comment=worker#1&sslmode=verify-full"), "not trusted"),
         (format!("{url}&ca={ca}").replace("127.0.0.1", "localhost"), "hostname"),

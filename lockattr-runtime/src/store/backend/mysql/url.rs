@@ -86,7 +86,8 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
     let has_ca = rewritten.tls.files.ca.is_some();
     let is_unverified = (rewritten.tls.opts_out || has_ca)
         && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);
-    Ok(Target { hosts: vec![options], is_unverified, has_ca, relax: None, warnings: Vec::new() })
+    let verification_notes = rewritten.tls.notes();
+    Ok(Target { hosts: vec![options], is_unverified, has_ca, verification_notes, warnings: Vec::new() })
 }
 
 #[cfg(test)]

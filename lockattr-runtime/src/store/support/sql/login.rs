@@ -1,6 +1,7 @@
 //! Opens connections: their settings, which may change while the program runs, and the choice among several hosts.
+//!
+//! Invariant: the TLS mode is fixed before connecting. A failed handshake is never retried with less verification.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -18,9 +19,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ANY_PUBLIC_CERTIFICATE: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
     system's CAs, so it accepts any host's public certificate; use `sslmode=verify-full`";
-const NO_CHANNEL_BINDING: &str = "the driver lacks TLS channel binding and cannot verify the server's certificate instead, \
-    so anyone on the network path can impersonate the server; use `sslmode=verify-full` with the server's CA as \
-    `sslrootcert=`";
 const SYSTEM_CAS: &str = "the system's CAs are trusted in addition to the configured one";
 
 /// Where the settings come from.
@@ -39,8 +37,8 @@ pub(crate) struct Target<O> {
     /// Whether it opts out of certificate verification, or names a CA that is not used.
     pub(crate) is_unverified: bool,
     pub(crate) has_ca: bool,
-    /// `hosts` verify the certificate in place of channel binding. This restores the mode that was requested.
-    pub(crate) relax: Option<fn(O) -> O>,
+    /// Explains each setting that turned on certificate verification implicitly, for the error of a failed handshake.
+    pub(crate) verification_notes: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -49,8 +47,6 @@ pub(crate) struct Login<DB: Database> {
     giver: Option<Giver>,
     /// The index of the host that was the primary last.
     primary: AtomicUsize,
-    /// Whether [`Target::relax`] is in effect. The first connection decides, so a verified server stays verified.
-    is_relaxed: OnceLock<bool>,
 }
 
 pub(super) struct NotConnected {
@@ -67,7 +63,7 @@ impl From<String> for NotConnected {
 
 impl<DB: Server> Login<DB> {
     pub(crate) fn new(settings: Settings<DB>, giver: Option<Giver>) -> Self {
-        let login = Self { settings, giver, primary: AtomicUsize::new(0), is_relaxed: OnceLock::new() };
+        let login = Self { settings, giver, primary: AtomicUsize::new(0) };
         for warning in login.warnings() {
             tracing::warn!("{warning}");
         }
@@ -87,9 +83,7 @@ impl<DB: Server> Login<DB> {
             warnings.extend(target.is_unverified.then_some(tls::UNVERIFIED));
             warnings.extend(target.warnings.iter().map(String::as_str));
         }
-        if self.is_relaxed.get() == Some(&true) {
-            warnings.push(NO_CHANNEL_BINDING);
-        } else if self.hosts().iter().any(DB::skips_hostname_check) {
+        if self.hosts().iter().any(DB::skips_hostname_check) {
             warnings.push(ANY_PUBLIC_CERTIFICATE);
         }
         warnings
@@ -99,10 +93,7 @@ impl<DB: Server> Login<DB> {
     pub(crate) fn hosts(&self) -> Vec<Options<DB>> {
         let hosts = match &self.settings {
             Settings::Own(options) => vec![options.clone()],
-            Settings::Url(target) => {
-                let relax = target.relax.filter(|_| self.is_relaxed.get() == Some(&true));
-                target.hosts.iter().cloned().map(relax.unwrap_or(std::convert::identity)).collect()
-            }
+            Settings::Url(target) => target.hosts.clone(),
             Settings::Pool(pool) => vec![(*pool.connect_options()).clone()],
         };
         // The driver would log the statements, and they contain owners.
@@ -147,13 +138,11 @@ impl<DB: Server> Login<DB> {
     pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, NotConnected> {
         let hosts = self.with_credentials().await?;
         let first = self.primary.load(Ordering::Relaxed);
-        let mut reasons = Vec::new();
+        let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
         for index in (first..hosts.len()).chain(0..first) {
             let address = DB::address(&hosts[index]);
-            let reason = match timeout(CONNECT_TIMEOUT, self.open_or_relax(&hosts[index], hosts.len() > 1))
-                .await
-            {
+            let reason = match timeout(CONNECT_TIMEOUT, Self::open(&hosts[index], hosts.len() > 1)).await {
                 Ok(Ok(Some(connection))) => {
                     if self.primary.swap(index, Ordering::Relaxed) != index {
                         on_failover();
@@ -167,6 +156,7 @@ impl<DB: Server> Login<DB> {
                 Ok(Err(error)) => {
                     let (reason, is_permanent) = DB::explain_connect(&error, &address);
                     is_rejected |= is_permanent;
+                    has_tls_failed |= is_tls_failure(&error);
                     is_from_server |= error.as_database_error().is_some();
                     reason
                 }
@@ -180,29 +170,12 @@ impl<DB: Server> Login<DB> {
         if hosts.len() > 1 {
             why = format!("found no primary among the hosts ({why})");
         }
+        if let Some(target) = self.target().filter(|_| has_tls_failed) {
+            why.extend(target.verification_notes.iter().flat_map(|note| [". ", note.as_str()]));
+        }
         // A standby that accepts the login may yet be promoted.
         let why = StoreError::refused(why).not_retryable_if(is_rejected && !has_logged_in).into();
         Err(NotConnected { why, is_from_server })
-    }
-
-    /// With channel binding, psql needs no trusted certificate, so an untrusted one is only a warning.
-    async fn open_or_relax(
-        &self,
-        options: &Options<DB>,
-        must_be_writable: bool,
-    ) -> Result<Option<DB::Connection>, sqlx::Error> {
-        let relax =
-            self.target().and_then(|target| target.relax).filter(|_| self.is_relaxed.get() != Some(&false));
-        match (Self::open(options, must_be_writable).await, relax) {
-            (Err(error), Some(relax)) if tls::is_invalid_certificate(&error.to_string()) => {
-                let connection = Self::open(&relax(options.clone()), must_be_writable).await?;
-                if self.is_relaxed.set(true).is_ok() {
-                    tracing::warn!("{NO_CHANNEL_BINDING}");
-                }
-                Ok(connection)
-            }
-            (opened, _) => opened.inspect(|_| _ = self.is_relaxed.set(false)),
-        }
     }
 
     /// Returns `None` if the host must be writable and is not.
@@ -224,5 +197,12 @@ impl<DB: Server> Login<DB> {
             return Ok(None);
         }
         Ok(Some(connection))
+    }
+}
+
+fn is_tls_failure(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::Io(error) => tls::is_invalid_certificate(&error.to_string()),
+        error => matches!(error, sqlx::Error::Tls(_)),
     }
 }

@@ -27,6 +27,6 @@ pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
 pub(crate) use self::server::{Failed, Server};
 pub(crate) use self::store::SqlStore;
 pub(crate) use self::table::Table;
-pub(crate) use self::tls::{Mode, Resolved};
+pub(crate) use self::tls::{Mode, Resolved, channel_binding_note};
 pub(crate) use super::url::ignored;
 pub(crate) use super::url::{Place, check_places};

@@ -34,7 +34,7 @@ pub(super) struct Parameters {
 }
 
 pub(crate) struct Resolved {
-    /// Without the effect of `channel_binding`. `None` leaves it to the driver.
+    /// `None` leaves it to the driver.
     pub(crate) mode: Option<Mode>,
     /// Whether the URL has `sslmode` itself.
     pub(crate) is_mode_explicit: bool,
@@ -43,6 +43,22 @@ pub(crate) struct Resolved {
     pub(crate) opts_out: bool,
     pub(crate) uses_system_ca: bool,
     pub(crate) channel_binding: Option<bool>,
+}
+
+/// Explains why `setting`, which requires channel binding, rejects a server that psql may accept.
+pub(crate) fn channel_binding_note(setting: &str) -> String {
+    format!(
+        "`{setting}` needs a verified certificate, because the driver has no channel binding; to opt out, set \
+         `channel_binding=prefer` in the URL, which may expose the password to an impostor"
+    )
+}
+
+impl Resolved {
+    /// Explains the verification that the URL's `channel_binding` implies.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let binds = self.channel_binding == Some(true);
+        binds.then(|| channel_binding_note("channel_binding=require")).into_iter().collect()
+    }
 }
 
 impl Mode {
@@ -161,7 +177,8 @@ impl Parameters {
             self.require(implied, "ca");
         }
         if self.channel_binding == Some(true) {
-            self.require(Mode::Require, "channel_binding");
+            // sqlx has no channel binding, and sends the password to any server that requests it.
+            self.require(Mode::VerifyFull, "channel_binding");
         }
         // `sslrootcert=system` overrides every mode, and existing URLs depend on that.
         if let Some((_, name)) =

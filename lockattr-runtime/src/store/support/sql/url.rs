@@ -84,10 +84,8 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
         }
     }
     tell_ignored(rest, ignored.iter().map(String::as_str));
-    // sqlx has no channel binding, so the certificate has to authenticate the server.
-    let mode = if tls.channel_binding == Some(true) { Some(Mode::VerifyFull) } else { tls.mode };
     let files = [("ca", &tls.files.ca), ("cert", &tls.files.cert), ("key", &tls.files.key)];
-    read.extend(mode.map(|mode| format!("ssl-mode={}", driver.modes[mode as usize])));
+    read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.modes[mode as usize])));
     read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));
     Ok(Rewritten { url: format!("{place}?{}", read.join("&")), tls })
 }
@@ -138,6 +136,7 @@ mod tests {
             ("ssl=true&sslfactory=org.postgresql.ssl.NonValidatingFactory", "ssl-mode=on"),
             ("sslmode=verify-full&insecure=true&tls=skip-verify", "ssl-mode=full"),
             ("sslmode=no-verify&channel_binding=require", "ssl-mode=full"),
+            ("bind=yes&channel_binding=require", "ssl-mode=full"),
             ("ssl=off", ""),
             ("host=a#1&sslmode=verify-full&host=b", "host=a&ssl-mode=full"),
             ("sslmode=require#comment", "ssl-mode=on"),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use crate::store::support::sql::{Mode, Resolved, Target};
+use crate::store::support::sql::{Mode, Resolved, Target, channel_binding_note};
 
 /// Variables for checks that the driver lacks, each with the values that request no check.
 const UNSUPPORTED: [(&str, &[&str]); 7] = [
@@ -68,28 +68,23 @@ pub(super) fn apply(
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
         None => (false, default_file("root.crt")),
     };
-    let binds =
-        url.channel_binding.unwrap_or_else(|| is_set_except("PGCHANNELBINDING", &["disable", "prefer"]));
-    if binds && mode == Mode::Disable {
-        return Err(
-            "`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them".to_owned()
-        );
+    let mut verification_notes = url.notes();
+    if url.channel_binding.is_none() && is_set_except("PGCHANNELBINDING", &["disable", "prefer"]) {
+        if mode == Mode::Disable {
+            return Err("`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them"
+                .to_owned());
+        }
+        mode = Mode::VerifyFull;
+        verification_notes.push(channel_binding_note("PGCHANNELBINDING"));
     }
     if uses_system_ca {
         mode = Mode::VerifyFull;
-    } else if binds {
-        mode = mode.max(Mode::Require);
     }
     // With `prefer`, libpq falls back to plain text, so a default CA guarantees nothing.
     let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= Mode::Require;
     if has_ca && mode == Mode::Require {
         mode = Mode::VerifyCa;
     }
-    let relax: Option<fn(PgConnectOptions) -> PgConnectOptions> = match mode {
-        Mode::Require if binds => Some(|options| options.ssl_mode(PgSslMode::Require)),
-        Mode::VerifyCa if binds => Some(|options| options.ssl_mode(PgSslMode::VerifyCa)),
-        _ => None,
-    };
     let configure = |options: PgConnectOptions| {
         // libpq never uses TLS on a Unix socket.
         if options.get_socket().is_some() || options.get_host().starts_with('/') {
@@ -105,12 +100,12 @@ pub(super) fn apply(
             Mode::Disable => PgSslMode::Disable,
             Mode::Allow => PgSslMode::Allow,
             Mode::Prefer => PgSslMode::Prefer,
-            Mode::Require if !binds => PgSslMode::Require,
-            Mode::VerifyCa if !binds => PgSslMode::VerifyCa,
-            _ => PgSslMode::VerifyFull,
+            Mode::Require => PgSslMode::Require,
+            Mode::VerifyCa => PgSslMode::VerifyCa,
+            Mode::VerifyFull => PgSslMode::VerifyFull,
         })
     };
-    let is_unverified = (url.opts_out || has_ca) && matches!(mode, Mode::Prefer | Mode::Require) && !binds;
+    let is_unverified = (url.opts_out || has_ca) && matches!(mode, Mode::Prefer | Mode::Require);
     let hosts = hosts.into_iter().map(configure).collect();
-    Ok(Target { hosts, is_unverified, has_ca, relax, warnings: ignored_checks(mode) })
+    Ok(Target { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_checks(mode) })
 }
