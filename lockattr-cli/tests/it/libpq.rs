@@ -5,7 +5,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
-use crate::certificate::Authority;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+
+use crate::certificate::{Authority, certificate};
 use crate::servers::Server;
 use crate::servers::postgres::{Postgres, execute};
 use crate::support::{User, code, text};
@@ -85,4 +87,47 @@ fn channel_binding_requires_a_verified_certificate() {
         ("sslmode=require&channel_binding=prefer", "PGCHANNELBINDING=require", 0, ""),
     ];
     check(&User::new(), &tcp(&server), &cases);
+}
+
+#[test]
+fn a_self_signed_certificate_must_be_the_one_in_root_crt() {
+    let own = certificate();
+    let (server, user) = (start(&own), User::new());
+    set_root_crt(&user, &own);
+    check(
+        &user,
+        &tcp(&server),
+        &[("sslmode=verify-full", "", 0, ""), ("sslmode=require", "", 0, "`verify-ca`")],
+    );
+    set_root_crt(&user, &certificate());
+    let cases =
+        [("sslmode=require", "", 69, "root.crt` turned on"), ("sslmode=verify-full", "", 69, "root.crt`")];
+    check(&user, &tcp(&server), &cases);
+}
+
+/// `openssl req -x509` creates such a certificate, and rustls rejects it even if it is trusted.
+#[test]
+fn rejecting_a_self_signed_ca_names_what_turned_verification_on() {
+    let (user, key) = (User::new(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let own = user.file("server.pem");
+    fs::write(&own, params.self_signed(&key).unwrap().pem() + &key.serialize_pem()).unwrap();
+    let server = start(&own);
+    let variable = format!("PGSSLROOTCERT={}", own.display());
+    let query = format!("sslmode=require&sslrootcert={}", own.display());
+    let cases = [
+        ("sslmode=require", &*variable, 69, "`PGSSLROOTCERT` turned on"),
+        (&*query, "", 69, "`sslrootcert=` turned on"),
+        ("", "PGSSLROOTCERT=system", 69, "`PGSSLROOTCERT=system` turned on"),
+        ("", "PGSSLMODE=verify-full", 69, "`PGSSLMODE` turned on"),
+        ("sslmode=no-verify", &*variable, 0, "verification is disabled"),
+    ];
+    check(&user, &tcp(&server), &cases);
+    set_root_crt(&user, &own);
+    let cases = [
+        ("sslmode=require", "", 69, ".postgresql/root.crt` turned on"),
+        ("sslmode=no-verify", "", 0, "verification is disabled"),
+    ];
+    check(&user, &tcp(&server), &cases);
 }

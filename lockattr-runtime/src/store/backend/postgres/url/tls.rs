@@ -2,7 +2,7 @@
 //! invalid values.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
@@ -18,6 +18,20 @@ const UNSUPPORTED: [(&str, &[&str]); 7] = [
     ("PGGSSENCMODE", &["disable", "prefer"]),
     ("PGSSLMINPROTOCOLVERSION", &["tlsv1", "tlsv1.1", "tlsv1.2"]),
 ];
+
+const TURNED_ON_BY_URL: &str =
+    "`sslrootcert=` turned on certificate verification; to connect without it, remove that parameter";
+
+fn turned_on_by(source: &str) -> String {
+    format!(
+        "`{source}` turned on certificate verification; to connect without it, set `sslmode=no-verify` in the URL"
+    )
+}
+
+/// The variable or the file that supplied the default CA at `path`.
+fn ca_source(path: &Path) -> String {
+    variable("PGSSLROOTCERT").map_or_else(|| path.display().to_string(), |_| "PGSSLROOTCERT".to_owned())
+}
 
 fn variable(name: &str) -> Option<String> {
     env::var_os(name).map(|value| value.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
@@ -69,6 +83,9 @@ pub(super) fn apply(
         None => (false, default_file("root.crt")),
     };
     let mut verification_notes = url.notes();
+    if mode >= Mode::VerifyCa && url.mode < default {
+        verification_notes.push(turned_on_by("PGSSLMODE"));
+    }
     if url.channel_binding.is_none() && is_set_except("PGCHANNELBINDING", &["disable", "prefer"]) {
         if mode == Mode::Disable {
             return Err("`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them"
@@ -77,13 +94,20 @@ pub(super) fn apply(
         mode = Mode::VerifyFull;
         verification_notes.push(channel_binding_note("PGCHANNELBINDING"));
     }
-    if uses_system_ca {
+    if uses_system_ca && mode < Mode::VerifyFull {
         mode = Mode::VerifyFull;
+        verification_notes.push(turned_on_by("PGSSLROOTCERT=system"));
     }
     // With `prefer`, libpq falls back to plain text, so a default CA guarantees nothing.
     let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= Mode::Require;
     if has_ca && mode == Mode::Require {
         mode = Mode::VerifyCa;
+        verification_notes.push(match &default_ca {
+            Some(path) => turned_on_by(&ca_source(path)),
+            None => TURNED_ON_BY_URL.to_owned(),
+        });
+    } else if let Some(path) = default_ca.as_ref().filter(|_| has_ca) {
+        verification_notes.push(format!("The CA certificate comes from `{}`", ca_source(path)));
     }
     let configure = |options: PgConnectOptions| {
         // libpq never uses TLS on a Unix socket.
