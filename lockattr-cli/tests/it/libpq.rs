@@ -131,3 +131,24 @@ fn rejecting_a_self_signed_ca_names_what_turned_verification_on() {
     ];
     check(&user, &tcp(&server), &cases);
 }
+
+#[test]
+fn a_unix_socket_ignores_the_mode_but_not_channel_binding() {
+    let (server, user) = (Server::start(Postgres::default()).unwrap(), User::new());
+    let (directory, port) = (server.place.directory.display(), server.place.port);
+    let url = format!("postgres:///postgres?user=postgres&port={port}&lockattr_migrate=true");
+    let (socket, host) = (format!("{url}&host={directory}"), format!("PGHOST={directory}"));
+    set_root_crt(&user, &certificate());
+    let cases = [
+        ("", "PGSSLMODE=require", 0, ""),
+        ("", "PGSSLMODE=verify-ca", 0, ""),
+        ("", "PGSSLMODE=verify-full", 0, ""),
+        ("", "PGSSLROOTCERT=system", 0, ""),
+        ("sslmode=require", "", 0, ""),
+        ("sslmode=verify-full", "", 69, "Unix socket"),
+        ("channel_binding=require", "", 69, "`channel_binding=prefer`"),
+        ("", "PGCHANNELBINDING=require", 69, "`PGCHANNELBINDING`"),
+    ];
+    check(&user, &socket, &cases);
+    check(&user, &url, &[("sslmode=require", &*host, 0, "")]);
+}

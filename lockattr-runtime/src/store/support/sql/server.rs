@@ -70,6 +70,10 @@ pub(crate) trait Server: Database + Sized {
                 let text = error.to_string();
                 let why = if text.contains("without TLS") {
                     format!("the URL requires TLS; enable lockattr's Cargo feature `{}`", Self::TLS_FEATURE)
+                } else if text.contains("does not support TLS") && address.contains('/') {
+                    "the server does not offer TLS on this Unix socket; connect over TCP, or remove the setting \
+                     that requires TLS"
+                        .to_owned()
                 } else if text.contains("does not support TLS") {
                     "the URL requires TLS, but the server does not offer it; enable TLS on the server"
                         .to_owned()

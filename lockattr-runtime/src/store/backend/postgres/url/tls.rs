@@ -69,6 +69,10 @@ fn ignored_checks(mode: Mode) -> Vec<String> {
     variables.map(|(name, _)| name).chain(revocations).map(warning).collect()
 }
 
+fn is_socket(options: &PgConnectOptions) -> bool {
+    options.get_socket().is_some() || options.get_host().starts_with('/')
+}
+
 pub(super) fn apply(
     url: &Resolved,
     hosts: Vec<PgConnectOptions>,
@@ -82,6 +86,10 @@ pub(super) fn apply(
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
         None => (false, default_file("root.crt")),
     };
+    // libpq ignores the mode on a Unix socket, where PostgreSQL offers no TLS. A socket may be a tunnel, though, so
+    // TLS is still used if offered, and verification that the URL itself requests is never dropped.
+    let mut socket_verifies =
+        url.mode >= Some(Mode::VerifyCa) || url.mode == Some(Mode::Require) && url.files.ca.is_some();
     let mut verification_notes = url.notes();
     if mode >= Mode::VerifyCa && url.mode < default {
         verification_notes.push(turned_on_by("PGSSLMODE"));
@@ -91,7 +99,7 @@ pub(super) fn apply(
             return Err("`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them"
                 .to_owned());
         }
-        mode = Mode::VerifyFull;
+        (mode, socket_verifies) = (Mode::VerifyFull, true);
         verification_notes.push(channel_binding_note("PGCHANNELBINDING"));
     }
     if uses_system_ca && mode < Mode::VerifyFull {
@@ -110,10 +118,7 @@ pub(super) fn apply(
         verification_notes.push(format!("The CA certificate comes from `{}`", ca_source(path)));
     }
     let configure = |options: PgConnectOptions| {
-        // libpq never uses TLS on a Unix socket.
-        if options.get_socket().is_some() || options.get_host().starts_with('/') {
-            return options;
-        }
+        let mode = if is_socket(&options) && !socket_verifies { mode.min(Mode::Prefer) } else { mode };
         let options = match &default_ca {
             Some(path) => options.ssl_root_cert(path),
             // The driver would take `system` for a path.
@@ -130,6 +135,7 @@ pub(super) fn apply(
         })
     };
     let is_unverified = (url.opts_out || has_ca) && matches!(mode, Mode::Prefer | Mode::Require);
+    let has_ca = has_ca && (socket_verifies || !hosts.iter().all(is_socket));
     let hosts = hosts.into_iter().map(configure).collect();
     Ok(Target { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_checks(mode) })
 }
