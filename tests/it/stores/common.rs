@@ -23,6 +23,15 @@ pub(super) async fn take(store: &impl Store, lease: &Lease) -> FencingToken {
     }
 }
 
+/// Sends overlapping reads, so that a store with some latency opens several connections.
+pub(super) async fn fill_pool(store: &(impl Store + Clone)) {
+    let burst = (0..200).map(|_| {
+        let store = store.clone();
+        async move { store.inspect("job").await.unwrap() }
+    });
+    burst.collect::<tokio::task::JoinSet<_>>().join_all().await;
+}
+
 /// The message of a permanent failure.
 #[track_caller]
 pub(super) fn refusal<S>(opened: Result<S, LockError>) -> String {

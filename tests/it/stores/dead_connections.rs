@@ -1,51 +1,21 @@
 //! A load balancer fails over: every pooled connection goes silent, and new ones work.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use lockattr::store::{KubernetesStore, MongoDbStore, MySqlStore, PostgresStore, Store};
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use super::common::{lease, take};
+use super::balancer::Balancer;
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
-use crate::servers::{Place, Server, kubernetes, proxy};
+use crate::servers::{Place, Server, kubernetes};
 
 async fn a_retry_gets_a_new_connection<S: Store + Clone>(
     server: SocketAddr,
     connect: impl AsyncFnOnce(SocketAddr) -> S,
 ) {
-    let failover = Arc::new(Notify::new());
-    let failed_over = Arc::clone(&failover);
-    // The latency makes the burst overlap, and so fills the pool.
-    let server = proxy::distant(server, Duration::from_millis(20)).await.unwrap();
-    let forward = |mut client, mut server| async move {
-        tokio::select! {
-            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
-            () = failed_over.notified() => std::future::pending().await,
-        }
-    };
-    let store = connect(proxy::start(server, forward).await.unwrap()).await;
-    let job = lease("job");
-    take(&store, &job).await;
-    let burst = (0..200).map(|_| {
-        let store = store.clone();
-        async move { store.inspect("job").await.unwrap() }
-    });
-    burst.collect::<JoinSet<_>>().join_all().await;
-
-    failover.notify_waiters();
-    // A holder with `expires = 15` has time for three attempts.
-    for _ in 0..3 {
-        if let Ok(Ok(_)) = timeout(Duration::from_millis(2500), store.renew(&job)).await {
-            return;
-        }
-    }
-    panic!("every attempt used a dead connection");
+    let balancer = Balancer::start(server).await;
+    balancer.a_retry_gets_a_new_connection(connect(balancer.address).await, async || {}).await;
 }
 
 #[tokio::test]

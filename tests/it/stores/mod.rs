@@ -1,5 +1,7 @@
 //! Runs the conformance suite on every store, and tests what is particular to one of them.
 
+#[cfg(all(unix, feature = "mongodb"))]
+mod balancer;
 #[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres"))]
 mod batches;
 mod broken;

@@ -48,4 +48,10 @@ impl StallDetector {
         }
         response
     }
+
+    /// How many requests have succeeded.
+    #[cfg(feature = "mongodb-core")]
+    pub(crate) fn responses(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
+    }
 }

@@ -3,6 +3,7 @@
 mod access;
 mod faults;
 mod managed;
+mod recovery;
 pub(crate) mod server;
 mod topologies;
 

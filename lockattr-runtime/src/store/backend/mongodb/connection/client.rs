@@ -1,7 +1,7 @@
 //! The driver's client, which keeps the password that it was made with.
 //!
 //! Invariant: a client is replaced only after the server has refused its login and the application gives another one, or
-//! after the server has forgotten it, or after its connections have gone silent. Requests on their way end on the client that they began with.
+//! after the server has forgotten it, or by `recovery`. Requests on their way end on the client that they began with.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use mongodb::Client;
 use mongodb::options::{ClientOptions, Credential, Tls};
 
+use super::seeds::Seeds;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::backend::mongodb::error::{self, BadLogin};
@@ -25,6 +26,7 @@ type Answer = (Moment, Result<Credentials, String>);
 
 pub(crate) struct ClientCache {
     settings: ClientOptions,
+    seeds: Seeds,
     giver: Option<Giver>,
     made: Mutex<Option<Arc<Made>>>,
     /// Whether the client is the application's.
@@ -35,7 +37,7 @@ pub(crate) struct ClientCache {
 
 pub(crate) struct Made {
     pub(crate) client: Client,
-    pub(crate) stalls: StallDetector,
+    pub(crate) stalls: Arc<StallDetector>,
     /// What the application gave for it.
     login: Option<Credentials>,
     at: Moment,
@@ -44,11 +46,11 @@ pub(crate) struct Made {
 impl ClientCache {
     /// Makes none yet, unless the application has given its own.
     pub(crate) fn new(settings: ClientOptions, giver: Option<Giver>, client: Option<Client>) -> Self {
-        let made = client.map(|client| {
-            Arc::new(Made { client, stalls: StallDetector::default(), login: None, at: Moment::now() })
-        });
+        let made = client
+            .map(|client| Arc::new(Made { client, stalls: Arc::default(), login: None, at: Moment::now() }));
         Self {
             settings,
+            seeds: Seeds::default(),
             giver,
             is_borrowed: made.is_some(),
             made: Mutex::new(made),
@@ -85,9 +87,28 @@ impl ClientCache {
         }
     }
 
-    /// Makes the next request create a client, unless `stalled` has been replaced already.
-    pub(crate) fn discard(&self, stalled: &Arc<Made>) {
-        self.made.lock().take_if(|made| !self.is_borrowed && Arc::ptr_eq(made, stalled));
+    /// Whether `client` is the current one, and the store's own.
+    pub(super) fn is_replaceable(&self, client: &Arc<Made>) -> bool {
+        !self.is_borrowed && self.found().is_some_and(|made| Arc::ptr_eq(&made, client))
+    }
+
+    /// Creates a client with the same credentials, so that it does not depend on their provider.
+    pub(super) fn duplicate(&self, client: &Made) -> Result<Arc<Made>, StoreError> {
+        self.build(client.login.clone())
+    }
+
+    /// Creates a client with other credentials than those of `refused`, if the provider has any.
+    pub(super) async fn with_new_login(&self, refused: &Made) -> Option<Arc<Made>> {
+        let sent = Moment::now();
+        let login = self.login(&mut *self.answer.lock().await, sent).await.ok()?;
+        if login == refused.login { None } else { self.build(login).ok() }
+    }
+
+    /// Makes `new` the current client, unless `old` has been replaced already.
+    pub(super) fn swap(&self, old: &Arc<Made>, new: Arc<Made>) {
+        if let Some(made) = self.made.lock().as_mut().filter(|made| Arc::ptr_eq(made, old)) {
+            *made = new;
+        }
     }
 
     /// Whether there is another client by now than the one with this bad login, as a request has found that was `sent` at
@@ -134,7 +155,14 @@ impl ClientCache {
     }
 
     fn make(&self, login: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
+        let made = self.build(login)?;
+        *self.made.lock() = Some(Arc::clone(&made));
+        Ok(made)
+    }
+
+    fn build(&self, login: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
         let mut settings = self.settings.clone();
+        self.seeds.apply(&mut settings);
         if let Some(login) = &login {
             let credential = settings.credential.get_or_insert_with(Credential::default);
             let (user, password) = login.parts();
@@ -149,9 +177,7 @@ impl ClientCache {
             }
         }
         let client = Client::with_options(settings).map_err(|error| error::of_request(&error))?;
-        let made = Arc::new(Made { client, stalls: StallDetector::default(), login, at: Moment::now() });
-        *self.made.lock() = Some(Arc::clone(&made));
-        Ok(made)
+        Ok(Arc::new(Made { client, stalls: Arc::default(), login, at: Moment::now() }))
     }
 
     /// Never drops the client: its tasks stayed in the parent process, and their queues may be locked for ever here. So may

@@ -4,6 +4,8 @@
 //! goes on to its end even if its caller has stopped waiting.
 
 pub(crate) mod client;
+mod recovery;
+mod seeds;
 
 use std::fmt;
 use std::future::Future;
@@ -15,6 +17,7 @@ use mongodb::options::{Acknowledgment, CollectionOptions, ReadPreference, Select
 use mongodb::{Client, Collection};
 
 use self::client::ClientCache;
+use self::recovery::Silence;
 use super::error;
 use crate::error::StoreError;
 use crate::store::adapter::cas::Lines;
@@ -34,6 +37,8 @@ const TRIES: u32 = 5;
 
 pub(super) struct Connection {
     clients: ClientCache,
+    /// The silence that last caused a replacement. Locked during a recovery.
+    last_replacement: Arc<tokio::sync::Mutex<Option<Silence>>>,
     database: String,
     collection: String,
     pub(super) dispatcher: Dispatcher,
@@ -48,6 +53,7 @@ impl Connection {
         let renewals = clients.pool_size().saturating_mul(4).clamp(4 * SHARED, 4096);
         Self {
             clients,
+            last_replacement: Arc::default(),
             database,
             collection,
             dispatcher: Dispatcher::new(Limits { renewals, releases: SHARED, others: SHARED }),
@@ -111,7 +117,7 @@ impl Connection {
     }
 
     async fn answer<T, W>(
-        &self,
+        self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone,
     ) -> Result<T, StoreError>
     where
@@ -125,7 +131,7 @@ impl Connection {
         let sent = Moment::now();
         let made = self.clients.get().await?;
         let request = in_time(work.clone()(self.collection_of(&made.client)));
-        let answer = made.stalls.watch(request, || self.clients.discard(&made)).await;
+        let answer = made.stalls.watch(request, || self.recover(&made)).await;
         match answer.as_ref().err().and_then(error::of_login) {
             Some(why) if self.clients.replace(&made, why, sent).await? => {
                 in_time(work(self.collection().await?)).await

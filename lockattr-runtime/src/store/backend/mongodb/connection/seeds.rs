@@ -1,0 +1,66 @@
+//! Passes the servers that one client has discovered on to the next.
+//!
+//! A URL is only a seed list. Its hosts may be gone by the time that a client is replaced.
+
+use std::sync::Arc;
+
+use mongodb::TopologyType;
+use mongodb::event::EventHandler;
+use mongodb::event::sdam::{SdamEvent, TopologyDescription};
+use mongodb::options::{ClientOptions, ServerAddress};
+
+use crate::rt::sync::Mutex;
+
+#[derive(Default)]
+pub(super) struct Seeds(Arc<Mutex<Discovered>>);
+
+#[derive(Default)]
+struct Discovered {
+    hosts: Vec<ServerAddress>,
+    set_name: Option<String>,
+}
+
+impl Seeds {
+    /// Makes a client with these settings start from the known servers, and report those that it discovers.
+    pub(super) fn apply(&self, settings: &mut ClientOptions) {
+        let known = self.0.lock();
+        for host in &known.hosts {
+            if !settings.hosts.contains(host) {
+                settings.hosts.push(host.clone());
+            }
+        }
+        // The address of a former member may belong to another replica set by now.
+        settings.repl_set_name = settings.repl_set_name.take().or_else(|| known.set_name.clone());
+
+        let (known, application) = (Arc::clone(&self.0), settings.sdam_event_handler.take());
+        settings.sdam_event_handler = Some(EventHandler::callback(move |event| {
+            if let SdamEvent::TopologyDescriptionChanged(change) = &event {
+                known.lock().update(&change.new_description);
+            }
+            forward(application.as_ref(), event);
+        }));
+    }
+}
+
+impl Discovered {
+    fn update(&mut self, topology: &TopologyDescription) {
+        // In any other state the list is incomplete, or the client may have only one host.
+        if matches!(topology.topology_type(), TopologyType::ReplicaSetWithPrimary | TopologyType::Sharded) {
+            self.hosts = topology.servers().into_keys().cloned().collect();
+            self.set_name = topology.set_name().cloned();
+        }
+    }
+}
+
+/// The driver takes one handler, and has no public way to call another.
+fn forward(handler: Option<&EventHandler<SdamEvent>>, event: SdamEvent) {
+    match handler {
+        Some(EventHandler::Callback(callback)) => callback(event),
+        Some(EventHandler::AsyncCallback(callback)) => drop(tokio::spawn(callback(event))),
+        Some(EventHandler::TokioMpsc(sender)) => {
+            let sender = sender.clone();
+            tokio::spawn(async move { sender.send(event).await.is_ok() });
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,53 @@
+//! A load balancer whose failover silences every open connection.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockattr::store::Store;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::common::{fill_pool, lease, take};
+use crate::servers::proxy;
+
+pub(super) struct Balancer {
+    pub(super) address: SocketAddr,
+    failover: Arc<Notify>,
+}
+
+impl Balancer {
+    pub(super) async fn start(server: SocketAddr) -> Self {
+        let failover = Arc::new(Notify::new());
+        let failed_over = Arc::clone(&failover);
+        // The latency makes the burst overlap, and so fills the pool.
+        let server = proxy::distant(server, Duration::from_millis(20)).await.unwrap();
+        let forward = |mut client, mut server| async move {
+            tokio::select! {
+                _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
+                () = failed_over.notified() => std::future::pending().await,
+            }
+        };
+        Self { address: proxy::start(server, forward).await.unwrap(), failover }
+    }
+
+    pub(super) async fn a_retry_gets_a_new_connection(
+        &self,
+        store: impl Store + Clone,
+        before_failover: impl AsyncFnOnce(),
+    ) {
+        let job = lease("job");
+        take(&store, &job).await;
+        fill_pool(&store).await;
+        before_failover().await;
+
+        self.failover.notify_waiters();
+        // A holder with `expires = 15` has time for three attempts.
+        for _ in 0..3 {
+            if let Ok(Ok(_)) = timeout(Duration::from_millis(2500), store.renew(&job)).await {
+                return;
+            }
+        }
+        panic!("every attempt used a dead connection");
+    }
+}

@@ -1,0 +1,188 @@
+//! When the store replaces its client, and what the new one inherits.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lockattr::store::{Credentials, MongoDbOptions, MongoDbStore, Store as _};
+use mongodb::Client;
+use mongodb::bson::{Document, doc};
+use mongodb::event::EventHandler;
+use mongodb::event::command::CommandEvent;
+use mongodb::event::sdam::SdamEvent;
+use mongodb::options::ClientOptions;
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use crate::servers::mongodb::{MongoDb, SET};
+use crate::servers::{Server, proxy};
+use crate::stores::balancer::Balancer;
+use crate::stores::common::{lease, take};
+
+/// Longer than any silence that the store tolerates, and shorter than the server's limit for a request.
+const SLOW: Duration = Duration::from_millis(4500);
+
+async fn run(server: &Server, command: Document) {
+    Client::with_uri_str(server.url()).await.unwrap().database("admin").run_command(command).await.unwrap();
+}
+
+/// An address that only the URL knows. Setting the flag makes it unreachable.
+async fn seed(server: &Server) -> (SocketAddr, Arc<AtomicBool>) {
+    let is_gone = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_gone);
+    let forward = |mut client: TcpStream, mut server: TcpStream| async move {
+        if !is_gone.load(Ordering::SeqCst) {
+            copy_bidirectional(&mut client, &mut server).await.ok();
+        }
+    };
+    (proxy::start(server.place.address(), forward).await.unwrap(), flag)
+}
+
+#[tokio::test]
+async fn a_pause_keeps_the_discovered_members() {
+    let server = Server::start(MongoDb::default()).unwrap();
+    let (seed, is_gone) = seed(&server).await;
+    let store = MongoDbStore::connect(&format!("mongodb://{seed}/?replicaSet={SET}")).await.unwrap();
+    let job = lease("job");
+    take(&store, &job).await;
+    is_gone.store(true, Ordering::SeqCst);
+
+    server.pause().unwrap();
+    let resume = async {
+        sleep(SLOW).await;
+        server.resume().unwrap();
+    };
+    tokio::join!(store.renew(&job), resume).0.unwrap();
+    store.renew(&job).await.unwrap();
+}
+
+/// Options whose provider returns the user in the mutex, or fails without one.
+fn provider(user: &'static str) -> (MongoDbOptions, Arc<Mutex<Option<&'static str>>>) {
+    let user = Arc::new(Mutex::new(Some(user)));
+    let current = Arc::clone(&user);
+    let options = MongoDbOptions::new().credentials(move || {
+        let user = *current.lock().unwrap();
+        async move { user.map(|user| Credentials::new(user, "hunter2")).ok_or("the vault is sealed") }
+    });
+    (options, user)
+}
+
+async fn create_user(server: &Server, user: &str) {
+    run(server, doc! {"createUser": user, "pwd": "hunter2", "roles": ["root"]}).await;
+}
+
+#[tokio::test]
+async fn new_credentials_keep_the_discovered_members() {
+    let server = Server::start(MongoDb::with_users()).unwrap();
+    create_user(&server, "ann").await;
+    let (seed, is_gone) = seed(&server).await;
+    let (options, user) = provider("ann");
+    let store = options.connect(&format!("mongodb://{seed}/")).await.unwrap();
+    let job = lease("job");
+    take(&store, &job).await;
+    is_gone.store(true, Ordering::SeqCst);
+
+    *user.lock().unwrap() = Some("root");
+    run(&server, doc! {"dropUser": "ann"}).await;
+    // A younger client is not replaced.
+    sleep(Duration::from_secs(1)).await;
+    store.renew(&job).await.unwrap();
+}
+
+#[tokio::test]
+async fn dead_connections_are_replaced_without_the_credentials_provider() {
+    let server = Server::start(MongoDb::with_users()).unwrap();
+    let balancer = Balancer::start(server.place.address()).await;
+    let (options, user) = provider("root");
+    let store = options.connect(&server.url_at(balancer.address)).await.unwrap();
+    balancer.a_retry_gets_a_new_connection(store, async || *user.lock().unwrap() = None).await;
+}
+
+#[tokio::test]
+async fn dead_connections_are_replaced_after_the_credentials_have_changed() {
+    let server = Server::start(MongoDb::with_users()).unwrap();
+    create_user(&server, "ann").await;
+    let balancer = Balancer::start(server.place.address()).await;
+    let (options, user) = provider("ann");
+    let store = options.connect(&server.url_at(balancer.address)).await.unwrap();
+    let rotate = async || {
+        *user.lock().unwrap() = Some("root");
+        run(&server, doc! {"dropUser": "ann"}).await;
+    };
+    balancer.a_retry_gets_a_new_connection(store, rotate).await;
+}
+
+/// A store whose driver reports to the application's event handlers.
+struct Observed {
+    server: Server,
+    store: MongoDbStore,
+    clients: Arc<AtomicUsize>,
+    /// The server's ID for the connection of the last read.
+    connection: Arc<AtomicI64>,
+}
+
+impl Observed {
+    async fn start(pool_size: u32) -> Self {
+        let server = Server::start(MongoDb::with_faults()).unwrap();
+        let (clients, connection) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicI64::new(0)));
+        let (opened, last) = (Arc::clone(&clients), Arc::clone(&connection));
+        let mut settings = ClientOptions::parse(server.url()).await.unwrap();
+        settings.max_pool_size = Some(pool_size);
+        settings.sdam_event_handler = Some(EventHandler::callback(move |event| {
+            opened.fetch_add(matches!(event, SdamEvent::TopologyOpening(_)).into(), Ordering::SeqCst);
+        }));
+        settings.command_event_handler = Some(EventHandler::callback(move |event| match event {
+            CommandEvent::Started(command) if command.command_name == "aggregate" => {
+                last.store(command.connection.server_id.unwrap(), Ordering::SeqCst);
+            }
+            _ => {}
+        }));
+        Self { server, store: MongoDbOptions::new().open(settings), clients, connection }
+    }
+
+    async fn delay(&self, command: &str) {
+        let millis = i64::try_from(SLOW.as_millis()).unwrap();
+        let data = doc! {"failCommands": [command], "blockConnection": true, "blockTimeMS": millis};
+        run(&self.server, doc! {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data}).await;
+    }
+
+    async fn connection(&self) -> i64 {
+        self.store.inspect("job").await.unwrap();
+        self.connection.load(Ordering::SeqCst)
+    }
+}
+
+#[tokio::test]
+async fn a_slow_request_creates_no_client() {
+    let (observed, job) = (Observed::start(10).await, lease("job"));
+    take(&observed.store, &job).await;
+    observed.delay("aggregate").await;
+    observed.store.inspect("job").await.unwrap();
+    observed.store.renew(&job).await.unwrap();
+    assert_eq!(observed.clients.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn a_pool_that_is_full_of_slow_writes_is_kept() {
+    let (observed, job) = (Observed::start(1).await, lease("job"));
+    take(&observed.store, &job).await;
+    let before = observed.connection().await;
+    observed.delay("findAndModify").await;
+    observed.store.renew(&job).await.unwrap();
+    assert_eq!(observed.connection().await, before);
+}
+
+/// The first time, this looks just like a dead connection.
+#[tokio::test]
+async fn a_pool_that_is_full_of_slow_reads_is_not_replaced_repeatedly() {
+    let (observed, job) = (Observed::start(1).await, lease("job"));
+    take(&observed.store, &job).await;
+    observed.delay("aggregate").await;
+    for _ in 0..3 {
+        observed.store.inspect("job").await.unwrap();
+        observed.store.renew(&job).await.unwrap();
+    }
+    assert_eq!(observed.clients.load(Ordering::SeqCst), 2);
+}
