@@ -49,6 +49,8 @@ pub(crate) mod postgres;
 pub(crate) mod redis;
 mod self_test;
 mod shelf;
+#[cfg(all(unix, feature = "mysql", feature = "postgres"))]
+mod slow_connections;
 #[cfg(all(unix, feature = "mysql", feature = "sqlite"))]
 mod sql_damage;
 #[cfg(feature = "sqlite")]

@@ -21,6 +21,8 @@ pub(crate) struct IdleList<C>(Arc<Mutex<State<C>>>);
 struct State<C> {
     /// Each with the time of its last use, the latest at the end.
     idle: Vec<(C, Moment)>,
+    /// Idle connections that may be dead. The next new connection replaces them.
+    suspects: Vec<(C, Moment)>,
     in_use: usize,
     /// Those that a held lock depends on. They go first.
     urgent: Waiting<C>,
@@ -57,9 +59,14 @@ impl<C> IdleList<C> {
         Some(self.using(connection?))
     }
 
-    /// Adds a new connection, for the request that has made it.
+    /// Adds a new connection, for the request that has made it, and closes the suspects.
     pub(crate) fn add(&self, connection: C) -> InUse<C> {
-        self.state().in_use += 1;
+        let suspects = {
+            let mut state = self.state();
+            state.in_use += 1;
+            std::mem::take(&mut state.suspects)
+        };
+        drop(suspects);
         self.using(connection)
     }
 
@@ -88,10 +95,23 @@ impl<C> IdleList<C> {
         state.idle.len() + state.in_use
     }
 
-    /// Closes the idle connections.
+    /// Stops handing out the connections that are idle now, but keeps them open.
+    pub(super) fn suspect(&self) {
+        let State { idle, suspects, .. } = &mut *self.state();
+        suspects.append(idle);
+    }
+
+    pub(super) fn take_suspects(&self) -> Vec<InUse<C>> {
+        let mut state = self.state();
+        state.in_use += state.suspects.len();
+        state.suspects.drain(..).map(|(connection, _)| self.using(connection)).collect()
+    }
+
+    /// Closes the idle connections and the suspects.
     pub(crate) fn clear(&self) {
-        let idle = std::mem::take(&mut self.state().idle);
-        drop(idle);
+        self.suspect();
+        let suspects = std::mem::take(&mut self.state().suspects);
+        drop(suspects);
     }
 
     /// Never closes the connections, for a process that was forked and does not own them. The mutex may be locked for
@@ -180,7 +200,13 @@ impl<C> Clone for IdleList<C> {
 impl<C> Default for IdleList<C> {
     fn default() -> Self {
         let (urgent, others) = (VecDeque::new(), VecDeque::new());
-        Self(Arc::new(Mutex::new(State { idle: Vec::new(), in_use: 0, urgent, others })))
+        Self(Arc::new(Mutex::new(State {
+            idle: Vec::new(),
+            suspects: Vec::new(),
+            in_use: 0,
+            urgent,
+            others,
+        })))
     }
 }
 

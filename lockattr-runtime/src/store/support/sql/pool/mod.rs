@@ -7,6 +7,7 @@
 
 mod grow;
 pub(crate) mod idle;
+mod suspects;
 
 use std::fmt;
 use std::pin::pin;
@@ -30,7 +31,7 @@ pub(super) const MOST: usize = 4;
 const LIMITS: Limits = Limits { renewals: 8 * MOST, releases: MOST - 1, others: MOST - 1 };
 /// After this long, a request that is connecting also accepts a connection that another request frees.
 const SLOW_CONNECT: Duration = Duration::from_millis(250);
-/// A connection that gives no answer for this long may have lost its server. Then the idle ones have lost it too.
+/// A connection that gives no answer for this long may have lost its server. Then the idle ones are suspect too.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Longer than the core's own five seconds, so the core has gone on by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,7 +79,7 @@ impl<DB: Server> Pool<DB> {
         }
         // A request that had to wait for its connection says nothing about those that are open.
         if was_sent_promptly.load(Ordering::Relaxed) {
-            self.idle_list.clear();
+            self.idle_list.suspect();
         }
         // From here on this request does not hold up others, unless many connections have stopped answering.
         let _permit = match self.silent.try_acquire() {
@@ -89,7 +90,8 @@ impl<DB: Server> Pool<DB> {
             }
             Err(_) => permit,
         };
-        request.await
+        // A response shows that the server was merely slow.
+        request.await.inspect(|_| _ = self.check_suspects())
     }
 
     async fn request(
@@ -129,13 +131,14 @@ impl<DB: Server> Pool<DB> {
                     Some(said) if opens_transaction && !DB::ends(said) => drop(connection),
                     Some(said) if !DB::ends(said) => connection.give_back(),
                     // Whatever ended this connection has probably ended the others.
-                    _ => self.idle_list.clear(),
+                    Some(_) => self.idle_list.clear(),
+                    None => self.idle_list.suspect(),
                 }
                 Err(Failed::Said(error))
             }
             Err(_) => {
                 self.commits.timed_out();
-                self.idle_list.clear();
+                self.idle_list.suspect();
                 Err(StoreError::unknown(format!(
                     "the {} server did not respond within ten seconds",
                     DB::PRODUCT
@@ -153,12 +156,16 @@ impl<DB: Server> Pool<DB> {
             if let Some(idle) = self.idle_list.idle() {
                 return Ok(idle);
             }
-            let why = match self.grow(is_urgent).await {
+            let NotConnected { why, is_from_server } = match self.grow(is_urgent).await {
                 Ok(connection) => return unless_cancelled(connection),
-                Err(NotConnected { why, is_from_server: true }) => why,
-                Err(NotConnected { why, .. }) => return Err(why),
+                Err(not_connected) => not_connected,
             };
-            match timeout_at(end, self.idle_list.next(is_urgent)).await {
+            let deadline = match (self.check_suspects(), is_from_server) {
+                (_, true) => end,
+                (true, false) => end.min(Instant::now() + SILENCE),
+                (false, false) => return Err(why),
+            };
+            match timeout_at(deadline, self.idle_list.next(is_urgent)).await {
                 Ok(Ok(connection)) => return unless_cancelled(connection),
                 Ok(Err(NotOpen::Closed)) => {}
                 Ok(Err(NotOpen::None)) | Err(_) => return Err(why),

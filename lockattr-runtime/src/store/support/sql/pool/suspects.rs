@@ -1,0 +1,28 @@
+//! Returns the connections that were set aside after a silence or an I/O error, if they still work.
+//!
+//! A new connection is preferred, because a former primary may respond to pings and yet commit nothing. But the server may
+//! be full or the credentials provider down, and then these are the only ones.
+
+use sqlx::Connection as _;
+use tokio::time::timeout;
+
+use super::{ANSWER_TIMEOUT, MOST, Pool};
+use crate::store::support::sql::server::Server;
+
+impl<DB: Server> Pool<DB> {
+    /// Pings them in the background, and returns whether there were any. Meanwhile they count as in use.
+    pub(super) fn check_suspects(&self) -> bool {
+        let suspects = self.idle_list.take_suspects();
+        let has_suspects = !suspects.is_empty();
+        for mut suspect in suspects {
+            let idle_list = self.idle_list.clone();
+            tokio::spawn(async move {
+                let response = timeout(ANSWER_TIMEOUT, suspect.ping()).await;
+                if matches!(response, Ok(Ok(()))) && idle_list.open() <= MOST {
+                    suspect.give_back();
+                }
+            });
+        }
+        has_suspects
+    }
+}

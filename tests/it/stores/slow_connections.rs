@@ -1,0 +1,93 @@
+//! One connection of a SQL store is slow or dead, and the others work.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lockattr::store::{Credentials, MySqlOptions, PostgresOptions, Store};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::common::{TTL, fill_pool, lease, take};
+use crate::servers::mariadb::MariaDb;
+use crate::servers::postgres::Postgres;
+use crate::servers::{Server, proxy};
+
+/// Longer than the silence after which the pool distrusts its idle connections.
+const SLOW: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+struct Network {
+    /// Applies to the next request only.
+    delay: Mutex<Option<Duration>>,
+    opened: AtomicUsize,
+    is_vault_sealed: AtomicBool,
+}
+
+impl Network {
+    async fn start(server: &Server) -> (Arc<Self>, SocketAddr) {
+        let network = Arc::new(Self::default());
+        let this = Arc::clone(&network);
+        let server = proxy::distant(server.place.address(), Duration::from_millis(20)).await.unwrap();
+        let forward = |client, server| async move { this.forward(client, server).await };
+        (network, proxy::start(server, forward).await.unwrap())
+    }
+
+    async fn forward(&self, mut client: TcpStream, mut server: TcpStream) {
+        self.opened.fetch_add(1, Ordering::SeqCst);
+        let ((mut requests, mut client), (mut responses, mut server)) = (client.split(), server.split());
+        let send = async {
+            let mut bytes = vec![0; 4096];
+            while let Ok(length @ 1..) = requests.read(&mut bytes).await {
+                let delay = self.delay.lock().unwrap().take();
+                sleep(delay.unwrap_or_default()).await;
+                server.write_all(&bytes[..length]).await.unwrap();
+            }
+        };
+        tokio::select! { () = send => {}, _ = tokio::io::copy(&mut responses, &mut client) => {} }
+    }
+
+    fn credentials(&self) -> std::future::Ready<Result<Credentials, &'static str>> {
+        let is_sealed = self.is_vault_sealed.load(Ordering::SeqCst);
+        std::future::ready(if is_sealed { Err("the vault is sealed") } else { Ok(Credentials::password("")) })
+    }
+
+    async fn idle_connections_are_kept(&self, store: impl Store + Clone) {
+        let job = lease("job");
+        take(&store, &job).await;
+        fill_pool(&store).await;
+        let opened = self.opened.load(Ordering::SeqCst);
+
+        *self.delay.lock().unwrap() = Some(SLOW);
+        store.renew(&job).await.unwrap();
+        // The idle connections are pinged in the background.
+        sleep(SLOW / 2).await;
+        fill_pool(&store).await;
+        assert_eq!(self.opened.load(Ordering::SeqCst), opened, "a slow response cost connections");
+
+        self.is_vault_sealed.store(true, Ordering::SeqCst);
+        *self.delay.lock().unwrap() = Some(TTL);
+        timeout(SLOW, store.renew(&job)).await.unwrap_err();
+        store.renew(&job).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn postgres() {
+    let server = Server::start(Postgres::default().migrating()).unwrap();
+    let (network, proxy) = Network::start(&server).await;
+    let vault = Arc::clone(&network);
+    let options = PostgresOptions::new().credentials(move || vault.credentials());
+    network.idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
+}
+
+#[tokio::test]
+async fn mysql() {
+    let server = Server::start(MariaDb::default().migrating()).unwrap();
+    let (network, proxy) = Network::start(&server).await;
+    let vault = Arc::clone(&network);
+    let options = MySqlOptions::new().credentials(move || vault.credentials());
+    network.idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
+}
