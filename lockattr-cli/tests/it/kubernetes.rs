@@ -1,8 +1,10 @@
-//! The CLI in a pod.
+//! How the CLI finds its cluster.
 #![cfg(feature = "kubernetes")]
 
+use std::path::Path;
+
 use crate::servers::Server;
-use crate::servers::kubernetes::{Kubernetes, kubectl};
+use crate::servers::kubernetes::{Kubernetes, kubectl, url};
 use crate::support::{User, text};
 
 #[test]
@@ -24,4 +26,35 @@ fn uses_the_service_account_of_a_container() {
     let output = command.env("KUBERNETES_SERVICE_PORT", server.place.port.to_string()).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
     assert!(admin("-n locks get leases").contains("lockattr.nightly"));
+}
+
+#[test]
+fn merges_the_files_in_kubeconfig_as_kubectl_does() {
+    let server = Server::start(Kubernetes::default()).unwrap();
+    let url = url(&server.place, "locks", "token: app");
+    let complete = url.split_once("kubeconfig=").unwrap().1;
+    let user = User::of("kubernetes://locks");
+    let (blank, absent) = (user.file("blank"), user.file("absent"));
+    std::fs::write(&blank, "current-context: ''").unwrap();
+    let list = |files: &[&Path]| {
+        let mut command = user.at_home("lockattr");
+        command.env("KUBECONFIG", std::env::join_paths(files).unwrap()).env("HOME", user.file(""));
+        command.env_remove("KUBERNETES_SERVICE_HOST").arg("list").output().unwrap()
+    };
+    for first in [&blank, &absent] {
+        let output = list(&[first, complete.as_ref()]);
+        assert!(output.status.success(), "{}", text(&output));
+    }
+    let output = list(&[&absent]);
+    assert!(!output.status.success() && text(&output).contains("absent"), "{}", text(&output));
+}
+
+#[test]
+fn finds_a_plugin_in_the_working_directory() {
+    let server = Server::start(Kubernetes::default()).unwrap();
+    let user = User::of(&url(&server.place, "locks", "exec: { command: ./shell, args: [-c, cat output] }"));
+    std::os::unix::fs::symlink("/bin/sh", user.file("shell")).unwrap();
+    std::fs::write(user.file("output"), r#"{"status": {"token": "app"}}"#).unwrap();
+    let output = user.at_home("lockattr").arg("list").output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
 }

@@ -77,7 +77,8 @@ async fn bad_credentials_are_explained_but_not_shown() {
         ("token: hunter2", "401"),
         ("tokenFile: absent", "token file"),
         ("token: \"hunter2\\n\"", "401"),
-        ("tokenFile: line", "newline"),
+        ("tokenFile: line", "401"),
+        ("auth-provider: { name: oidc, config: { id-token: \"hunter2\\n\" } }", "401"),
     ] {
         let text = refusal(connect(user).await);
         assert!(text.contains(expected), "{text}");

@@ -1,6 +1,8 @@
 //! The conformance suite on a real API server, under the Role from the manual.
 
 mod access;
+mod kubeconfigs;
+mod plugins;
 mod responses;
 mod restores;
 mod throttling;

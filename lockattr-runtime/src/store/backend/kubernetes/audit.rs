@@ -41,6 +41,6 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
         notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
     }
     let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();
-    findings.extend(tls_warning(&connection.config).map(|text| Finding::new(Level::P2, text).urgent()));
+    findings.extend(tls_warning(connection.config()).map(|text| Finding::new(Level::P2, text).urgent()));
     Ok(Audit::new(Level::P2, findings))
 }

@@ -4,13 +4,34 @@ use std::error::Error as StdError;
 use std::time::Duration;
 
 use kube_client::Error;
-use kube_client::client::AuthError;
-use kube_client::config::KubeconfigError;
+use kube_client::client::{AuthError, RustlsTlsError};
+use kube_client::config::{Kubeconfig, KubeconfigError, LoadDataError};
 
 use crate::error::StoreError;
 
 /// For a response without `Retry-After`.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// How errors name the selected entries of the configuration.
+pub(super) struct Entries {
+    pub(super) cluster: String,
+    pub(super) user: String,
+}
+
+impl Entries {
+    pub(super) fn of(file: &Kubeconfig) -> Self {
+        let named = file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref());
+        let context = named.and_then(|named| named.context.clone()).unwrap_or_default();
+        Self {
+            cluster: format!("the kubeconfig's cluster `{}`", context.cluster),
+            user: format!("the kubeconfig's user `{}`", context.user.unwrap_or_default()),
+        }
+    }
+
+    pub(super) fn in_cluster() -> Self {
+        Self { cluster: "the pod's cluster".to_owned(), user: "the pod's service account".to_owned() }
+    }
+}
 
 pub(super) fn of_status(status: u16, message: &str) -> StoreError {
     let text = format!("the API server returned {status}: {message}");
@@ -37,33 +58,85 @@ pub(super) fn of_unready(message: &str) -> StoreError {
     ))
 }
 
-pub(super) fn of_kubeconfig(error: KubeconfigError) -> String {
+pub(super) fn of_kubeconfig(error: &KubeconfigError, Entries { cluster, user }: &Entries) -> String {
+    // A path is not shown, because it may be a key that was pasted into the wrong field.
+    let unloadable = |entry: &str, field: &str, cause: &LoadDataError| match cause {
+        LoadDataError::DecodeBase64(_) => format!("{entry}: `{field}-data` is not valid base64"),
+        LoadDataError::ReadFile(cause, _) => format!("{entry}: cannot read the file in `{field}`: {cause}"),
+        LoadDataError::NoBase64DataOrFile => format!("{entry}: `{field}` is missing"),
+    };
     match error {
-        KubeconfigError::Parse(_) => "the kubeconfig is malformed; run `kubectl config view`".to_owned(),
+        KubeconfigError::LoadCertificateAuthority(cause) => {
+            unloadable(cluster, "certificate-authority", cause)
+        }
+        KubeconfigError::LoadClientCertificate(cause) => unloadable(user, "client-certificate", cause),
+        KubeconfigError::LoadClientKey(cause) => unloadable(user, "client-key", cause),
+        KubeconfigError::ParseCertificates(_) => {
+            format!("{cluster}: `certificate-authority` is not valid PEM")
+        }
+        KubeconfigError::MissingClusterUrl => format!("{cluster}: `server` is missing"),
+        KubeconfigError::ParseClusterUrl(cause) => format!("{cluster}: `server` is not a URL: {cause}"),
         error => format!("{error}; check the kubeconfig, or set `kubeconfig=` and `context=` in the URL"),
     }
 }
 
-pub(super) fn of_driver(error: &Error) -> StoreError {
+fn of_tls(error: &RustlsTlsError, Entries { cluster, user }: &Entries) -> String {
+    match error {
+        // The TLS library uses the same error for our certificate as for the peer's.
+        RustlsTlsError::InvalidPrivateKey(rustls::Error::InvalidCertificate(cause)) => {
+            let cause = match format!("{cause:?}") {
+                cause if cause.contains("UnsupportedCertVersion") => "it is not X.509 version 3".to_owned(),
+                cause => cause,
+            };
+            format!(
+                "{user}: the TLS library cannot use the client certificate: {cause}; reissue it, or use a token"
+            )
+        }
+        RustlsTlsError::InvalidPrivateKey(rustls::Error::InconsistentKeys(_)) => {
+            format!("{user}: the client key does not match the client certificate")
+        }
+        RustlsTlsError::InvalidPrivateKey(cause) => format!(
+            "{user}: the TLS library cannot use the client key ({cause}); use P-256, P-384, Ed25519, or RSA with \
+             2048 to 4096 bits"
+        ),
+        RustlsTlsError::InvalidIdentityPem(_)
+        | RustlsTlsError::MissingCertificate
+        | RustlsTlsError::MissingPrivateKey
+        | RustlsTlsError::UnknownPrivateKeyFormat => format!(
+            "{user}: `client-certificate` and `client-key` must hold only certificates and an unencrypted key, in PEM"
+        ),
+        RustlsTlsError::AddRootCertificate(cause) => {
+            format!("{cluster}: the TLS library cannot use `certificate-authority`: {cause}")
+        }
+        RustlsTlsError::NoValidNativeRootCA(_) => {
+            format!("{cluster}: the system has no root certificates; set `certificate-authority`")
+        }
+        RustlsTlsError::InvalidServerName(_) => format!("{cluster}: `tls-server-name` is not a host name"),
+    }
+}
+
+pub(super) fn of_driver(error: &Error, entries: &Entries) -> StoreError {
+    let Entries { cluster, user } = entries;
     let causes = || std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
     let cause = causes().last().map(ToString::to_string).unwrap_or_default();
-    let permanent = match (error, causes().find_map(|cause| cause.downcast_ref())) {
-        (_, Some(error @ (AuthError::ReadTokenFile(..) | AuthError::AuthExecStart(_)))) => error.to_string(),
-        (_, Some(AuthError::InvalidBearerToken(_))) => {
-            "invalid token; remove any trailing newline".to_owned()
+    let permanent = match error {
+        _ if causes().any(<dyn StdError>::is::<AuthError>) => {
+            return StoreError::refused(format!("{user}: `auth-provider` failed; run `kubectl` to see why"));
         }
-        (_, Some(_)) => {
-            return StoreError::refused("the credential plugin failed; run `kubectl` to see why");
+        Error::InferKubeconfig(error) => of_kubeconfig(error, entries),
+        Error::RustlsTls(error) => of_tls(error, entries),
+        Error::ProxyProtocolDisabled { .. } | Error::ProxyProtocolUnsupported { .. } => {
+            format!("{cluster}: `proxy-url` is not supported; use an `http:` proxy")
         }
-        (Error::ProxyProtocolDisabled { .. } | Error::ProxyProtocolUnsupported { .. }, _) => {
-            "the kubeconfig's `proxy-url` is not supported; use an `http:` proxy".to_owned()
-        }
-        (Error::Service(_) | Error::HyperError(_), _) if !cause.contains("invalid peer certificate") => {
+        Error::Service(_) | Error::HyperError(_) if !cause.contains("invalid peer certificate") => {
             // The driver exposes only as text that a request was never sent.
             let is_unsent = error.to_string().contains("(Connect)");
             return if is_unsent { StoreError::refused(cause) } else { StoreError::unknown(cause) };
         }
-        _ => format!("{cause}; check the kubeconfig's server and certificates"),
+        Error::Service(_) | Error::HyperError(_) => {
+            format!("{cluster}: {cause}; check `server`, `tls-server-name` and `certificate-authority`")
+        }
+        _ => format!("{cause}; check the kubeconfig"),
     };
     StoreError::refused(permanent).not_retryable()
 }

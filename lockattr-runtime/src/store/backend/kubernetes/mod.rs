@@ -47,9 +47,10 @@ impl KubernetesStore {
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let url = Url::parse(url).map_err(setup)?;
-        let connection = Arc::new(Connection::new(url.config().map_err(setup)?));
+        let (config, entries) = url.config().map_err(setup)?;
+        let connection = Arc::new(Connection::new(config, entries));
         let location = format!("{}, namespace {}, set {}", connection.server(), url.namespace, url.set);
-        if let Some(warning) = audit::tls_warning(&connection.config) {
+        if let Some(warning) = audit::tls_warning(connection.config()) {
             tracing::warn!("{warning}");
         }
         if let Err(error) = audit::check_version(&connection).await {

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Method;
 use http_body_util::BodyExt as _;
 use k8s_openapi::serde_json::{self, Value};
 
 use super::codec::{self, Codec, FREED};
-use super::connection::{Connection, send};
+use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
@@ -27,7 +26,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, hints: &Broadcast)
     // Without a version to start from, the server would first send every free Lease.
     let version = codec::version(connection.get(format!("{}?limit=1", codec.leases)).await?.ok()?)?;
     let path = format!("{},{FREED}%3Dtrue&watch=1&resourceVersion={version}", codec.all());
-    let mut response = send(&*connection.client().await?, &Method::GET, &path, "").await?;
+    let mut response = connection.stream(&path).await?;
     if !response.status().is_success() {
         return Err(super::error::of_status(response.status().as_u16(), "cannot watch"));
     }

@@ -1,11 +1,10 @@
 //! Parses `kubernetes:` URLs, and loads the configuration that they select.
 
-use std::env::var_os;
+mod kubeconfig;
 
 use kube_client::Config;
-use kube_client::config::Kubeconfig;
 
-use super::error::of_kubeconfig;
+use super::error::Entries;
 use crate::store::support::url::{decoded, split, unknown};
 
 const FORM: &str = "use `kubernetes://NAMESPACE` or `kubernetes://NAMESPACE/SET`, with up to 63 lowercase letters, digits \
@@ -38,28 +37,8 @@ impl Url {
         Ok(Self { namespace: namespace.to_owned(), set: set.to_owned(), kubeconfig, context })
     }
 
-    /// Unlike `Config::infer`, never falls back from a broken kubeconfig to what may be another cluster.
-    pub(super) fn config(&self) -> Result<Config, String> {
-        let is_set = |name| var_os(name).is_some_and(|value| !value.is_empty());
-        let file = match &self.kubeconfig {
-            Some(path) => Kubeconfig::read_from(path),
-            None if self.context.is_none() && !is_set("KUBECONFIG") && is_set("KUBERNETES_SERVICE_HOST") => {
-                return Config::incluster()
-                    .map_err(|error| format!("{error}; enable `automountServiceAccountToken`"));
-            }
-            None => Kubeconfig::read(),
-        };
-        let mut file = file.map_err(of_kubeconfig)?;
-        file.current_context = self.context.clone().or(file.current_context);
-        let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
-        let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
-        let mut config = Config::try_from(file).map_err(of_kubeconfig)?;
-        // The driver also reads `HTTPS_PROXY`, but ignores the exceptions in `NO_PROXY`.
-        config.proxy_url = config.proxy_url.filter(|proxy| proxies.contains(proxy));
-        // It panics on a token with a newline, which a YAML block leaves behind.
-        let user = k8s_openapi::serde_json::json!(config.auth_info);
-        config.auth_info.token = user["token"].as_str().map(|text| text.replace(char::is_control, "").into());
-        Ok(config)
+    pub(super) fn config(&self) -> Result<(Config, Entries), String> {
+        kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())
     }
 }
 

@@ -1,0 +1,218 @@
+//! The current credentials and connection pool, which are replaced independently. Everything here runs on the keeper.
+//!
+//! Invariants: each stays in use until its replacement exists. A request waits for new credentials only if the current
+//! ones have expired or were rejected, and a renewal only briefly.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http::{Method, Request, header};
+use kube_client::{Config, client::Body};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::credentials::Credentials;
+use crate::error::StoreError;
+use crate::store::backend::kubernetes::error::{Entries, of_driver};
+use crate::store::dispatch::{self, Priority};
+use crate::store::support::stall::StallDetector;
+
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(24);
+/// How long a renewal waits for new credentials before it tries the current ones.
+const RENEWAL_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between background refreshes, because a plugin may fail or return its cached token.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// Probes overlap, so that neither a slow server nor a connection lost during a failover prevents a replacement.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_PROBES: usize = 8;
+
+pub(super) struct Clients {
+    pub(super) config: Config,
+    entries: Arc<Entries>,
+    current: Mutex<Option<Client>>,
+    /// Locked during a reload. Holds the earliest time for the next one in the background.
+    next_refresh: Arc<AsyncMutex<Option<Instant>>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Client {
+    credentials: Arc<Credentials>,
+    pool: Arc<Pool>,
+}
+
+struct Pool {
+    driver: kube_client::Client,
+    entries: Arc<Entries>,
+    stalls: StallDetector,
+    is_being_replaced: AtomicBool,
+}
+
+/// Why credentials are loaded.
+#[derive(Clone, Copy, PartialEq)]
+enum Reason {
+    Expiry,
+    /// The cause may also be a client certificate, whose file only a new pool reads.
+    Rejection,
+}
+
+impl Clients {
+    pub(super) fn new(config: Config, entries: Entries) -> Self {
+        Self { config, entries: Arc::new(entries), current: Mutex::default(), next_refresh: Arc::default() }
+    }
+
+    fn current(&self) -> MutexGuard<'_, Option<Client>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) async fn get(self: &Arc<Self>) -> Result<Client, StoreError> {
+        let Some(client) = self.current().clone() else { return self.reload(None, Reason::Expiry).await };
+        if client.credentials.is_expired() {
+            return self.replace_credentials(client, Reason::Expiry).await;
+        }
+        if client.credentials.is_expiring()
+            && let Ok(next_refresh) = Arc::clone(&self.next_refresh).try_lock_owned()
+            && next_refresh.is_none_or(|at| at <= Instant::now())
+        {
+            // A failure is reported once the credentials have expired.
+            tokio::spawn(Arc::clone(self).load(next_refresh, Reason::Expiry));
+        }
+        Ok(client)
+    }
+
+    /// The client with which to repeat a request after a 401.
+    pub(super) async fn reauthenticate(self: &Arc<Self>, rejected: Client) -> Result<Client, StoreError> {
+        self.replace_credentials(rejected, Reason::Rejection).await
+    }
+
+    async fn replace_credentials(
+        self: &Arc<Self>,
+        old: Client,
+        reason: Reason,
+    ) -> Result<Client, StoreError> {
+        let reload = self.reload(Some(&old), reason);
+        if !matches!(Priority::current(), Priority::Renewal) {
+            return reload.await;
+        }
+        // The old ones may still work: the server also returns 401 while its authenticator is down.
+        let reloaded = timeout(RENEWAL_RELOAD_TIMEOUT, reload).await;
+        Ok(reloaded.ok().and_then(Result::ok).unwrap_or(old))
+    }
+
+    /// Loads new credentials, unless another request has replaced those of `old`.
+    async fn reload(self: &Arc<Self>, old: Option<&Client>, reason: Reason) -> Result<Client, StoreError> {
+        let next_refresh = Arc::clone(&self.next_refresh).lock_owned().await;
+        let is_new =
+            |client: &Client| old.is_none_or(|old| !Arc::ptr_eq(&old.credentials, &client.credentials));
+        if let Some(client) = self.current().clone().filter(is_new) {
+            return Ok(client);
+        }
+        dispatch::check_caller()?;
+        // The task outlives a renewal that stops waiting for it.
+        tokio::spawn(Arc::clone(self).load(next_refresh, reason)).await.map_err(StoreError::refused)?
+    }
+
+    async fn load(
+        self: Arc<Self>,
+        mut next_refresh: OwnedMutexGuard<Option<Instant>>,
+        reason: Reason,
+    ) -> Result<Client, StoreError> {
+        let this = Arc::clone(&self);
+        let task = spawn_blocking(move || {
+            let old = this.current().clone().map(|client| client.credentials);
+            let new = Credentials::load(&this.config.auth_info, &this.entries.user, old.as_deref())?;
+            let keeps_pool = reason == Reason::Expiry && old.is_some_and(|old| old.identity == new.identity);
+            let pool = if keeps_pool { None } else { Some(this.new_pool(&new)?) };
+            Ok::<_, StoreError>((Arc::new(new), pool))
+        });
+        let loaded = timeout(PLUGIN_TIMEOUT, task).await;
+        *next_refresh = Some(Instant::now() + REFRESH_INTERVAL);
+        let loaded = loaded.map_err(|_| StoreError::refused("the credential plugin timed out"))?;
+        let (credentials, pool) = loaded.map_err(|panic| StoreError::refused(panic).lasting())??;
+        let mut current = self.current();
+        let pool =
+            pool.or_else(|| Some(current.take()?.pool)).expect("only an existing client's pool is kept");
+        Ok(current.insert(Client { credentials, pool }).clone())
+    }
+
+    /// Blocks to read certificates.
+    fn new_pool(&self, credentials: &Credentials) -> Result<Arc<Pool>, StoreError> {
+        let driver = kube_client::Client::try_from(credentials.apply(self.config.clone()));
+        Ok(Arc::new(Pool {
+            driver: driver.map_err(|error| of_driver(&error, &self.entries))?,
+            entries: Arc::clone(&self.entries),
+            stalls: StallDetector::default(),
+            is_being_replaced: AtomicBool::new(false),
+        }))
+    }
+
+    /// Replaces the pool of `stalled`, whose connections may be dead, as soon as a new connection works.
+    pub(super) fn reconnect(self: &Arc<Self>, stalled: &Client) {
+        if stalled.pool.is_being_replaced.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (this, stalled) = (Arc::clone(self), stalled.clone());
+        tokio::spawn(async move {
+            if let Some(pool) = Arc::clone(&this).working_pool(stalled.credentials).await
+                && let Some(client) = this.current().as_mut()
+                && Arc::ptr_eq(&client.pool, &stalled.pool)
+            {
+                client.pool = pool;
+            } else {
+                stalled.pool.is_being_replaced.store(false, Ordering::Relaxed);
+            }
+        });
+    }
+
+    async fn working_pool(self: Arc<Self>, credentials: Arc<Credentials>) -> Option<Arc<Pool>> {
+        let task =
+            spawn_blocking(move || self.new_pool(&credentials).map(|pool| Client { credentials, pool }));
+        let (client, mut probes) = (task.await.ok()?.ok()?, JoinSet::new());
+        for _ in 0..MAX_PROBES {
+            probes.spawn(client.clone().probe());
+            let next = Instant::now() + PROBE_INTERVAL;
+            while let Ok(Some(outcome)) = timeout_at(next, probes.join_next()).await {
+                if matches!(outcome, Ok(true)) {
+                    return Some(client.pool);
+                }
+            }
+            sleep_until(next).await;
+        }
+        None
+    }
+}
+
+impl Client {
+    pub(super) fn stalls(&self) -> &StallDetector {
+        &self.pool.stalls
+    }
+
+    pub(super) async fn send(
+        &self,
+        method: &Method,
+        path: &str,
+        body: &str,
+    ) -> Result<http::Response<Body>, StoreError> {
+        let format =
+            if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let mut request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, format);
+        if let Some(authorization) = &self.credentials.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        let request = request.header(header::USER_AGENT, "lockattr").body(Vec::from(body).into());
+        let response = self.pool.driver.send(request.map_err(StoreError::refused)?).await;
+        response.map_err(|error| of_driver(&error, &self.pool.entries))
+    }
+
+    /// Whether the API server responds. A load balancer without a backend returns a server error.
+    async fn probe(self) -> bool {
+        let exchange = async {
+            let (head, body) = self.send(&Method::GET, "/version", "").await?.into_parts();
+            // Reading the body returns the connection to the pool.
+            body.collect_bytes().await.map(|_| head.status).map_err(StoreError::unknown)
+        };
+        // The detector only watches a pool that has had a response.
+        self.stalls().watch(exchange, || ()).await.is_ok_and(|status| !status.is_server_error())
+    }
+}
