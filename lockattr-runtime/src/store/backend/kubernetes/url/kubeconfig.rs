@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use k8s_openapi::serde_json::{self, Map, Value, json};
 use kube_client::Config;
-use kube_client::config::{Kubeconfig, KubeconfigError};
+use kube_client::config::Kubeconfig;
 use serde_saphyr::DuplicateKeyPolicy;
 
 use crate::store::backend::kubernetes::error::{Entries, of_kubeconfig};
@@ -68,26 +68,20 @@ fn read(path: &Path) -> Result<Kubeconfig, String> {
     let text = fs::read(path).and_then(decode).map_err(unreadable)?;
     let path = absolute(path).map_err(unreadable)?;
     // The parser's messages quote the file, and so its secrets.
-    let malformed = |error: Option<&serde_saphyr::Error>| {
-        let line = error.and_then(serde_saphyr::Error::location).map(|at| format!(" at line {}", at.line()));
+    let malformed = |error: Option<serde_saphyr::Error>| {
+        let line = error.and_then(|error| error.location()).map(|at| format!(" at line {}", at.line()));
         format!("the kubeconfig `{name}` is malformed{}; run `kubectl config view`", line.unwrap_or_default())
     };
     // Only the driver's parser reads `name: 1` as a string, and only the second attempt allows duplicate keys.
-    let (mut file, first_error) = match Kubeconfig::from_yaml(&text) {
-        Ok(file) => (json!(file), None),
-        Err(error) => {
-            let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-            let file = serde_saphyr::from_str_with_options(&text, options);
-            (file.map_err(|error| malformed(Some(&error)))?, Some(error))
-        }
+    let mut file = if let Ok(file) = Kubeconfig::from_yaml(&text) {
+        json!(file)
+    } else {
+        let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+        serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(Some(error)))?
     };
     normalize(&mut file, path.parent().unwrap_or(&path));
-    serde_json::from_value(file).map_err(|_| {
-        malformed(match &first_error {
-            Some(KubeconfigError::Parse(error)) => Some(error),
-            _ => None,
-        })
-    })
+    // Parsed again for the line, since the driver's error may be that of another version of the parser.
+    serde_json::from_value(file).map_err(|_| malformed(serde_saphyr::from_str::<Kubeconfig>(&text).err()))
 }
 
 /// The driver's decoder panics on truncated UTF-16.
