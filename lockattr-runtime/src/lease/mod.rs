@@ -155,6 +155,9 @@ pub struct Lease {
     pub waits: Duration,
     /// A description of the caller.
     pub holder: Arc<Holder>,
+    /// The order among the keys of one request, before byte order. A writer that waits at one key also keeps new
+    /// sharers out of those that come earlier.
+    pub(crate) rank: u8,
     pub(crate) remarks: Remarks,
 }
 
@@ -175,6 +178,7 @@ impl Lease {
             is_unused: false,
             waits: Duration::ZERO,
             holder: Arc::new(Holder::default()),
+            rank: 0,
             remarks: Remarks::default(),
         }
     }

@@ -121,6 +121,16 @@ pub(crate) fn all() -> impl Iterator<Item = Held> {
     })
 }
 
+/// The keys of this store that the running body and those around it hold.
+pub(crate) fn keys(store: usize) -> Vec<Arc<str>> {
+    let mut keys = Vec::new();
+    for held in all() {
+        let here = held.holds().filter(|hold| hold.store_id() == store);
+        keys.extend(here.flat_map(|hold| hold.leases.iter().map(|lease| Arc::clone(&lease.key))));
+    }
+    keys
+}
+
 /// Extends a locked body to other tasks. Created by [`Held::scope`].
 #[derive(Clone, Debug)]
 pub struct Scope(Held);

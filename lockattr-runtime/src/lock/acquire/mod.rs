@@ -226,14 +226,21 @@ impl<'a> Acquisition<'a> {
         self.locker.shared.others.watch().filter(|_| self.takes_turns).unwrap_or_default()
     }
 
-    /// The lease of the last attempt, or a new one if more tokens are needed. While the store may hold something for the
+    /// The lease of the last attempt, or a new one if its tokens or ranks are outdated. While the store may hold something for the
     /// last one, it must stay the same.
     fn lease_to_ask_for(&mut self, tokens: u16) -> Claim {
         let shared = &self.locker.shared;
-        let same = self.lease.take().filter(|lease| !lease.is_idle() || lease.has_tokens(tokens));
+        let now = shared.env.now();
+        let rank = |index| self.queued.as_ref().map_or(0, |queued| queued.waiter.rank(index, now));
+        let has_ranks =
+            |claim: &Claim| claim.leases().iter().enumerate().all(|(index, lease)| lease.rank == rank(index));
+        let same = self
+            .lease
+            .take()
+            .filter(|lease| !lease.is_idle() || lease.has_tokens(tokens) && has_ranks(lease));
         same.unwrap_or_else(|| {
             let wake = self.queued.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
-            let leases = self.request.leases(shared.env.owner(), tokens);
+            let leases = self.request.leases(shared.env.owner(), tokens, rank);
             Claim::new(shared, leases, &self.request.names[0], wake)
         })
     }

@@ -102,10 +102,7 @@ impl Locker {
 
     /// Whether `key` comes after all keys of this store that the running body holds.
     fn comes_last(&self, key: &Arc<str>) -> bool {
-        scope::all().all(|held| {
-            let mut here = held.holds().filter(|hold| hold.store_id() == self.shared.store_id());
-            here.all(|hold| hold.leases.iter().all(|lease| lease.key < *key))
-        })
+        scope::keys(self.shared.store_id()).iter().all(|held| held < key)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::lease::{Holder, Mode};
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::shared::Shared;
 use crate::lock::engine::wakeups;
+use crate::lock::scope;
 use crate::lock::state::queue::{Lane, LastResponse, Obstacle, Status, Waiter};
 use crate::lock::state::retry::{self, Answer, Reason, full_jitter};
 use crate::lock::state::table::Offer;
@@ -48,7 +49,9 @@ impl<'a> Queued<'a> {
         executor::mark();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
         let lane = Lane { is_blocking: executor::blocked().is_some(), window };
-        let waiter = Waiter::new(Arc::clone(&request.keys), lane, request.mode, request.accepts());
+        let outer_keys = scope::keys(shared.store_id()).into();
+        let waiter =
+            Waiter::new(Arc::clone(&request.keys), outer_keys, lane, request.mode, request.accepts());
         Self { shared, waiter, position: Position::default() }
     }
 
@@ -122,9 +125,7 @@ impl Acquisition<'_> {
                 return Ok(None);
             }
             let (status, recheck) = queued.waiter.poll(&shared.queue, now, deadline);
-            if !queued.waiter.reserves_earlier_keys() {
-                queued.position.leave_earlier_keys();
-            }
+            queued.position.retain_reserved(|index| queued.waiter.is_queued_at(index));
             let due = match status {
                 Status::Handoff => return Ok(None),
                 Status::Ready { is_woken, is_held_locally } => {

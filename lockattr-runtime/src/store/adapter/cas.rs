@@ -20,6 +20,7 @@ use crate::store::contract::{Store, store};
 use crate::store::dispatch;
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
+use crate::store::rules::group;
 use crate::store::rules::ops::{
     self, Acquire, News, Release, Relies, Renew, Request, WaitBeside, WaitForTurn,
 };
@@ -242,10 +243,8 @@ pub(crate) async fn wait_for_turns(records: &impl Records, leases: &[Lease], ref
     if !matches!(run(records, MARK_ROUNDS, &lease.key, WaitForTurn(lease), None).await, Ok(true)) {
         return;
     }
-    // Not for the keys after it: a member of this group may be waiting for one of those. It would then wait for us, and
-    // we for it.
-    for before in &leases[..refused] {
-        run(records, MARK_ROUNDS, &before.key, WaitBeside(lease.waits), None).await.ok();
+    for index in group::reserved(leases, refused) {
+        run(records, MARK_ROUNDS, &leases[index].key, WaitBeside(lease.waits), None).await.ok();
     }
 }
 

@@ -65,7 +65,7 @@ pub(crate) struct Position(Option<Box<State>>);
 
 #[derive(Default)]
 struct State {
-    /// In key order. The caller waits at the last.
+    /// The caller waits at the last, and reserves the others.
     places: Vec<Place>,
     /// The same in all waitlists, so that callers with several keys never wait for each other in a cycle.
     arrival: Option<u64>,
@@ -79,10 +79,11 @@ impl Position {
         self.0.iter_mut().for_each(|state| state.places.clear());
     }
 
-    /// Keeps only the place at which the caller waits.
-    pub(crate) fn leave_earlier_keys(&mut self) {
+    /// Keeps the place at which the caller waits, and those whose key's index `is_reserved`.
+    pub(crate) fn retain_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
         if let Some(State { places, .. }) = self.0.as_deref_mut() {
-            places.drain(..places.len().saturating_sub(1));
+            let awaited = places.last().map(|place| place.index);
+            places.retain(|place| Some(place.index) == awaited || is_reserved(place.index));
         }
     }
 }
@@ -198,7 +199,8 @@ impl State {
         is_contended: bool,
     ) -> Option<&mut Place> {
         self.was_sent_back |= self.places.last().is_some_and(|place| index < place.index);
-        self.places.retain(|place| place.index == index || place.index < index && self.was_sent_back);
+        self.places.retain(|place| place.index == index || self.was_sent_back);
+        self.places.sort_by_key(|place| place.index == index);
         if self.places.last().is_none_or(|place| place.index != index) {
             let Some(place) = Place::new(queue, leases, join, index, is_contended) else {
                 self.places.clear();

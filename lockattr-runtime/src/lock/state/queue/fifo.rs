@@ -2,7 +2,7 @@
 //!
 //! Invariant: only the front is woken, and the sharers that are admitted beside it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +59,8 @@ pub(super) struct Entry {
 pub(super) struct Fifo {
     /// By arrival number.
     pub(super) entries: BTreeMap<u64, Entry>,
+    /// The keys that the bodies around these waiters hold, each with the waiter's arrival number.
+    outer_keys: BTreeSet<(Arc<str>, u64)>,
     /// The sharers up to this arrival number proceed beside the front.
     admitted: u64,
     /// How many more may be admitted.
@@ -81,7 +83,12 @@ pub(super) struct Fifo {
 }
 
 impl Fifo {
-    pub(super) fn insert(&mut self, arrival: u64, entry: Entry, now: Moment) {
+    pub(super) fn insert(&mut self, arrival: u64, entry: Entry, outer_keys: &[Arc<str>], now: Moment) {
+        self.outer_keys.extend(outer_keys.iter().map(|key| (Arc::clone(key), arrival)));
+        // The front may be reserving this key while it waits for one of those.
+        if let Some(front) = self.front().filter(|_| !outer_keys.is_empty()) {
+            front.notify.notify_one();
+        }
         if self.entries.is_empty() {
             self.credits = capacity(entry.mode) - 1;
         } else if arrival < self.admitted {
@@ -94,7 +101,10 @@ impl Fifo {
         self.admit();
     }
 
-    pub(super) fn remove(&mut self, arrival: u64, now: Moment) {
+    pub(super) fn remove(&mut self, arrival: u64, outer_keys: &[Arc<str>], now: Moment) {
+        for key in outer_keys {
+            self.outer_keys.remove(&(Arc::clone(key), arrival));
+        }
         let was_front = self.is_front(arrival);
         self.entries.remove(&arrival);
         if was_front {
@@ -124,6 +134,11 @@ impl Fifo {
 
     pub(super) fn is_admitted(&self, arrival: u64) -> bool {
         arrival <= self.admitted || self.is_front(arrival)
+    }
+
+    /// Whether a body that holds `key` waits here.
+    pub(super) fn blocks_holder_of(&self, key: &Arc<str>) -> bool {
+        self.outer_keys.range((Arc::clone(key), 0)..).next().is_some_and(|(held, _)| held == key)
     }
 
     /// Whether so many writers are ahead that the key counts as busy even between two holders. Otherwise a long queue

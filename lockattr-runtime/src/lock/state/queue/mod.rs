@@ -2,6 +2,7 @@
 //! store, and any call that may have been granted the key unawares. So a thousand waiters cost as many requests as one.
 
 mod fifo;
+mod route;
 #[cfg(test)]
 mod tests;
 mod waiter;

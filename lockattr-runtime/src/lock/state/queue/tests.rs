@@ -1,6 +1,6 @@
 use std::num::NonZeroU32;
 
-use super::waiter::{RESERVATION, STALL_TIMEOUT};
+use super::waiter::{RESERVATION, SHARER_RESERVATION, STALL_TIMEOUT};
 use super::*;
 use crate::lease::Mode;
 use crate::time::Moment;
@@ -9,9 +9,14 @@ const NOW: Moment = Moment::from_nanos(1);
 const PLAIN: HandoffRequirements = HandoffRequirements { ttl: STALL_TIMEOUT, lock_delay: Duration::ZERO };
 
 fn join(queues: &WaitQueues, keys: &[&str], mode: Mode) -> Waiter {
+    join_inside(queues, &[], keys, mode)
+}
+
+fn join_inside(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: Mode) -> Waiter {
+    let outer = outer.iter().map(|key| Arc::from(*key)).collect();
     let accepts = (keys.len() == 1 && mode == Mode::Exclusive).then_some(PLAIN);
     let mut waiter =
-        Waiter::new(keys.iter().map(|key| Arc::from(*key)).collect(), Lane::default(), mode, accepts);
+        Waiter::new(keys.iter().map(|key| Arc::from(*key)).collect(), outer, Lane::default(), mode, accepts);
     may_attempt(queues, &mut waiter, NOW);
     waiter
 }
@@ -70,19 +75,49 @@ fn sharers_proceed_together_until_one_is_rejected() {
 }
 
 #[test]
-fn later_keys_are_never_reserved_and_earlier_ones_for_a_growing_time() {
+fn a_reservation_that_runs_out_doubles_and_changes_sides() {
     let queues = WaitQueues::default();
     let (mut both, mut now) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW);
-    let [mut a, mut b] = ["a", "b"].map(|key| join(&queues, &[key], Mode::Exclusive));
-    for reservation in [RESERVATION, RESERVATION * 4, RESERVATION * 16] {
-        reject(&queues, &mut both, 1, now);
-        assert_eq!(both.poll(&queues, now, Moment::NEVER).1, now + reservation);
-        assert!(!may_attempt(&queues, &mut a, now) && !may_attempt(&queues, &mut b, now));
-        now = now + reservation;
-        assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut a, now));
-        reject(&queues, &mut both, 0, now);
-        assert!(!may_attempt(&queues, &mut a, now) && may_attempt(&queues, &mut b, now));
+    let mut singles = ["a", "b"].map(|key| join(&queues, &[key], Mode::Exclusive));
+    reject(&queues, &mut both, 0, now);
+    assert!(may_attempt(&queues, &mut singles[1], now), "a later key is not reserved");
+    for (busy, factor) in [(1, 1), (0, 2), (1, 4), (0, 8)] {
+        reject(&queues, &mut both, busy, now);
+        assert_eq!(both.poll(&queues, now, Moment::NEVER).1, now + RESERVATION * factor);
+        assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
+        now = now + RESERVATION * factor;
+        assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut singles[1 - busy], now));
+        let excludes_sharers = |at| both.rank(1 - busy, at) < both.rank(busy, at);
+        assert!(excludes_sharers(now) && !excludes_sharers(now + SHARER_RESERVATION));
     }
+}
+
+#[test]
+fn a_reservation_that_runs_out_behind_another_changes_nothing() {
+    let queues = WaitQueues::default();
+    let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + RESERVATION);
+    both.end_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);
+    assert!(may_attempt(&queues, &mut both, later) && !both.is_queued_at(0));
+    reject(&queues, &mut both, 0, later);
+    assert!(!both.is_queued_at(1));
+    reject(&queues, &mut both, 1, later);
+    assert_eq!(both.poll(&queues, later, Moment::NEVER).1, later + RESERVATION);
+}
+
+#[test]
+fn a_reservation_ends_at_once_for_the_body_that_it_waits_for() {
+    let queues = WaitQueues::default();
+    let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
+    reject(&queues, &mut both, 1, NOW);
+    join_inside(&queues, &["b"], &["a"], Mode::Exclusive).leave(&queues, NOW);
+    let mut unrelated = join_inside(&queues, &["c"], &["a"], Mode::Exclusive);
+    assert!(may_attempt(&queues, &mut both, NOW) && !may_attempt(&queues, &mut unrelated, NOW));
+    let _nested = join_inside(&queues, &["c", "b"], &["a"], Mode::Exclusive);
+    assert!(may_attempt(&queues, &mut both, NOW) && may_attempt(&queues, &mut unrelated, NOW));
+    assert!(both.rank(1, NOW) < both.rank(0, NOW));
+    reject(&queues, &mut both, 0, NOW);
+    assert!(both.is_queued_at(1));
+    assert_eq!(both.poll(&queues, NOW, Moment::NEVER).1, NOW + RESERVATION);
 }
 
 #[test]

@@ -1,9 +1,13 @@
 //! One call's way through the queues of its keys.
 //!
-//! A call passes its *stops* in order: its `once_per` lane if it has one, then the queue of each key. After that it waits
-//! at whichever key the store reports as busy. It has one arrival number for all queues, so waiters never form a cycle.
+//! A call passes the stops of its [`Route`] in order, and then waits at whichever key the store reports as busy. It has one
+//! arrival number for all queues, so waiters never form a cycle.
 //!
-//! Invariant: a call is in no queue after the one where it waits. A holder of that key may need the later ones.
+//! Meanwhile it *reserves* the earlier stops, by staying in their queues. The holder of the busy key may need one of them,
+//! so a reservation ends when that holder's body asks for it, or else after a time. The busy key then moves to the start
+//! of the route, which thus comes to follow the order in which the application nests its locks.
+//!
+//! Invariant: a call is in no queue after the one where it waits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::fifo::{Entry, Fifo};
+use super::route::Route;
 use super::{HandoffRequirements, KeySet, Lane, LastResponse, Obstacle, State, WaitQueues};
 use crate::lease::{Holder, Mode, Owner};
 use crate::lock::state::retry;
@@ -19,23 +24,30 @@ use crate::time::Moment;
 /// A front that is not polled for this long is passed over.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long earlier keys are left unused for a call that waits at a later one. Busy keys are rarely free together, so
-/// this grows each time that it was too short.
+/// this doubles each time that it runs out. The route changes too, so a cycle alone cannot keep it growing.
 pub(super) const RESERVATION: Duration = Duration::from_millis(250);
+/// How long a writer keeps new sharers out of earlier keys at least. It takes a whole hold to drain them again.
+pub(super) const SHARER_RESERVATION: Duration = Duration::from_secs(10);
 /// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
 const MAX_AGE: Duration = retry::TOLD.saturating_add(Duration::from_millis(100));
 
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
     arrival: u64,
-    keys: KeySet,
-    lane: Lane,
+    route: Route,
+    /// The keys that the bodies around the call hold.
+    outer_keys: Box<[Arc<str>]>,
     mode: Mode,
     accepts: Option<HandoffRequirements>,
     /// It is in the queues of the stops `first..=at`, and waits at the last of them.
     first: u8,
     at: u8,
-    /// How often a reservation was too short.
+    /// How often a reservation has run out.
     setbacks: u8,
+    /// It has given up a reservation because of a holder, so its next move changes the route.
+    reroutes: bool,
+    /// Until when it keeps new sharers out of the stops that it has left.
+    excludes_until: Moment,
     has_passed_all: bool,
     is_counted: bool,
 }
@@ -62,17 +74,25 @@ pub(crate) struct Attempt {
 }
 
 impl Waiter {
-    pub(crate) fn new(keys: KeySet, lane: Lane, mode: Mode, accepts: Option<HandoffRequirements>) -> Self {
+    pub(crate) fn new(
+        keys: KeySet,
+        outer_keys: Box<[Arc<str>]>,
+        lane: Lane,
+        mode: Mode,
+        accepts: Option<HandoffRequirements>,
+    ) -> Self {
         Self {
             notify: Arc::default(),
             arrival: 0,
-            keys,
-            lane,
+            route: Route::new(keys, lane),
+            outer_keys,
             mode,
             accepts: accepts.filter(|_| lane == Lane::default()),
             first: 0,
             at: 0,
             setbacks: 0,
+            reroutes: false,
+            excludes_until: Moment::default(),
             has_passed_all: false,
             is_counted: false,
         }
@@ -131,13 +151,19 @@ impl Waiter {
 
     /// Moves a [`Ready`](Status::Ready) call to its next stop. Returns `false` if it has passed them all.
     pub(crate) fn advance(&mut self) -> bool {
-        self.has_passed_all |= self.at + 1 == self.stops();
+        self.has_passed_all |= self.at + 1 == self.route.stops();
         self.at += u8::from(!self.has_passed_all);
         !self.has_passed_all
     }
 
-    pub(crate) fn reserves_earlier_keys(&self) -> bool {
-        self.first < self.at
+    /// Whether the call waits at or reserves the key with this index.
+    pub(crate) fn is_queued_at(&self, index: usize) -> bool {
+        (self.first..=self.at).contains(&self.route.stop_of(index))
+    }
+
+    /// The [rank](crate::lease::Lease::rank) of the key with this index. Those that it has given up come last.
+    pub(crate) fn rank(&self, index: usize, now: Moment) -> u8 {
+        self.route.stop_of(index).wrapping_sub(if now < self.excludes_until { 0 } else { self.first })
     }
 
     pub(crate) fn take_handoff(&self, queues: &WaitQueues) -> Option<Owner> {
@@ -171,9 +197,9 @@ impl Waiter {
     ) {
         let mut state = queues.0.lock();
         let awaits_window = matches!(response, LastResponse::Busy(Obstacle { window: Some(_), .. }));
-        let stop = match blocked_at.and_then(|index| u8::try_from(index).ok()) {
+        let mut stop = match blocked_at {
             Some(_) if awaits_window => 0,
-            Some(index) => index + self.window_stops(),
+            Some(index) => self.route.stop_of(index),
             None => self.at,
         };
         for stop in self.first..=self.at {
@@ -190,7 +216,7 @@ impl Waiter {
         // An attempt out of turn changes no order.
         if self.has_passed_all && stop != self.at {
             self.move_to(&mut state, stop, now);
-            self.has_passed_all = !awaits_window;
+            (stop, self.has_passed_all) = (self.at, !awaits_window);
         }
         if let Some(fifo) = self.get(&mut state, stop) {
             (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
@@ -202,13 +228,13 @@ impl Waiter {
     /// Records a grant for those behind, who are woken when the call [leaves](Self::leave).
     pub(crate) fn granted(&self, queues: &WaitQueues, holder: &Arc<Holder>, had_to_wait: bool, now: Moment) {
         let mut state = queues.0.lock();
-        for stop in 0..self.stops() {
+        for stop in 0..self.route.stops() {
             let Some(fifo) = self.get(&mut state, stop) else { continue };
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
                 fifo.shared(self.mode, had_to_wait);
-            } else if stop >= self.window_stops() {
+            } else if stop >= self.route.window_stops() {
                 fifo.response =
                     LastResponse::Busy(Obstacle { holder: Some(Arc::clone(holder)), window: None });
                 fifo.is_held_locally = true;
@@ -226,7 +252,7 @@ impl Waiter {
     ) -> (usize, LastResponse) {
         let mut state = queues.0.lock();
         let is_recent = |fifo: &Fifo| started.since(fifo.response_at) <= MAX_AGE;
-        let known = (0..self.stops()).find_map(|stop| {
+        let known = (0..self.route.stops()).find_map(|stop| {
             let fifo = self.get(&mut state, stop)?;
             let is_current = match &fifo.response {
                 LastResponse::None => false,
@@ -234,12 +260,12 @@ impl Waiter {
                 LastResponse::Busy(_) => is_recent(fifo),
                 LastResponse::Failed(_) => true,
             };
-            is_current.then(|| (stop.saturating_sub(self.window_stops()).into(), fifo.response.clone()))
+            is_current.then(|| (self.route.index(stop), fifo.response.clone()))
         });
         let is_far_back = self
             .get(&mut state, self.at)
             .is_some_and(|fifo| is_recent(fifo) && fifo.is_far_back(self.arrival));
-        let index = self.at.saturating_sub(self.window_stops()).into();
+        let index = self.route.index(self.at);
         known.or(is_far_back.then(|| (index, LastResponse::Busy(Obstacle::default())))).unwrap_or_default()
     }
 
@@ -250,31 +276,49 @@ impl Waiter {
         (self.first..=self.at).fold(None, |unused, stop| self.exit(&mut state, stop, now).or(unused))
     }
 
-    /// Keeps the earlier stops, or leaves them if they have been reserved for too long. Returns until when they are kept.
+    /// Keeps the earlier stops, or gives them up. Returns until when they are kept.
     fn reserve(&mut self, state: &mut State, now: Moment) -> Moment {
-        let mut since = Moment::NEVER;
-        for stop in self.first..self.at {
-            let Some(fifo) = self.get(state, stop).filter(|fifo| fifo.is_front(self.arrival)) else {
-                continue;
-            };
-            fifo.polled = now;
-            since = since.min(*fifo.reserved_since.get_or_insert(now));
+        let (mut since, mut is_cycle) = (now, false);
+        for stop in 0..self.at {
+            let Some(fifo) = self.get(state, stop) else { continue };
+            is_cycle |= fifo.blocks_holder_of(self.route.queue(self.at).0);
+            if fifo.is_front(self.arrival) {
+                fifo.polled = now;
+                since = since.min(*fifo.reserved_since.get_or_insert(now));
+            }
         }
-        if self.lane.window.is_some() || self.first == self.at {
+        if is_cycle {
+            self.excludes_until = now;
+        }
+        if self.route.window_stops() > 0 || self.first == self.at {
             return Moment::NEVER;
         }
-        let until = since.min(now) + RESERVATION * 4_u32.pow(self.setbacks.into());
-        if now < until {
+        let until = since + RESERVATION * (1 << self.setbacks);
+        if now < until && !is_cycle {
             return until;
         }
+        // A free key is reserved by another call. If that counted, such calls would prolong each other's reservations.
+        let is_held =
+            self.get(state, self.at).is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
+        self.setbacks = (self.setbacks + u8::from(is_held && !is_cycle)).min(20);
+        self.reroutes |= is_held || is_cycle;
+        self.excludes_until = if is_cycle { now } else { since + SHARER_RESERVATION };
         for stop in std::mem::replace(&mut self.first, self.at)..self.at {
             self.exit(state, stop, now);
         }
         Moment::NEVER
     }
 
-    fn move_to(&mut self, state: &mut State, stop: u8, now: Moment) {
-        self.setbacks = (self.setbacks + u8::from(stop < self.first)).min(10);
+    fn move_to(&mut self, state: &mut State, mut stop: u8, now: Moment) {
+        let index = self.route.index(stop);
+        // The store reports the first busy key in byte order.
+        if let Some(fifo) = self.get(state, self.at).filter(|_| self.route.index(self.at) < index) {
+            fifo.response = LastResponse::None;
+        }
+        if std::mem::take(&mut self.reroutes) {
+            self.route.promote(self.first..=self.at);
+            (self.first, self.at, stop) = (0, self.at - self.first, self.route.stop_of(index));
+        }
         for later in self.first.max(stop + 1)..=self.at {
             self.exit(state, later, now);
         }
@@ -286,23 +330,20 @@ impl Waiter {
 
     /// A new entry counts as woken, because it may have missed a release.
     fn enter<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
-        let (key, lane) = self.stop(stop);
+        let (key, lane) = self.route.queue(stop);
         let fifo = state.get_or_insert(key, lane);
         if !fifo.entries.contains_key(&self.arrival) {
             let (notify, mode, accepts) = (Arc::clone(&self.notify), self.mode, self.accepts);
-            fifo.insert(
-                self.arrival,
-                Entry { notify, mode, accepts, is_woken: true, is_in_flight: false },
-                now,
-            );
+            let entry = Entry { notify, mode, accepts, is_woken: true, is_in_flight: false };
+            fifo.insert(self.arrival, entry, &self.outer_keys, now);
         }
         fifo
     }
 
     fn exit(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
-        let (key, lane) = self.stop(stop);
+        let (key, lane) = self.route.queue(stop);
         let fifo = state.get(key, lane)?;
-        fifo.remove(self.arrival, now);
+        fifo.remove(self.arrival, &self.outer_keys, now);
         let unused = fifo.handoff.filter(|(_, left)| !fifo.front_accepts(*left));
         fifo.handoff.take_if(|_| unused.is_some());
         if fifo.entries.is_empty() {
@@ -312,22 +353,7 @@ impl Waiter {
     }
 
     fn get<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut Fifo> {
-        let (key, lane) = self.stop(stop);
+        let (key, lane) = self.route.queue(stop);
         state.get(key, lane)
-    }
-
-    fn stop(&self, stop: u8) -> (&Arc<str>, Lane) {
-        match stop.checked_sub(self.window_stops()) {
-            Some(index) => (&self.keys[usize::from(index)], Lane { window: None, ..self.lane }),
-            None => (&self.keys[0], self.lane),
-        }
-    }
-
-    fn window_stops(&self) -> u8 {
-        self.lane.window.is_some().into()
-    }
-
-    fn stops(&self) -> u8 {
-        u8::try_from(self.keys.len()).unwrap_or(u8::MAX).saturating_add(self.window_stops())
     }
 }

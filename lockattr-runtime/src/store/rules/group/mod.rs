@@ -296,10 +296,16 @@ pub(crate) fn wait_beside(entry: &mut Entry, waits: Duration, at: Reading) {
 pub(crate) fn wait_for_turns(records: &mut [Entry], leases: &[Lease], refused: usize, at: Reading) {
     let waits = leases[refused].waits;
     if wait_for_turn(&mut records[refused], &leases[refused], at) {
-        // Not for the keys after it: a member of this group may be waiting for one of those. It would then wait for us,
-        // and we for it.
-        records[..refused].iter_mut().for_each(|record| wait_beside(record, waits, at));
+        for index in reserved(leases, refused) {
+            wait_beside(&mut records[index], waits, at);
+        }
     }
+}
+
+/// The indexes of the keys that come before the one at `refused`. A member of its group may be waiting for one of the
+/// others. It would then wait for the writer, and the writer for it.
+pub(crate) fn reserved(leases: &[Lease], refused: usize) -> impl Iterator<Item = usize> {
+    (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[refused].rank, refused))
 }
 
 /// The state that people see of a group's record; `None` if no group holds it.
