@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use self::pacing::Pacing;
-use self::place::Place;
+use self::place::{Place, RESERVE_INTERVAL};
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Waiting};
@@ -124,7 +124,13 @@ impl StoreQueue {
             return self.attempt(leases, Some(join.waiting).filter(|_| is_last || join.is_front)).await;
         }
         // Boxed, so that other stores do not pay for its size.
-        Box::pin(self.join_waitlist(position, leases, join)).await
+        let mut response = Box::pin(self.join_waitlist(position, leases, join)).await?;
+        if let Some(poll) = &mut response.next_poll
+            && position.0.as_ref().is_some_and(|state| state.places.len() > 1)
+        {
+            poll.after = poll.after.min(RESERVE_INTERVAL);
+        }
+        Ok(response)
     }
 
     /// A lock of this process has ended.
@@ -214,8 +220,8 @@ impl State {
     /// Returns `None` if the caller should attempt now.
     async fn poll(&mut self, leases: &[Lease], join: Join) -> Option<Response> {
         let (place, earlier) = self.places.split_last_mut()?;
-        for place in earlier.iter_mut().filter(|place| place.needs_refresh()) {
-            place.read(leases, join, &mut self.arrival).await;
+        for place in earlier {
+            place.reserve(leases, join, &mut self.arrival).await;
         }
         place.poll(leases, join, &mut self.arrival).await
     }

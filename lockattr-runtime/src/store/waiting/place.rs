@@ -13,12 +13,14 @@ use super::{Join, NextPoll, Response, StoreQueue};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::until;
 use crate::store::contract::waitlist::{
-    KeyState, MAX_POLL_INTERVAL, PlaceId, WaitlistRequest, WaitlistStatus,
+    GRACE, KeyState, MAX_POLL_INTERVAL, PlaceId, WaitlistRequest, WaitlistStatus,
 };
 use crate::time::Moment;
 
 /// A waiter reads the list at least this often, to restore a place that others have taken for dead.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
+/// How often a waiter refreshes a place that reserves a key. The list only extends it in the second half of [`GRACE`].
+pub(super) const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Dropping it removes the place in the background.
@@ -130,6 +132,15 @@ impl Place {
         Some(status)
     }
 
+    /// Keeps the place while the caller waits at another key. Others take a first waiter that leaves its key unused for
+    /// dead, unless its place expires within the grace period anyway.
+    pub(super) async fn reserve(&mut self, leases: &[Lease], join: Join, arrival: &mut Option<u64>) {
+        let now = self.queue.env.now();
+        if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVE_INTERVAL) {
+            self.read(leases, Join { deadline: join.deadline.min(now + GRACE), ..join }, arrival).await;
+        }
+    }
+
     /// An attempt has found the key unavailable for `remaining`.
     pub(super) fn rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let waited = self.queue.env.now().since(self.started);
@@ -151,7 +162,7 @@ impl Place {
         NextPoll { after, wakes_on_release: true }
     }
 
-    pub(super) fn needs_refresh(&self) -> bool {
+    fn needs_refresh(&self) -> bool {
         self.status.as_ref().is_none_or(|(_, at)| self.queue.env.now().since(*at) >= REFRESH_INTERVAL)
     }
 
