@@ -12,6 +12,9 @@ use super::op::{Belief, Op};
 use super::weather::{Sharing, Weather};
 use super::wish::Wish;
 
+/// How long a request for several keys reserves some of them at first.
+pub(super) const FIRST_RESERVATION: Duration = Duration::from_millis(250);
+
 /// A promise that was broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -151,9 +154,12 @@ impl Witness {
         }
         let idle: Vec<_> = {
             let seen = self.seen();
-            // A request that waits for several keys may reserve this one. `progress` bounds that.
+            // A request for several keys may reserve this one, for a moment longer than it has waited already.
             let reserving = seen.ops.values().filter(|op| op.wish.waits_for_more_than(key));
-            let since = reserving.map(|op| op.answered.unwrap_or(now)).fold(free_since, Duration::max);
+            let since = reserving.fold(free_since, |since, op| {
+                let end = since.max(op.started) + since.saturating_sub(op.started) + FIRST_RESERVATION;
+                since.max(end.min(op.answered.unwrap_or(now)))
+            });
             let waiting =
                 seen.ops.iter().filter(|(_, op)| op.answered.is_none() && op.wish.waits_only_for(key));
             waiting.map(|(op, entry)| (*op, now.saturating_sub(entry.started.max(since)))).collect()

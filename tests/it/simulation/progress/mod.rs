@@ -1,6 +1,8 @@
 //! Progress as a property of seeded workloads that mix modes, key sets, waits, cancellations and dead waiters: a free key
 //! goes to a live waiter within a bound, and no waiter is overtaken without limit.
 
+mod nested;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,6 +30,16 @@ enum Store {
     /// As on Redis, it orders only exclusive calls with one key.
     Queue,
     Unordered,
+}
+
+impl Store {
+    fn database(self, seed: u64, chance: &mut Chance) -> Database {
+        let hints = self == Self::Queue || chance.percent(50);
+        Database::with(seed, |weather| {
+            (weather.hints, weather.queue, weather.waitlist) =
+                (hints, self == Self::Queue, self == Self::Waitlist);
+        })
+    }
 }
 
 /// The kinds of call in a workload. Readers and permits conflict on one key.
@@ -117,11 +129,7 @@ async fn task(
 /// Returns the calls in the order of their results, the number of tasks, and the keys at which dead processes wait.
 async fn play(seed: u64, store: Store) -> (Vec<Call>, usize, Vec<&'static str>) {
     let mut chance = Chance::new(seed);
-    let hints = store == Store::Queue || chance.percent(50);
-    let mut database = Database::with(seed, |weather| {
-        (weather.hints, weather.queue, weather.waitlist) =
-            (hints, store == Store::Queue, store == Store::Waitlist);
-    });
+    let mut database = store.database(seed, &mut chance);
     // A dead waiter in a granting queue is a crashed holder, which costs `expires`.
     let dead = if store == Store::Queue { 0 } else { chance.below(3) };
     let guard = database.process().0.lock_many(["a", "b"]).acquire().await.unwrap();
