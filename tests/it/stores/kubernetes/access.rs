@@ -85,6 +85,8 @@ async fn bad_credentials_are_explained_but_not_shown() {
     }
     let text = outage(connect("exec: { command: sh, args: ['-c', 'echo hunter2; exit 1'] }").await);
     assert!(text.contains("credential plugin"), "{text}");
+    let text = outage(connect(r#"exec: { command: echo, args: ['{"status": {"token": ""}}'] }"#).await);
+    assert!(text.contains("did not print a valid ExecCredential"), "{text}");
 }
 
 #[tokio::test]

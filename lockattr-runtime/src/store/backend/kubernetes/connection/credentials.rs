@@ -76,11 +76,11 @@ impl Credentials {
         let field = |name: &str| status.get(name)?.as_str().filter(|text| !text.is_empty());
         let pem = |name: &str| field(name).map(str::to_owned);
         let expires = field("expirationTimestamp").map(str::parse::<Timestamp>).transpose().ok()?;
-        Some(Self {
-            authorization: field("token").and_then(bearer),
-            identity: pem("clientCertificateData").zip(pem("clientKeyData")),
-            expires: expires.map(Timestamp::as_second),
-        })
+        let authorization = field("token").and_then(bearer);
+        let identity = pem("clientCertificateData").zip(pem("clientKeyData"));
+        // Empty credentials would replace valid ones for good: anonymous requests get no 401 that reloads them.
+        let is_usable = authorization.is_some() || identity.is_some();
+        is_usable.then(|| Self { authorization, identity, expires: expires.map(Timestamp::as_second) })
     }
 
     pub(super) fn is_expiring(&self) -> bool {
