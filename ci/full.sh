@@ -6,7 +6,7 @@
 #   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
 #   LOCKATTR_SIM_SEEDS=100000  how many simulations are run
-#   LOCKATTR_MODEL_DEPTH=1     how much further than in `test.sh` the model goes; each step costs 10 to 25 times as much
+#   LOCKATTR_MODEL_DEPTH=1     how much further than in `safety.sh` the model goes; each step costs 10 to 25 times as much
 #   LOCKATTR_MODEL_STATES=…    after how many states each search of the model stops; 100 million by default
 #   ROUNDS=50                  how often processes contend
 #   TORTURE_SECONDS=120        how long each row of the torture takes; below 10 some rows have no time to show what they must
@@ -22,8 +22,6 @@ export LOCKATTR_MODEL_DEPTH=${LOCKATTR_MODEL_DEPTH:-1}
 export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-100000000}
 rounds=${ROUNDS:-50}
 seconds=${TORTURE_SECONDS:-120}
-# The same packages and features in each command, so that dependencies are compiled once.
-all=(--locked --workspace --all-features)
 
 # The integration tests that match these filters.
 waiting() {
@@ -172,8 +170,7 @@ else
     say_what_is_missing
     if [ $# = 0 ]; then echo "Then runs for hours. If it is interrupted, run it again to continue."; fi
     step "tools" 600 tools
-    if ! has_mongodb; then step "MongoDB" 900 ci/server.sh mongodb; fi
-    if ! has_kubernetes; then step "Kubernetes" 900 ci/server.sh kubernetes-server kubernetes-client; fi
+    step "servers" 900 conda_servers
     only=("$@")
 fi
 has_run=
@@ -208,6 +205,8 @@ check "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli 
     --features postgres,redis,zookeeper,zookeeper-client/tls --test it -- --ignored tls::zookeeper
 check "Redis topologies" 1800 \
     nextest --test it --ignore-default-filter redis::nodes::suite redis::sentinel::suite redis::quorum::
+check "slow and repeated conformance cases" 1800 \
+    nextest --test it --ignore-default-filter -E 'test(/thousands|of_many_first|postgres::wrapper::/)'
 check "distant Redis" 600 waiting --ignored redis::tls::every_topology
 check "Redis 8 and Valkey 9" 1800 newer_redis
 check "distant SQL servers" 600 waiting --ignored a_distant_sql_server

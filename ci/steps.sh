@@ -10,6 +10,14 @@ target=$(cargo metadata --format-version 1 --no-deps --offline 2>/dev/null |
     sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p') || true
 target=${target:-${CARGO_TARGET_DIR:-$PWD/target}}
 
+# The same packages and features in each command, so that dependencies are compiled once.
+all=(--locked --workspace --all-features)
+
+# What makes the next build quick makes the first one slow.
+no_incremental_if_cold() {
+    if [ -z "$(ls -A "$target/debug/incremental" 2>/dev/null)" ]; then export CARGO_INCREMENTAL=0; fi
+}
+
 # In memory, if there is room and programs may run there: servers wait for the disk at each step. One that is killed loses
 # nothing there.
 new_directory() {
@@ -173,9 +181,9 @@ nextest() {
     if [ -n "$ignores_hangup" ] && command -v setsid >/dev/null; then detached=(setsid --wait); fi
     # Most tests wait for a server or a lease. With more than this, they queue for the CPU and miss their deadlines.
     local threads=$((7 * $(getconf _NPROCESSORS_ONLN) / 2))
-    if [[ $* == *cpu-bound* ]]; then threads=num-cpus; fi
+    if [[ $* == *cpu-bound* || $* == *"profile models"* ]]; then threads=num-cpus; fi
     NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} \
-        "${detached[@]}" cargo nextest run --locked --workspace --all-features --no-tests=fail "$@"
+        "${detached[@]}" cargo nextest run "${all[@]}" --no-tests=fail "$@"
 }
 
 # The features that the code asks for. `tests/it/features.rs` looks at all. Those that leave a choice to the

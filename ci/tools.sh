@@ -48,6 +48,12 @@ install() {
         apt-get install --yes --quiet --no-install-recommends "$@"
 }
 
+# Installs the servers that Debian does not have.
+conda_servers() {
+    if ! has_mongodb; then ci/server.sh mongodb; fi
+    if ! has_kubernetes; then ci/server.sh kubernetes-server kubernetes-client; fi
+}
+
 # Puts the compiler that a manifest names as its `rust-version` first on the path.
 use_oldest_rust() {
     local rust

@@ -23,7 +23,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - { name: lint, run: ci/lint.sh }
           - { name: test, run: ci/test.sh }
+          - { name: safety, run: ci/safety.sh }
           - { name: features, run: 'ci/full.sh "each feature"' }
           - { name: packages, run: ci/full.sh packages }
           - { name: api, run: 'ci/full.sh "API compatibility"' }

@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Checks the format, and runs clippy and rustdoc on all code, tests included. Installs what the build needs.
+
+# shellcheck source=ci/steps.sh
+source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
+# shellcheck source=ci/tools.sh
+source ci/tools.sh
+
+no_incremental_if_cold
+step "tools" 600 tools
+step "format" 60 cargo fmt --all --check
+# By a pattern, since `--tests` leaves out those that have a command of their own.
+step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
+# With an example the dependencies have the features that they have for clippy.
+RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard
