@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::nobody::{as_nobody, give, is_root};
+use super::template::{init_or_copy, run};
 use super::{Failure, Place, Program, found};
 
 /// The server runs this at each start. It makes the database that the tests use.
@@ -71,7 +72,6 @@ impl Program for MariaDb {
             install.arg("--initialize-insecure");
             install
         } else {
-            mariadb()?;
             give(&place.directory)?;
             let mut install = Self::program(Path::new("mariadb-install-db"), place);
             install.args(["--no-defaults", "--basedir=/usr", "--skip-test-db", "--skip-name-resolve"]);
@@ -81,11 +81,13 @@ impl Program for MariaDb {
         install.arg(log_size());
         // This must be one word. MariaDB's program takes no other form, and would use the system's own directory.
         install.arg(format!("--datadir={}", Self::data(place).display()));
-        let made = install.current_dir(&place.directory).output()?;
-        if !made.status.success() {
-            return Err(String::from_utf8_lossy(&made.stderr).into());
+        install.current_dir(&place.directory);
+        // MySQL stores the server's UUID in the directory, and a replica needs its own.
+        if is_mysql() {
+            run(&mut install)
+        } else {
+            init_or_copy(&mariadb()?, &mut install, &Self::data(place))
         }
-        Ok(())
     }
 
     fn asks(&self, place: &Place) -> Result<(), Failure> {

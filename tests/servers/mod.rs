@@ -24,6 +24,8 @@ pub(crate) mod redis;
 #[cfg(feature = "redis")]
 pub(crate) mod sentinel;
 pub(crate) mod shared;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod template;
 pub(crate) mod zookeeper;
 
 use std::fs;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::nobody::{as_nobody, give};
+use super::template::{init_or_copy, run};
 use super::{Failure, Place, Program};
 
 /// The directory in which Debian and Ubuntu keep the programs of each version.
@@ -61,13 +62,10 @@ impl Program for Postgres {
             Some(url) => ("pg_basebackup", &["--dbname", url, "--write-recovery-conf", "--checkpoint=fast"]),
             None => ("initdb", &["--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale"]),
         };
-        let mut command = as_nobody(&program(name)?);
-        command.args(arguments).args(["--no-sync", "-D"]).arg(Self::data(place));
-        let made = command.current_dir(&place.directory).output()?;
-        if !made.status.success() {
-            return Err(String::from_utf8_lossy(&made.stderr).into());
-        }
-        Ok(())
+        let (program, data) = (program(name)?, Self::data(place));
+        let mut command = as_nobody(&program);
+        command.args(arguments).args(["--no-sync", "-D"]).arg(&data).current_dir(&place.directory);
+        if self.primary.is_some() { run(&mut command) } else { init_or_copy(&program, &mut command, &data) }
     }
 
     fn asks(&self, place: &Place) -> Result<(), Failure> {
@@ -84,9 +82,7 @@ impl Program for Postgres {
 
 /// Runs SQL statements with `psql`.
 pub(crate) fn execute(url: &str, statements: &str) -> Result<(), Failure> {
-    let output =
-        Command::new(program("psql")?).args(["--no-psqlrc", "--command", statements, url]).output()?;
-    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
+    run(Command::new(program("psql")?).args(["--no-psqlrc", "--command", statements, url]))
 }
 
 /// One of PostgreSQL's programs: from the directory `LOCKATTR_TEST_POSTGRES`, or else from the newest version that

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::parent_id;
+use std::path::PathBuf;
 
 use rustix::fs::{FlockOperation, flock};
 
@@ -49,10 +50,16 @@ impl Drop for FileLock {
     }
 }
 
-pub(crate) fn lock(name: &str) -> io::Result<FileLock> {
+/// The directory for files that outlive a test.
+pub(super) fn user_directory() -> io::Result<PathBuf> {
     let directory =
         std::env::temp_dir().join(format!("lockattr-tests-{}", rustix::process::geteuid().as_raw()));
     fs::create_dir_all(&directory)?;
+    Ok(directory)
+}
+
+pub(crate) fn lock(name: &str) -> io::Result<FileLock> {
+    let directory = user_directory()?;
     let file =
         File::options().read(true).write(true).create(true).truncate(false).open(directory.join(name))?;
     flock(&file, FlockOperation::LockExclusive)?;

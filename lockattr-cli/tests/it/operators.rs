@@ -88,7 +88,8 @@ fn a_mistyped_file_is_noticed_and_not_made() {
 fn a_long_key_is_found_by_the_name_that_is_listed() {
     let user = User::new();
     let long = "x".repeat(300);
-    let mut holder = user.hold(&format!("-k {long}"), "started; exec sleep 1000");
+    // The holder notices the break only at its next renewal.
+    let mut holder = user.hold(&format!("-k {long} --expires 6s"), "started; exec sleep 1000");
     let listed = object(&user, "list --json")[0].clone();
     let name = listed["key"].as_str().unwrap();
     assert!(name.len() < 200);
