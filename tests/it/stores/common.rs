@@ -1,10 +1,12 @@
 //! Helpers and cases that the tests of several servers share.
 
 use std::error::Error as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, FencingToken, Lease, Owner, RecordState, Released, Renewed};
-use lockattr::store::{Store, StoreError, Wake, Watch};
+use lockattr::store::{FaultStore, Store, StoreError, Verb, Wake, Watch};
 use lockattr::{LockError, Locker};
 
 use crate::servers::{self, clock::Clock};
@@ -247,13 +249,19 @@ pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &m
 
 /// Four contenders ask for one key at once, again and again, and none sees an error.
 pub(super) async fn many_share_one_key(stores: [impl Store; 4]) {
+    let holders = Arc::new(AtomicUsize::new(0));
     let tasks = stores.map(|store| {
+        let holders = Arc::clone(&holders);
         tokio::spawn(async move {
             let mut granted = 0;
             for _ in 0..50 {
                 let one = lease("one");
                 if let Acquired::Granted { .. } = store.acquire(&one).await.unwrap() {
                     granted += 1;
+                    assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
+                    let rival = store.acquire(&lease("one")).await.unwrap();
+                    assert!(matches!(rival, Acquired::Taken { .. }), "{rival:?}");
+                    holders.fetch_sub(1, Ordering::SeqCst);
                     assert_eq!(store.release(&one, None).await.unwrap(), Released::Released);
                 }
             }
@@ -266,6 +274,25 @@ pub(super) async fn many_share_one_key(stores: [impl Store; 4]) {
     }
     // The number of grants depends on how the contenders meet.
     assert!(granted > 0);
+}
+
+/// A caller of `store` keeps polling while `holder` has the key, and acquires it long before the lease would expire.
+pub(super) async fn assert_waiter_polls(holder: &Locker, store: impl Store) {
+    let store = FaultStore::new(store);
+    let faults = store.faults();
+    let guard = holder.lock("job").expires(TTL).acquire().await.unwrap();
+    let waiter = tokio::spawn(Locker::new(store).lock("job").wait(TTL).acquire());
+    eventually(async || match faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect) {
+        3.. => Ok(()),
+        calls => Err(StoreError::refused(format!("the waiter has sent only {calls} requests"))),
+    })
+    .await;
+    assert!(!waiter.is_finished(), "the key is held");
+    let token = guard.token();
+    guard.release().await.unwrap();
+    let next = tokio::time::timeout(TTL / 3, waiter).await.unwrap().unwrap().unwrap();
+    assert!(next.token() > token);
+    next.release().await.unwrap();
 }
 
 /// Waits until the store tells `what`.

@@ -106,15 +106,8 @@ async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
 async fn without_the_right_to_the_stream_waiters_poll() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
     let url = format!("{}&lockattr_notify=true", as_user(&server, "ann", "hunter2", "lockattr"));
-    let one = Locker::new(MongoDbStore::connect(&url).await.unwrap());
-    let other = Locker::new(MongoDbStore::connect(&url).await.unwrap());
-    let guard = one.lock("job").acquire().await.unwrap();
-    let (next, released) = tokio::join!(other.lock("job").wait(TTL).acquire(), async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        guard.release().await
-    });
-    released.unwrap();
-    next.unwrap().release().await.unwrap();
+    let holder = Locker::new(MongoDbStore::connect(&url).await.unwrap());
+    common::assert_waiter_polls(&holder, MongoDbStore::connect(&url).await.unwrap()).await;
 }
 
 #[tokio::test]

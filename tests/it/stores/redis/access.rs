@@ -117,12 +117,7 @@ async fn without_a_right_to_the_channel_waiters_poll() {
     user(&server, "ann", &rights);
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     use_all(&store).await.unwrap();
-    let (one, other) = (Locker::new(store.clone()), Locker::new(store));
-    let guard = one.lock("job").acquire().await.unwrap();
-    let waiting = tokio::spawn(async move { other.lock("job").wait(TTL).acquire().await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    guard.release().await.unwrap();
-    drop(waiting.await.unwrap().unwrap());
+    common::assert_waiter_polls(&Locker::new(store.clone()), store).await;
 }
 
 /// Tasks that want one lock all the time, until they are dropped.

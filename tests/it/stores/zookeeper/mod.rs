@@ -228,8 +228,11 @@ async fn the_pages_of_a_list_come_from_one_look_at_the_directories() {
 
 #[tokio::test]
 async fn a_store_opens_whatever_key_is_held() {
-    at("opened").await.acquire(&lease("check")).await.unwrap();
-    at("opened").await;
+    let (first, held) = (at("opened").await, Lease::new("check", Owner::random(), common::TTL));
+    common::take(&first, &held).await;
+    let second = at("opened").await;
+    assert!(matches!(second.acquire(&lease("check")).await.unwrap(), Acquired::Taken { .. }));
+    assert_eq!(first.release(&held, None).await.unwrap(), Released::Released);
 }
 
 /// Its version is the same again, though it is another record.
