@@ -1,4 +1,4 @@
-//! One error of each kind, for tests of code that handles them: their fields are not open to other crates.
+//! Constructors for each kind of error, because other crates cannot build the variants in their tests.
 
 use std::panic::Location;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! What was locked, as errors, logs and counters name it.
+//! The name of a lock in errors, logs and metrics.
 //!
-//! Invariant: a rendered key is shown only where there is no template.
+//! Invariant: a rendered key is printed only if there is no template.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,18 +16,17 @@ use crate::lease::Shown;
 pub struct Locked(Arc<Names>);
 
 struct Names {
-    /// `None` for one that shows as its key.
+    /// `None` if the lock has no template, in which case the key is printed.
     shown: Option<Cow<'static, str>>,
     key: Box<str>,
 }
 
 impl Locked {
-    /// A name that shows as `shown` and whose key is `key`.
-    pub(crate) fn new(shown: impl Into<Cow<'static, str>>, key: impl Into<Box<str>>) -> Self {
-        Self(Arc::new(Names { shown: Some(shown.into()), key: key.into() }))
+    pub(crate) fn new(template: impl Into<Cow<'static, str>>, key: impl Into<Box<str>>) -> Self {
+        Self(Arc::new(Names { shown: Some(template.into()), key: key.into() }))
     }
 
-    /// A name that shows as its key.
+    /// Creates a name without a template, which prints as its key.
     pub(crate) fn plain(key: &str) -> Self {
         Self(Arc::new(Names { shown: None, key: key.into() }))
     }
@@ -44,7 +43,7 @@ impl Locked {
         &self.0.key
     }
 
-    /// The name of the series in metrics: the template. Keys without one share a series, or each would have its own.
+    /// The label for metrics: the template. Keys without one share the empty label, to keep cardinality bounded.
     pub(crate) fn series(&self) -> &str {
         self.0.shown.as_deref().unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! What a caller does about an error.
+//! Methods that classify a `LockError`, so that the caller can decide how to handle it.
 
 use super::{LockError, Locked};
 

@@ -1,7 +1,7 @@
-//! What can go wrong with a lock, as a caller sees it.
+//! The errors that callers see.
 //!
-//! Invariant: busy, lost and store failure are different variants, and none is ever turned into another.
-//! Texts show the template a key came from, never the rendered key.
+//! Invariant: busy, lost and store failure are different variants, and none is ever converted into another. Messages
+//! show the key template, never the rendered key.
 
 mod for_tests;
 mod locked;
@@ -82,8 +82,8 @@ pub enum LockError {
         store: &'static str,
         /// The underlying error. It is part of the message, so [`Error::source`](std::error::Error::source)
         /// returns `None`.
-        // A raw name: `thiserror` would take the field for the error's `source()`, and printers of error chains would
-        // repeat it.
+        // A raw identifier, or `thiserror` would return the field from `source()`, and error chains would print it
+        // twice.
         r#source: Arc<StoreError>,
         // A copy of `source.is_retryable()`, because a `const fn` cannot dereference an `Arc`.
         #[doc(hidden)]
@@ -212,10 +212,10 @@ impl fmt::Debug for LockError {
 }
 
 impl LockError {
-    /// A step for `what` at the store of the name `store` has failed.
-    pub(crate) fn of_store(what: &str, step: Step, store: &'static str, source: StoreError) -> Self {
+    /// Creates the error for a failed `step`. `target` is the key, address or prefix, and `store` is the store's name.
+    pub(crate) fn of_store(target: &str, step: Step, store: &'static str, source: StoreError) -> Self {
         Self::Store {
-            locked: Locked::plain(what),
+            locked: Locked::plain(target),
             step,
             store,
             retryable: source.is_retryable(),

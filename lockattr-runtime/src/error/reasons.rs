@@ -1,6 +1,6 @@
-//! At which step a store failed, why a lock was lost, and which window of `once_per` was used up.
+//! Error details: which operation failed, why a lock was lost, and which `once_per` window was used.
 //!
-//! Invariant: their texts fit into the sentences of `LockError`.
+//! Invariant: their `Display` output fits into the messages of `LockError`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,12 +37,12 @@ pub enum Step {
 }
 
 impl Step {
-    /// Whether it is about one key, and not about the store or a part of it.
+    /// Whether the operation targets one key, rather than the store or a prefix.
     pub(super) const fn is_about_a_key(self) -> bool {
         !matches!(self, Self::Connect | Self::List | Self::Collect | Self::Audit)
     }
 
-    /// Whether it matters that it may have been done although it failed.
+    /// Whether the operation writes, so that an unknown outcome matters.
     pub(super) const fn changes_records(self) -> bool {
         !matches!(self, Self::Connect | Self::Inspect | Self::List | Self::Audit)
     }
@@ -113,7 +113,7 @@ pub struct UsedWindow {
 }
 
 impl UsedWindow {
-    /// Whether the caller came just before the next window. It may have meant that one, and be early by its clock.
+    /// Whether the call came just before the next window. It may have been meant for that one, by a fast clock.
     pub(crate) fn is_nearly_over(&self) -> bool {
         self.next_in < (self.length / 20).min(Duration::from_secs(10))
     }

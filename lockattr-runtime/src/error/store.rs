@@ -1,10 +1,10 @@
-//! How a store fails.
+//! The error type of store operations.
 
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-/// What locks need of a store. A store that does one of these does those before it too.
+/// What locks need from a store, in increasing order: each capability implies the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Duty {
     Answer,
@@ -98,12 +98,12 @@ impl StoreError {
         Self { is_for_all_keys: true, ..self }
     }
 
-    /// Whether an `acquire_many` has certainly granted none of its keys, even if it takes them one by one.
+    /// Whether an `acquire_many` has definitely granted no key, even if it acquires them one by one.
     pub(crate) fn granted_no_key(&self) -> bool {
         self.is_for_all_keys && !self.unknown
     }
 
-    /// How long the store has asked its client to wait before a retry.
+    /// The delay before a retry that the store requested.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.retry_after.map(|millis| Duration::from_millis(millis.into()))
     }
@@ -115,13 +115,13 @@ impl StoreError {
         self.retryable
     }
 
-    /// Says that the store fails at `duty`, and still does what comes before that.
+    /// Records which capability has failed. The store still has the lower ones.
     #[cfg(feature = "redis")]
-    pub(crate) fn failing_at(self, duty: Duty) -> Self {
-        Self { fails: duty, ..self }
+    pub(crate) fn failing_at(self, capability: Duty) -> Self {
+        Self { fails: capability, ..self }
     }
 
-    /// What the store fails at. It may still do what comes before that.
+    /// The capability that has failed. The store may still have the lower ones.
     pub(crate) const fn fails_at(&self) -> Duty {
         self.fails
     }

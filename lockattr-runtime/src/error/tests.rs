@@ -1,11 +1,11 @@
-//! What errors say, to people and to code.
+//! Tests of error messages and classification.
 
 use std::error::Error;
 use std::io;
 
 use super::*;
 
-/// One of each kind.
+/// One error of each kind.
 fn all() -> Vec<LockError> {
     vec![
         LockError::busy("k"),
@@ -28,7 +28,7 @@ fn failed(step: Step, source: StoreError) -> LockError {
     LockError::of_store("a:1", step, "memory", source)
 }
 
-/// An error as drivers have them: its text repeats its cause.
+/// Like many driver errors, its message repeats its cause.
 #[derive(Debug, thiserror::Error)]
 #[error("error of the driver: {0}")]
 struct Driver(#[source] io::Error);
@@ -77,10 +77,10 @@ fn a_store_failure_is_not_busy_and_says_each_cause_once() {
 
 #[test]
 fn whether_it_was_done_is_said_where_that_matters() {
-    let perhaps = |step| {
+    let is_unknown = |step| {
         failed(step, StoreError::unknown("no answer")).to_string().contains("failed (outcome unknown)")
     };
-    assert!(perhaps(Step::ForceRelease) && perhaps(Step::Release) && !perhaps(Step::Connect));
+    assert!(is_unknown(Step::ForceRelease) && is_unknown(Step::Release) && !is_unknown(Step::Connect));
 }
 
 #[test]

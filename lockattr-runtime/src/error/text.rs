@@ -1,6 +1,6 @@
-//! The longer sentences of [`LockError`](super::LockError).
+//! Formats the longer messages of [`LockError`](super::LockError).
 //!
-//! Invariant: what went wrong comes first, what to do last, and no cause is said twice.
+//! Invariant: the problem comes first and the remedy last, and no cause appears twice.
 
 use std::error::Error;
 use std::time::Duration;
@@ -26,14 +26,14 @@ pub(super) fn busy(
     )
 }
 
-/// The holder, without the label of the attribute: that is the template, which the text has already.
+/// Formats the holder, omitting a label that equals the template, which the message already contains.
 fn brief(holder: &Holder, locked: &Locked) -> String {
     let holder = holder.to_string();
     let label = format!(" ({})", locked.template());
     holder.strip_suffix(&label).unwrap_or(&holder).to_owned()
 }
 
-/// A time in its two largest units.
+/// Formats a duration in its two largest units.
 fn span(time: Duration) -> String {
     let seconds = time.as_secs();
     if seconds < 10 {
@@ -47,35 +47,35 @@ fn span(time: Duration) -> String {
 
 fn taken(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> String {
     let by = |phrase| holder.map(|holder| format!("{phrase} {}", brief(holder, locked))).unwrap_or_default();
-    // A single attempt takes time as well, but nobody waited.
+    // A single attempt also takes some time, but that does not count as waiting.
     if waited < Duration::from_millis(1) {
         return format!("{locked} is held{}", by(" by"));
     }
-    // The key may have changed hands many times, so the text must not suggest one stuck holder.
+    // The key may have had many holders meanwhile, so the message must not suggest one stuck holder.
     format!("{locked} was busy for {waited:.1?}{}", by(", last held by"))
 }
 
 pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &StoreError) -> String {
     let why = causes(error);
-    let place = locked.template();
+    let location = locked.template();
     let what = match step {
         // Some stores name their address in every failure.
-        Step::Connect if why.contains(place) => format!("connecting to the {store} store"),
-        Step::Connect => format!("connecting to the {store} store ({place})"),
+        Step::Connect if why.contains(location) => format!("connecting to the {store} store"),
+        Step::Connect => format!("connecting to the {store} store ({location})"),
         Step::Audit => format!("auditing the {store} store"),
         Step::Collect => format!("collecting old records in the {store} store"),
         Step::List => format!("listing the keys of the {store} store that begin with {locked}"),
         _ => format!("{step} {locked} in the {store} store"),
     };
-    let perhaps = if error.is_unknown() && step.changes_records() { " (outcome unknown)" } else { "" };
-    format!("{what} failed{perhaps}: {why}")
+    let outcome = if error.is_unknown() && step.changes_records() { " (outcome unknown)" } else { "" };
+    format!("{what} failed{outcome}: {why}")
 }
 
 pub(super) fn last_renewal(error: Option<&StoreError>) -> String {
     error.map(|error| format!(" (last renewal error: {})", causes(error))).unwrap_or_default()
 }
 
-/// All that an error's causes say. Many a driver's error repeats its own cause.
+/// Joins the messages of an error's causes, skipping duplicates: many driver errors repeat their own cause.
 pub(crate) fn causes(error: &StoreError) -> String {
     let mut text = String::new();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {

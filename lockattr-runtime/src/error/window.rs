@@ -1,4 +1,4 @@
-//! What errors say about a `once_per` window that a failed acquisition may have used.
+//! The warning that a failed acquisition may have used its `once_per` window.
 
 use std::error::Error;
 use std::fmt;
@@ -7,13 +7,13 @@ use std::sync::Arc;
 use super::StoreError;
 use super::text::causes;
 
-/// The unsupported feature of a store that cannot reopen windows.
+/// The feature name in the `Unsupported` error of a store that cannot reopen windows.
 pub(crate) const REOPENING: &str = "reopening `once_per` windows";
 
 pub(crate) const MAY_BE_USED: &str = "this attempt may have used the `once_per` window: if a retry is rejected although the job has not run, \
     reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
 
-/// Adds that warning to the last failure of an acquisition, and keeps its chain of causes.
+/// Adds the warning to the last failure of an acquisition, preserving its chain of causes.
 pub(crate) fn window_may_be_used(failure: &Arc<StoreError>) -> StoreError {
     StoreError::unknown(MayBeUsed(Arc::clone(failure))).retried_like(failure)
 }
