@@ -1,6 +1,6 @@
-//! The guards of one held lock, and what the keeper knows about the bodies that run under them.
+//! The guards of one held lock, and the poll state of their bodies, which the keeper monitors.
 //!
-//! Invariant: once the last guard has ended, no other can join: the lock is being given back.
+//! Invariant: once the last guard has ended, no other can be added, because the lock is being released.
 
 use std::sync::MutexGuard;
 use std::task::Waker;
@@ -14,21 +14,21 @@ pub(crate) struct Guards(Mutex<List>);
 
 struct List {
     bodies: Vec<Body>,
-    /// Whether the log says that no body is polled.
+    /// Whether the warning that no body is being polled has been logged.
     is_told: bool,
     thread: ThreadId,
 }
 
-/// The body of one guard.
+/// The poll state of one guard's body.
 struct Body {
     guard: u32,
-    /// When it was polled last; `None` while the guard polls none.
+    /// `None` if the guard has not polled a body.
     polled: Option<Moment>,
     waker: Option<Waker>,
 }
 
 impl Default for Guards {
-    /// The first guard, with the number 0.
+    /// Starts with one guard, whose ID is 0.
     fn default() -> Self {
         let first = Body { guard: 0, polled: None, waker: None };
         Self(Mutex::new(List { bodies: vec![first], is_told: false, thread: executor::mark() }))
@@ -36,22 +36,22 @@ impl Default for Guards {
 }
 
 impl Guards {
-    /// Adds a guard and returns its number. `None` if the last one has ended.
+    /// Adds a guard and returns its ID, or `None` if the last guard has already ended.
     pub(crate) fn join(&self) -> Option<u32> {
-        let mut list = self.list();
-        let guard = list.bodies.last()?.guard + 1;
-        list.bodies.push(Body { guard, polled: None, waker: None });
+        let mut inner = self.list();
+        let guard = inner.bodies.last()?.guard + 1;
+        inner.bodies.push(Body { guard, polled: None, waker: None });
         Some(guard)
     }
 
     /// Removes a guard. Returns whether it was the last.
     pub(crate) fn leave(&self, guard: u32) -> bool {
-        let mut list = self.list();
-        let gone = list.bodies.extract_if(.., |body| body.guard == guard).next();
-        let is_last = list.bodies.is_empty();
-        drop(list);
-        // A waker may run code of its own when it is dropped.
-        drop(gone);
+        let mut inner = self.list();
+        let removed = inner.bodies.extract_if(.., |body| body.guard == guard).next();
+        let is_last = inner.bodies.is_empty();
+        drop(inner);
+        // Dropping a waker may run arbitrary code, so do it outside the mutex.
+        drop(removed);
         is_last
     }
 
@@ -60,21 +60,21 @@ impl Guards {
         self.list().bodies.is_empty()
     }
 
-    /// The body of `guard` is about to be polled.
+    /// Records that the body of `guard` is about to be polled.
     pub(crate) fn polls(&self, guard: u32, now: Moment, waker: &Waker) {
-        let mut list = self.list();
-        list.is_told = false;
-        list.thread = executor::mark();
-        if let Some(body) = list.bodies.iter_mut().find(|body| body.guard == guard) {
+        let mut inner = self.list();
+        inner.is_told = false;
+        inner.thread = executor::mark();
+        if let Some(body) = inner.bodies.iter_mut().find(|body| body.guard == guard) {
             body.polled = Some(now);
             match &mut body.waker {
-                Some(kept) => kept.clone_from(waker),
+                Some(stored) => stored.clone_from(waker),
                 None => body.waker = Some(waker.clone()),
             }
         }
     }
 
-    /// When one of the bodies was polled last; `None` if there is none.
+    /// When any of the bodies was last polled, if ever.
     pub(crate) fn last_polled(&self) -> Option<Moment> {
         self.list().bodies.iter().filter_map(|body| body.polled).max()
     }
@@ -89,7 +89,7 @@ impl Guards {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether to log that no body is polled: true once, until one is polled again.
+    /// Whether to log that no body is being polled. Returns `true` once, until a body is polled again.
     pub(crate) fn tell_once(&self) -> bool {
         !std::mem::replace(&mut self.list().is_told, true)
     }

@@ -1,6 +1,6 @@
-//! A held lock: the handle for the code that runs under it.
+//! The handle to a held lock, for the code that runs under it.
 //!
-//! Invariant: a handle does not keep its locks, and reports "held" only while each of them is held.
+//! Invariant: a handle does not keep its locks alive, and reports "held" only while all of them are held.
 
 pub(crate) mod cleanup;
 mod guards;
@@ -43,27 +43,26 @@ use crate::lease::FencingToken;
 #[derive(Clone)]
 pub struct Held {
     hold: Arc<HeldState>,
-    /// The outer locks that have some of the keys, if the body entered only those again.
+    /// Further outer holds, if the body reentered keys that belong to more than one.
     around: Option<Arc<[Arc<HeldState>]>>,
 }
 
 impl Held {
-    /// A handle on one lock.
     pub(crate) fn of(hold: Arc<HeldState>) -> Self {
         Self { hold, around: None }
     }
 
-    /// A handle on `hold` and on the locks `around` it, if there are any.
+    /// Creates a handle that covers `hold` and any `outer` holds.
     pub(crate) fn of_all(
         hold: Arc<HeldState>,
-        around: impl ExactSizeIterator<Item = Arc<HeldState>>,
+        outer: impl ExactSizeIterator<Item = Arc<HeldState>>,
     ) -> Self {
-        Self { hold, around: (around.len() > 0).then(|| around.collect()) }
+        Self { hold, around: (outer.len() > 0).then(|| outer.collect()) }
     }
 
-    /// The locks that this handle stands for, nearly always one.
+    /// The holds that this handle covers, nearly always one.
     pub(crate) fn holds(&self) -> impl Iterator<Item = &Arc<HeldState>> {
-        std::iter::once(&self.hold).chain(self.around.iter().flat_map(|around| around.iter()))
+        std::iter::once(&self.hold).chain(self.around.iter().flat_map(|outer| outer.iter()))
     }
 
     /// Returns the fencing token.
@@ -103,7 +102,7 @@ impl Held {
         self.names().map(Locked::key)
     }
 
-    /// What is locked, in the byte order of the keys.
+    /// The names of all locks, in the byte order of their keys.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Locked> {
         let mut names: Vec<_> = self.holds().flat_map(|hold| &hold.names).collect();
         if self.around.is_some() {
@@ -118,8 +117,8 @@ impl Held {
         if !self.is_held() {
             return Duration::ZERO;
         }
-        let left = |hold: &Arc<HeldState>| hold.env.now().until(hold.step(|term| term.stop_at()));
-        self.holds().map(left).min().unwrap_or_default()
+        let remaining = |hold: &Arc<HeldState>| hold.env.now().until(hold.step(|validity| validity.stop_at()));
+        self.holds().map(remaining).min().unwrap_or_default()
     }
 
     /// Returns `true` if the lock is still held according to the local clock. This does not contact the
@@ -185,7 +184,7 @@ impl Held {
     }
 }
 
-/// The first key, in byte order, of all that these locks hold.
+/// The name with the smallest key, in byte order, among `holds`.
 pub(crate) fn first<'a>(holds: impl Iterator<Item = &'a Arc<HeldState>>) -> Option<&'a Locked> {
     holds.map(|hold| hold.locked()).min_by_key(|locked| locked.key())
 }

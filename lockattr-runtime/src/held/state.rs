@@ -1,6 +1,6 @@
-//! The state that the guard, the body and the keeper share about one held lock.
+//! The state of one held lock, shared by the guard, the body and the keeper.
 //!
-//! Invariant: the step that ends a lock's term notifies every task that waits for that.
+//! Invariant: the update that ends a lock's validity notifies every task that waits for its end.
 
 use std::fmt;
 use std::panic::Location;
@@ -21,13 +21,13 @@ use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::time::Moment;
 
-/// One acquisition from its grant to its end. Several keys are one hold: if one of them is lost, all are.
+/// One acquisition, from its grant to its end. Several keys form one hold: if one of them is lost, all are.
 pub(crate) struct HeldState {
     /// The store that has the record.
     pub(crate) store: Arc<dyn ErasedStore>,
     /// Where the caller requested the lock.
     pub(crate) place: &'static Location<'static>,
-    /// How long the key stays taken at least, even if the lock is released sooner.
+    /// How long the key stays reserved, even if the lock is released sooner.
     least: Option<Duration>,
     /// Set while a run with `rerun_failed` has not reported its success.
     pub(crate) awaits_success: AtomicBool,
@@ -39,21 +39,21 @@ pub(crate) struct HeldState {
     pub(crate) relay: Option<HandoffBudget>,
     term: Mutex<Validity>,
     pub(crate) env: Env,
-    /// Locked while a renewal is on its way. That has to end before the release is sent.
+    /// Locked while a renewal is in flight, which must finish before the release is sent.
     pub(crate) renewing: tokio::sync::Mutex<()>,
     pub(crate) guards: Guards,
     pub(super) ended: Notify,
-    /// A transaction may have pinned the lease, which must then not be passed on.
+    /// Set if a transaction may have pinned the lease, which must then not be handed off.
     pub(crate) pinned: AtomicBool,
     is_kept: Mutex<Option<IsKept>>,
     /// The last error since the last successful renewal.
     pub(crate) renewal_error: Mutex<Option<Arc<StoreError>>>,
 }
 
-/// Asks a store whether a transaction of the application still keeps these leases from everybody else.
+/// Queries the store for whether a transaction of the application still pins these leases.
 pub(crate) type IsKept = Arc<dyn Fn(Arc<[Lease]>) -> Boxed<'static, Result<bool, StoreError>> + Send + Sync>;
 
-/// What a request decides about its hold.
+/// The parameters of a hold that come from the lock request.
 pub(crate) struct Origin {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,
@@ -62,44 +62,44 @@ pub(crate) struct Origin {
     pub(crate) least: Option<Duration>,
 }
 
-/// What a hold begins with, from the store or from the task that had the lease before.
+/// The lease that starts a hold, granted by the store or handed off by the previous task.
 pub(crate) struct Grant {
     pub(crate) tokens: Vec<FencingToken>,
     pub(crate) term: Validity,
-    /// How far the lease may be passed on to other tasks of this process; `None` if not at all.
+    /// `None` if the lease must not be handed off to other local tasks.
     pub(crate) relay: Option<HandoffBudget>,
 }
 
-/// How far a lease may be passed on from task to task.
+/// Limits how often and how long a lease may be handed off between local tasks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandoffBudget {
-    /// The token of this task.
+    /// The current task's token.
     pub(crate) token: FencingToken,
     /// The last token of the lease's block.
     pub(crate) last: u64,
     /// When the store granted the lease.
     pub(crate) since: Moment,
-    /// How many more tasks may use the lease, this one included, and until when the last may begin. `None`
-    /// while no other process waits.
+    /// How many more tasks may use the lease, including this one, and the deadline for the last to start. `None` while
+    /// no other process is waiting.
     pub(crate) bound: Option<(u16, Moment)>,
 }
 
 impl HeldState {
-    pub(crate) fn new(origin: Origin, leases: Arc<[Lease]>, state: Cleanup, grant: Grant) -> Self {
-        let Origin { store, env, place, names, least } = origin;
-        let Grant { tokens, term, relay } = grant;
-        observe::begins(&names[0], store.name(), term.entered());
+    pub(crate) fn new(params: Origin, leases: Arc<[Lease]>, outstanding: Cleanup, grant: Grant) -> Self {
+        let Origin { store, env, place: call_site, names, least: min_hold } = params;
+        let Grant { tokens, term: validity, relay: handoff_budget } = grant;
+        observe::begins(&names[0], store.name(), validity.entered());
         Self {
             store,
-            place,
-            least,
+            place: call_site,
+            least: min_hold,
             awaits_success: AtomicBool::new(false),
             names,
             leases,
-            state,
+            state: outstanding,
             tokens,
-            relay,
-            term: Mutex::new(term),
+            relay: handoff_budget,
+            term: Mutex::new(validity),
             env,
             renewing: tokio::sync::Mutex::default(),
             guards: Guards::default(),
@@ -125,30 +125,30 @@ impl HeldState {
         self.leases[0].owner
     }
 
-    /// Does one step of the term. If that ends the lock, every waiting task is notified.
-    pub(crate) fn step<T>(&self, step: impl FnOnce(&mut Validity) -> T) -> T {
-        let (done, before, after) = {
-            let mut term = self.term();
-            let before = term.standing();
-            (step(&mut term), before, term.standing())
+    /// Applies `change` to the validity. If that ends the lock, notifies every waiting task.
+    pub(crate) fn step<T>(&self, change: impl FnOnce(&mut Validity) -> T) -> T {
+        let (result, before, after) = {
+            let mut validity = self.term();
+            let before = validity.standing();
+            (change(&mut validity), before, validity.standing())
         };
         if after != before {
-            let _told = TellsWaiters(self);
+            let _notify = TellsWaiters(self);
             observe::ends(self.locked(), self.store.name(), || (self.entered(), self.env.now()));
             if let Standing::Lost(cause) = after {
                 self.tell_lost(cause);
             }
         }
-        done
+        result
     }
 
-    /// The lock is lost, for a reason that is known now.
+    /// Marks the lock as lost now.
     pub(crate) fn lose(&self, cause: LossCause) {
         let now = self.env.now();
-        self.step(|term| term.lose(cause, now));
+        self.step(|validity| validity.lose(cause, now));
     }
 
-    /// Reports that the lock is lost.
+    /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn tell_lost(&self, cause: LossCause) {
         observe::lost(self.locked(), &*self.store, cause, self.stood_still(), self.guards.are_gone());
         if cause == LossCause::NotOurs {
@@ -158,15 +158,15 @@ impl HeldState {
         }
     }
 
-    /// Whether the lease cannot have run out by itself yet.
+    /// Whether the lease's deadline is still in the future.
     pub(crate) fn lasts(&self) -> bool {
-        self.env.now() < self.step(|term| term.stop_at())
+        self.env.now() < self.step(|validity| validity.stop_at())
     }
 
-    /// How long ago it was entered.
+    /// The time since the lock was acquired.
     pub(crate) fn held_for(&self) -> Duration {
         if self.env.is_forked() {
-            // Perhaps a thread had locked the term, and is not here to unlock it.
+            // In a forked child, the mutex may be locked forever.
             return Duration::ZERO;
         }
         self.env.now().since(self.entered())
@@ -177,7 +177,7 @@ impl HeldState {
     }
 
     fn term(&self) -> MutexGuard<'_, Validity> {
-        // Every step leaves the term in order, so a panic in another thread does no harm.
+        // Every update leaves the validity consistent, so a panic in another thread does no harm.
         self.term.lock()
     }
 
@@ -186,21 +186,21 @@ impl HeldState {
         &self.names[0]
     }
 
-    /// How the lock stands now.
+    /// Checks the deadline, and returns the current status.
     pub(crate) fn standing(&self) -> Standing {
         if self.env.is_forked() {
             return Standing::Closed;
         }
         let now = self.env.now();
-        self.step(|term| term.check(now))
+        self.step(|validity| validity.check(now))
     }
 
-    /// How long after its deadline the loss of the lock was noticed, if that is so late that the process cannot have run.
+    /// How long after its deadline the loss was noticed, if that is so late that the process must have been paused.
     pub(crate) fn stood_still(&self) -> Option<Duration> {
         Some(self.term().noticed_after()).filter(|late| *late >= Duration::from_secs(1))
     }
 
-    /// Waits until the lock is lost or being given back.
+    /// Waits until the lock is lost or is being released.
     pub(crate) async fn is_over(&self) {
         loop {
             let ended = self.ended.notified();
@@ -211,71 +211,71 @@ impl HeldState {
         }
     }
 
-    /// When the keeper has to look at the lock next, as of `now`. `None` if it is lost or being given back.
+    /// When the keeper must next check the lock. `None` if it is lost or is being released.
     pub(crate) fn look_at(&self, now: Moment) -> Option<Moment> {
-        match self.step(|term| term.due(now)) {
+        match self.step(|validity| validity.due(now)) {
             Due::Renew => Some(now),
             Due::At(at) => Some(at),
             Due::Nothing => None,
         }
     }
 
-    /// How the lock stood at the last check.
+    /// The status as of the last check.
     pub(crate) fn last_standing(&self) -> Standing {
         self.term().standing()
     }
 
-    /// Marks the lock as being given back: no renewal starts after this. Returns how the lock stood before.
+    /// Marks the lock as being released, after which no renewal starts. Returns the previous status.
     pub(crate) fn close(&self) -> Standing {
         let now = self.env.now();
-        self.step(|term| term.close(now))
+        self.step(|validity| validity.close(now))
     }
 
-    /// The last guard has ended, but the keeper goes on renewing the lease.
+    /// Notifies waiting tasks that the last guard has ended. The keeper continues to renew the lease.
     pub(crate) fn leave_to_keeper(&self) {
         self.standing();
         self.ended.notify_waiters();
     }
 
-    /// How the lock stands now for the code that runs under it.
+    /// The status that the body sees: a lock without guards is closed, even if the keeper still renews it.
     pub(crate) fn standing_for_body(&self) -> Standing {
         match self.standing() {
             Standing::Held if self.guards.are_gone() => Standing::Closed,
-            standing => standing,
+            status => status,
         }
     }
 
-    /// A transaction of the application keeps the lease from everybody else, or may do so at any time if that is not
-    /// certain. `is_kept` asks the store.
+    /// Records that a transaction of the application has pinned the lease or, unless `is_certain`, may do so at any
+    /// time.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(crate) fn pin(&self, is_kept: IsKept, is_certain: bool) {
-        *self.is_kept.lock() = Some(is_kept);
+    pub(crate) fn pin(&self, pin_check: IsKept, is_certain: bool) {
+        *self.is_kept.lock() = Some(pin_check);
         let now = self.env.now();
-        self.step(|term| if is_certain { term.pinned(now) } else { term.may_be_pinned() });
+        self.step(|validity| if is_certain { validity.pinned(now) } else { validity.may_be_pinned() });
     }
 
-    /// Asks whether a transaction keeps the lease. `None` if none has pinned it.
+    /// Queries whether a transaction still pins the lease. `None` if it was never pinned.
     pub(crate) fn ask_if_kept(&self) -> Option<Boxed<'static, Result<bool, StoreError>>> {
-        let is_kept = self.is_kept.lock().clone()?;
-        Some(is_kept(Arc::clone(&self.leases)))
+        let pin_check = self.is_kept.lock().clone()?;
+        Some(pin_check(Arc::clone(&self.leases)))
     }
 
-    /// Until when a body may run on though the lock is lost, because a transaction keeps it from everybody else.
-    /// `None` once that is over.
+    /// Until when the body of a lost lock may continue because a pin still excludes other holders. `None` once that
+    /// time has passed.
     pub(crate) fn runs_on_until(&self) -> Option<Moment> {
         let now = self.env.now();
         self.term().runs_on_until().filter(|until| now < *until)
     }
 
-    /// The leases, each with the last of its tokens, which is the one in the record.
+    /// The leases, each with the last token of its block, which is the one in the record.
     pub(crate) fn last_tokens(&self) -> impl Iterator<Item = (&Lease, FencingToken)> {
         self.leases.iter().zip(&self.tokens).map(|(lease, token)| {
-            let of_block = token.get() + u64::from(lease.tokens.max(1)) - 1;
-            (lease, FencingToken::new(self.relay.map_or(of_block, |relay| relay.last)))
+            let last_of_block = token.get() + u64::from(lease.tokens.max(1)) - 1;
+            (lease, FencingToken::new(self.relay.map_or(last_of_block, |budget| budget.last)))
         })
     }
 
-    /// A number for the store, which all clones of its locker share and no other locker has.
+    /// Identifies the store. All clones of a locker share the ID, and no other locker has it.
     pub(crate) fn store_id(&self) -> usize {
         Arc::as_ptr(&self.store).addr()
     }
@@ -295,7 +295,7 @@ impl HeldState {
     }
 }
 
-/// Notifies the tasks that wait for the end of a lock when it is dropped, also by a panic in the application's log.
+/// Notifies the tasks that wait for the lock to end, even if the application's log subscriber panics.
 struct TellsWaiters<'a>(&'a HeldState);
 
 impl Drop for TellsWaiters<'_> {

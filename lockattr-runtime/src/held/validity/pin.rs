@@ -1,28 +1,28 @@
-//! What is known about a transaction of the application that has pinned a lease.
+//! What is known about an application's transaction that has pinned a lease.
 //!
-//! Until that transaction ends, nobody else can have the lock, even if the lease runs out. So a loss does not stop the
-//! body then: the body may be waiting for the answer to its commit, and that may say yes.
+//! Until that transaction ends, nobody else can acquire the lock, even if the lease expires. A loss therefore does not
+//! stop the body, which may be waiting for a commit that succeeds.
 //!
-//! Invariant: after a loss the body runs on only while the pin is confirmed, and one second longer.
+//! Invariant: after a loss, the body continues only while the pin is confirmed, and one second longer.
 
 use std::time::Duration;
 
 use crate::time::Moment;
 
-/// How long the answer to a commit may take after the store has seen the transaction's end.
+/// How long the response to a commit may take after the store has seen the transaction end.
 const ANSWER: Duration = Duration::from_secs(1);
-/// How long a pin counts after it was last seen. The store is asked far more often, so it is out of reach by then.
+/// How long a pin counts after it was last confirmed. The store is polled far more often, so by then it is unreachable.
 const TRUST: Duration = Duration::from_secs(5);
-/// How long the store has for its first answer after a loss that was noticed late, because the process was paused.
+/// How long the first check of the pin may take after a loss that was noticed late because the process was paused.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Pin {
-    /// The application has a statement that pins. Only the store can say whether it was run.
+    /// The application has a pin statement. Only the store knows whether it was executed.
     by_statement: bool,
-    /// When a transaction last kept the lease.
+    /// When a transaction was last known to pin the lease.
     seen: Option<Moment>,
-    /// When the store first said that none keeps it any more.
+    /// When the store first reported that no transaction pins it.
     ended: Option<Moment>,
 }
 
@@ -32,35 +32,35 @@ impl Pin {
         self.by_statement = true;
     }
 
-    /// A transaction kept the lease at `now`.
+    /// Records that a transaction pinned the lease at `now`.
     pub(super) fn seen(&mut self, now: Moment) {
         self.seen = self.seen.max(Some(now));
     }
 
-    /// A renewal that was sent at `sent` has succeeded. So a transaction that had pinned the lease before has ended.
+    /// A renewal sent at `sent` has succeeded, so any transaction that pinned the lease before then has ended.
     pub(super) fn renewed(&mut self, sent: Moment) {
         self.seen = self.seen.filter(|seen| *seen > sent);
     }
 
-    /// The store said at `now` that no transaction keeps the lease.
+    /// Records that the store reported at `now` that no transaction pins the lease.
     pub(super) fn ended(&mut self, now: Moment) {
         self.ended.get_or_insert(now);
     }
 
-    /// Whether the store can still tell something that matters.
+    /// Whether the store has yet to report that the pin has ended.
     pub(super) fn is_open(&self) -> bool {
         self.ended.is_none()
     }
 
-    /// Until when the body may run on after a loss that was noticed at `lost_at`. Before `taken_from` the store gives
-    /// the lock to nobody else in any case.
-    pub(super) fn runs_on_until(&self, lost_at: Moment, taken_from: Moment) -> Option<Moment> {
+    /// Until when the body may continue after a loss that was noticed at `lost_at`. Before `exclusive_until`, the store
+    /// grants the lock to nobody else even without a pin.
+    pub(super) fn runs_on_until(&self, lost_at: Moment, exclusive_until: Moment) -> Option<Moment> {
         match (self.seen, self.ended) {
             (Some(_), Some(ended)) => Some(ended + ANSWER),
-            (Some(seen), None) => Some((seen + TRUST).max(lost_at + FIRST_ANSWER).max(taken_from)),
-            // Perhaps nothing was ever pinned.
-            (None, Some(ended)) => Some((ended + ANSWER).min(taken_from)),
-            (None, None) => self.by_statement.then_some(taken_from),
+            (Some(seen), None) => Some((seen + TRUST).max(lost_at + FIRST_ANSWER).max(exclusive_until)),
+            // The lease may never have been pinned.
+            (None, Some(ended)) => Some((ended + ANSWER).min(exclusive_until)),
+            (None, None) => self.by_statement.then_some(exclusive_until),
         }
     }
 }
@@ -108,7 +108,7 @@ mod tests {
         never_run.ended(after(0));
         assert_eq!(never_run.runs_on_until(LOST, after(6)), Some(after(1)));
         assert_eq!(never_run.runs_on_until(LOST, after(0)), Some(after(0)));
-        // The store has seen it.
+        // The store confirms the pin.
         pin.seen(after(1));
         pin.ended(after(60));
         assert_eq!(pin.runs_on_until(LOST, after(6)), Some(after(61)));

@@ -1,4 +1,4 @@
-//! The life of a lease on given moments.
+//! Tests of a lease's lifecycle at fixed times.
 
 use super::*;
 
@@ -15,73 +15,73 @@ fn term(renews: bool, max_hold: Option<Duration>) -> Validity {
 #[test]
 fn it_is_renewed_after_a_third_with_a_tenth_of_spread() {
     for random in 0..100 {
-        let mut term =
+        let mut validity =
             Validity::granted(Terms { ttl: TTL, renews: true, max_hold: None }, at(0), at(0), TTL, random);
-        assert!(matches!(term.due(at(17_999)), Due::At(when) if when > at(17_999) && when <= at(22_000)));
-        assert_eq!(term.due(at(22_000)), Due::Renew);
+        assert!(matches!(validity.due(at(17_999)), Due::At(when) if when > at(17_999) && when <= at(22_000)));
+        assert_eq!(validity.due(at(22_000)), Due::Renew);
     }
 }
 
 #[test]
 fn it_is_lost_a_tenth_before_the_store_may_give_it_away() {
-    let mut term = term(false, None);
-    // 60 s less 1 % and 2 ms, less a tenth.
-    assert_eq!(term.check(at(53_397)), Standing::Held);
-    assert_eq!(term.check(at(53_398)), Standing::Lost(LossCause::Expired));
+    let mut validity = term(false, None);
+    // 60 s, minus 1 % and 2 ms for drift, minus a margin of a tenth.
+    assert_eq!(validity.check(at(53_397)), Standing::Held);
+    assert_eq!(validity.check(at(53_398)), Standing::Lost(LossCause::Expired));
 }
 
 #[test]
 fn a_loss_is_final_even_when_a_renewal_comes_in_later() {
-    let mut term = term(true, None);
-    assert_eq!(term.check(at(54_000)), Standing::Lost(LossCause::Expired));
-    term.renewed(at(53_000), at(54_100), TTL, 0);
-    assert_eq!(term.check(at(54_200)), Standing::Lost(LossCause::Expired));
+    let mut validity = term(true, None);
+    assert_eq!(validity.check(at(54_000)), Standing::Lost(LossCause::Expired));
+    validity.renewed(at(53_000), at(54_100), TTL, 0);
+    assert_eq!(validity.check(at(54_200)), Standing::Lost(LossCause::Expired));
 }
 
 #[test]
 fn a_renewal_counts_from_its_sending_and_never_pulls_the_deadline_in() {
-    let mut term = term(true, None);
-    let before = term.stop_at();
-    term.renewed(at(20_000), at(25_000), TTL, 0);
-    assert_eq!(term.stop_at(), before + Duration::from_secs(20));
-    term.renewed(at(21_000), at(25_500), Duration::from_secs(1), 0);
-    assert!(term.valid_until >= before + Duration::from_secs(20));
+    let mut validity = term(true, None);
+    let before = validity.stop_at();
+    validity.renewed(at(20_000), at(25_000), TTL, 0);
+    assert_eq!(validity.stop_at(), before + Duration::from_secs(20));
+    validity.renewed(at(21_000), at(25_500), Duration::from_secs(1), 0);
+    assert!(validity.valid_until >= before + Duration::from_secs(20));
 }
 
 #[test]
 fn a_renewal_that_was_on_its_way_when_renewals_ended_begins_no_others() {
-    let mut term = term(true, None);
-    term.stop_renewing(LossCause::ShutDown);
-    term.renewal_failed(at(20_000), 7);
-    assert_eq!(term.due(at(20_100)), Due::At(term.stop_at()));
-    term.renewed(at(20_000), at(20_200), TTL, 7);
-    assert_eq!(term.due(at(20_300)), Due::At(term.stop_at()));
+    let mut validity = term(true, None);
+    validity.stop_renewing(LossCause::ShutDown);
+    validity.renewal_failed(at(20_000), 7);
+    assert_eq!(validity.due(at(20_100)), Due::At(validity.stop_at()));
+    validity.renewed(at(20_000), at(20_200), TTL, 7);
+    assert_eq!(validity.due(at(20_300)), Due::At(validity.stop_at()));
 }
 
 #[test]
 fn a_failed_renewal_is_tried_again_until_the_deadline_and_is_no_loss() {
-    let mut term = term(true, None);
+    let mut validity = term(true, None);
     let mut now = at(20_000);
     let mut tries = 0;
-    while let Due::Renew | Due::At(_) = term.due(now) {
+    while let Due::Renew | Due::At(_) = validity.due(now) {
         assert!(now < at(60_000), "it outlives its ttl");
-        if term.due(now) == Due::Renew {
+        if validity.due(now) == Due::Renew {
             tries += 1;
-            term.renewal_failed(now, 7);
+            validity.renewal_failed(now, 7);
         }
         now = now + Duration::from_millis(10);
     }
     assert!(tries > 8, "{tries}");
-    assert_eq!(term.check(now), Standing::Lost(LossCause::Expired));
+    assert_eq!(validity.check(now), Standing::Lost(LossCause::Expired));
     assert!(now >= at(53_398));
 }
 
 #[test]
 fn max_hold_ends_it_however_well_it_is_renewed() {
-    let mut term = term(true, Some(Duration::from_secs(30)));
-    term.renewed(at(20_000), at(20_001), TTL, 0);
-    assert_eq!(term.check(at(29_999)), Standing::Held);
-    assert_eq!(term.check(at(30_000)), Standing::Lost(LossCause::MaxHold));
+    let mut validity = term(true, Some(Duration::from_secs(30)));
+    validity.renewed(at(20_000), at(20_001), TTL, 0);
+    assert_eq!(validity.check(at(29_999)), Standing::Held);
+    assert_eq!(validity.check(at(30_000)), Standing::Lost(LossCause::MaxHold));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_body_that_has_pinned_runs_on_after_its_loss() {
     pinned.pinned(at(1_000));
     assert_eq!(pinned.runs_on_until(), None);
     assert_eq!(pinned.check(at(53_398)), Standing::Lost(LossCause::Expired));
-    // Nobody else can have the lock before the lease has run out in the store.
+    // Nobody else can acquire the lock before the lease expires in the store.
     assert_eq!(pinned.runs_on_until(), Some(at(59_348)));
     pinned.pinned(at(60_000));
     assert_eq!(pinned.runs_on_until(), Some(at(65_000)));
@@ -129,26 +129,26 @@ fn a_transaction_that_ended_before_the_loss_gives_no_more_time() {
 
 #[test]
 fn what_is_left_of_a_grant_is_renewed_in_time_however_short_it_is() {
-    let terms = Terms { ttl: Duration::from_millis(100), renews: true, max_hold: None };
+    let policy = Terms { ttl: Duration::from_millis(100), renews: true, max_hold: None };
     for (left, random) in (55..100).flat_map(|left| [(left, 0), (left, 20)]) {
-        let mut term = Validity::granted(terms, at(0), at(0), Duration::from_millis(left), random);
-        assert!(matches!(term.due(at(0)), Due::At(when) if when < term.stop_at()), "{left} ms left");
+        let mut validity = Validity::granted(policy, at(0), at(0), Duration::from_millis(left), random);
+        assert!(matches!(validity.due(at(0)), Due::At(when) if when < validity.stop_at()), "{left} ms left");
     }
 }
 
 #[test]
 fn the_shortest_ttl_leaves_time_to_renew() {
-    let terms = Terms { ttl: Duration::from_millis(100), renews: true, max_hold: None };
-    let mut term = Validity::granted(terms, at(0), at(0), terms.ttl, 20);
-    assert_eq!(term.due(at(37)), Due::Renew);
-    assert_eq!(term.check(at(46)), Standing::Held);
-    assert_eq!(term.check(at(47)), Standing::Lost(LossCause::Expired));
+    let policy = Terms { ttl: Duration::from_millis(100), renews: true, max_hold: None };
+    let mut validity = Validity::granted(policy, at(0), at(0), policy.ttl, 20);
+    assert_eq!(validity.due(at(37)), Due::Renew);
+    assert_eq!(validity.check(at(46)), Standing::Held);
+    assert_eq!(validity.check(at(47)), Standing::Lost(LossCause::Expired));
 }
 
 #[test]
 fn the_renewal_time_follows_from_the_remaining_time_and_the_jitter() {
-    let terms = Terms { ttl: TTL, renews: true, max_hold: None };
-    let due = |remaining, random| Validity::granted(terms, at(0), at(0), remaining, random).due(at(0));
+    let policy = Terms { ttl: TTL, renews: true, max_hold: None };
+    let due = |remaining, random| Validity::granted(policy, at(0), at(0), remaining, random).due(at(0));
     for (random, millis) in [(0, 18_000), (10, 20_000), (20, 22_000), (21, 18_000)] {
         assert_eq!(due(TTL, random), Due::At(at(millis)), "{random}");
     }
@@ -158,11 +158,11 @@ fn the_renewal_time_follows_from_the_remaining_time_and_the_jitter() {
 
 #[test]
 fn a_renewal_times_out_after_a_sixth_of_the_lease_or_at_the_deadline() {
-    let mut term = term(true, None);
-    assert_eq!(term.renewal_timeout(at(0)), Duration::from_secs(5));
-    assert_eq!(term.renewal_timeout(at(53_000)), Duration::from_millis(398));
-    term.renewed(at(0), at(0), Duration::from_secs(12), 0);
-    assert_eq!(term.renewal_timeout(at(0)), Duration::from_secs(2));
+    let mut validity = term(true, None);
+    assert_eq!(validity.renewal_timeout(at(0)), Duration::from_secs(5));
+    assert_eq!(validity.renewal_timeout(at(53_000)), Duration::from_millis(398));
+    validity.renewed(at(0), at(0), Duration::from_secs(12), 0);
+    assert_eq!(validity.renewal_timeout(at(0)), Duration::from_secs(2));
 }
 
 #[test]
@@ -175,10 +175,10 @@ fn a_renewal_is_late_with_less_than_a_fifth_left() {
 #[test]
 fn renewal_backoff_doubles_up_to_a_twelfth_of_the_lease() {
     for (random, divisor) in [(0, 2), (50, 1), (51, 2)] {
-        let mut term = term(true, None);
+        let mut validity = term(true, None);
         for pause in [50, 100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000] {
-            term.renewal_failed(at(20_000), random);
-            assert_eq!(term.due(at(20_000)), Due::At(at(20_000 + pause / divisor)));
+            validity.renewal_failed(at(20_000), random);
+            assert_eq!(validity.due(at(20_000)), Due::At(at(20_000 + pause / divisor)));
         }
     }
 }
@@ -200,12 +200,12 @@ fn the_first_loss_or_close_is_final() {
 
 #[test]
 fn a_possible_pin_counts_until_it_is_forgotten() {
-    let mut term = term(false, None);
-    term.may_be_pinned();
-    term.check(at(54_000));
-    assert_eq!((term.runs_on_until(), term.may_be_open()), (Some(at(59_348)), true));
-    term.forget_pin();
-    assert_eq!(term.runs_on_until(), None);
+    let mut validity = term(false, None);
+    validity.may_be_pinned();
+    validity.check(at(54_000));
+    assert_eq!((validity.runs_on_until(), validity.may_be_open()), (Some(at(59_348)), true));
+    validity.forget_pin();
+    assert_eq!(validity.runs_on_until(), None);
 }
 
 #[test]
@@ -221,36 +221,36 @@ fn only_a_renewed_lease_with_half_its_ttl_left_is_fresh() {
 
 #[test]
 fn a_lease_is_passed_on_with_new_terms_and_the_same_renewal_time() {
-    let terms = Terms { ttl: TTL, renews: true, max_hold: Some(Duration::from_secs(30)) };
-    let mut next = term(true, None).passed_on(terms, at(5_000));
-    assert_eq!((next.terms, next.entered(), next.stop_at()), (terms, at(5_000), at(35_000)));
+    let policy = Terms { ttl: TTL, renews: true, max_hold: Some(Duration::from_secs(30)) };
+    let mut next = term(true, None).passed_on(policy, at(5_000));
+    assert_eq!((next.terms, next.entered(), next.stop_at()), (policy, at(5_000), at(35_000)));
     assert_eq!(next.due(at(5_000)), Due::At(at(20_000)));
 }
 
 #[test]
 fn an_early_renewal_counts_from_the_request_and_needs_a_renewing_lease() {
     for (renews, due) in [(true, 5_000), (false, 53_398)] {
-        let mut term = term(renews, None);
-        term.renew_early(|interval| interval.min(TTL) / 4);
-        assert_eq!(term.due(at(0)), Due::At(at(due)));
+        let mut validity = term(renews, None);
+        validity.renew_early(|interval| interval.min(TTL) / 4);
+        assert_eq!(validity.due(at(0)), Due::At(at(due)));
     }
 }
 
 #[test]
 fn a_lease_is_retrying_from_a_failed_renewal_to_a_successful_one() {
-    let mut term = term(true, None);
-    term.renewal_failed(at(20_000), 0);
-    assert!(term.is_retrying());
-    term.renewed(at(21_000), at(21_000), TTL, 0);
-    assert!(!term.is_retrying());
+    let mut validity = term(true, None);
+    validity.renewal_failed(at(20_000), 0);
+    assert!(validity.is_retrying());
+    validity.renewed(at(21_000), at(21_000), TTL, 0);
+    assert!(!validity.is_retrying());
 }
 
 #[test]
 fn a_throttled_renewal_is_deferred_by_at_most_half_of_the_time_left() {
     for (delay, due) in [(1, 21_398), (60, 36_898)] {
-        let mut term = term(true, None);
-        term.defer_renewal(at(20_398), Duration::from_secs(delay));
-        assert_eq!(term.due(at(20_398)), Due::At(at(due)));
+        let mut validity = term(true, None);
+        validity.defer_renewal(at(20_398), Duration::from_secs(delay));
+        assert_eq!(validity.due(at(20_398)), Due::At(at(due)));
     }
 }
 
