@@ -1,7 +1,7 @@
-//! What a store answers.
+//! The response types of a store.
 //!
-//! Invariant: no variant ever gets another field, since stores of other authors spell the variants out. Whatever else
-//! there is to say comes as a variant or a method.
+//! Invariant: no variant ever gains a field, because third-party stores construct the variants. New information goes
+//! into a new variant or a method.
 
 use std::sync::Arc;
 use std::time::Duration;

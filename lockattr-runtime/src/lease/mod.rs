@@ -84,9 +84,9 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Whether a holder in this mode may do all that `asked` would allow.
-    pub(crate) fn covers(self, asked: Self) -> bool {
-        self == Self::Exclusive || self == asked
+    /// Whether holding a key in this mode allows everything that `requested` would.
+    pub(crate) fn covers(self, requested: Self) -> bool {
+        self == Self::Exclusive || self == requested
     }
 }
 
@@ -183,7 +183,7 @@ impl Lease {
         }
     }
 
-    /// This lease as it is released after a failed acquisition.
+    /// A copy of this lease for its release after a failed acquisition.
     pub(crate) fn unused(&self) -> Self {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
     }

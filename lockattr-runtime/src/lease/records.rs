@@ -1,6 +1,6 @@
-//! What a store shows of a key.
+//! The public view of a key's record.
 //!
-//! Invariant: a record never holds the owner, which is a capability.
+//! Invariant: it never contains the owner, which is a capability.
 
 use std::sync::Arc;
 use std::time::Duration;

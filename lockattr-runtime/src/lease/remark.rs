@@ -1,6 +1,6 @@
-//! What a store says beside its answer, for people.
+//! Diagnostic details that a store attaches to a response.
 //!
-//! Invariant: no remark decides who gets a key. One about a window ends a wait that would be in vain.
+//! Invariant: a remark never decides who gets a key. `WindowUsed` only ends a wait that could not succeed.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ pub enum Remark {
     WindowUsed(Option<Arc<Holder>>),
 }
 
-/// The place for a remark, which clones of a request share.
+/// Holds the latest remark. Clones of a request share it.
 #[derive(Clone, Default)]
 pub(crate) struct Remarks(Arc<Mutex<Option<Remark>>>);
 
@@ -33,7 +33,7 @@ impl fmt::Debug for Remarks {
     }
 }
 
-/// A remark is no part of the request.
+/// Remarks are ignored when requests are compared.
 impl PartialEq for Remarks {
     fn eq(&self, _: &Self) -> bool {
         true

@@ -1,13 +1,14 @@
-//! Texts of callers as errors and logs show them.
+//! Sanitizes caller-supplied strings for errors and logs.
 
 use std::fmt::{self, Write as _};
 
 use crate::key::truncate;
 
-/// More of a text is not shown. A key may have 64 KiB.
+/// Longer strings are truncated. A key may have 64 KiB.
 const LONGEST: usize = 255;
 
-/// A text without the characters that a terminal or a reader of log lines would obey, and cut if it is long.
+/// Displays a string truncated and with control characters escaped, so that it cannot forge log lines or control a
+/// terminal.
 pub(crate) struct Shown<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Shown<'_> {
@@ -30,8 +31,8 @@ mod tests {
 
     #[test]
     fn no_line_is_forged_and_none_is_endless() {
-        for (text, shown) in [("a:7 é", "a:7 é"), ("a\nERROR b\u{1b}[2J", "a\\nERROR b\\u{1b}[2J")] {
-            assert_eq!(Shown(text).to_string(), shown);
+        for (text, expected) in [("a:7 é", "a:7 é"), ("a\nERROR b\u{1b}[2J", "a\\nERROR b\\u{1b}[2J")] {
+            assert_eq!(Shown(text).to_string(), expected);
         }
         assert_eq!(Shown(&"é".repeat(1_000)).to_string(), "é".repeat(127) + "…");
     }

@@ -1,6 +1,6 @@
 //! Fencing tokens.
 //!
-//! Invariant: each token has exactly one text.
+//! Invariant: each token has exactly one string representation.
 
 use std::fmt;
 use std::str::FromStr;
@@ -82,7 +82,7 @@ impl FromStr for FencingToken {
     /// Reads what `Display` writes: decimal digits without a sign, a space or a leading zero.
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let number: u64 = text.parse().map_err(|_| InvalidToken(()))?;
-        // Two texts of one number would be two tokens to a service that compares texts.
+        // A service that compares strings would treat two spellings of one number as different tokens.
         let has_other_text = text.starts_with('+') || (text.starts_with('0') && text != "0");
         if has_other_text { Err(InvalidToken(())) } else { Ok(Self(number)) }
     }

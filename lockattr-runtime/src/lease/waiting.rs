@@ -51,9 +51,9 @@ impl Turn {
         Self { key, owner, token, asked, others_wait: false }
     }
 
-    /// The lease with which the grant is given back.
+    /// Returns the lease with which to release this grant.
     pub(crate) fn into_lease(self) -> Lease {
-        // For a release, a store reads only the key and the owner. One that fails is tried again for so long.
+        // A release only needs the key and the owner. The TTL limits how long a failed release is retried.
         Lease::new(self.key, self.owner, Duration::from_secs(60))
     }
 }
