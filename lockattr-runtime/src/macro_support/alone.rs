@@ -1,6 +1,6 @@
-//! A future that is `Sync` even if the future inside it is not.
+//! A future that is `Sync` even if the inner future is not.
 //!
-//! Invariant: the future inside is reached through `&mut` only, so no two threads ever share it.
+//! Invariant: the inner future is only accessed through `&mut`, so no two threads ever share it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -8,8 +8,8 @@ use std::task::{Context, Poll};
 
 use crate::rt::sync::Mutex;
 
-/// Runs `F` in a box. A locked function's future is then `Sync` wherever the plain one is, whatever
-/// futures the store makes, and it does not grow by their size.
+/// Boxes `F`. A locked function's future is then `Sync` whenever its body is, whatever futures the store creates, and
+/// does not grow by their size.
 pub(super) struct Alone<F>(Mutex<Pin<Box<F>>>);
 
 impl<F: Future> Alone<F> {
@@ -22,7 +22,7 @@ impl<F: Future> Future for Alone<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        // The mutex is never locked, so it is never poisoned; and a poisoned one would still hold the future.
+        // The mutex is never locked. It only makes the type `Sync`.
         self.0.get_mut().as_mut().poll(cx)
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use crate::lock;
 
-/// Checks that the running body holds `key`, which was made from `template`.
+/// Checks that the running body holds `key`, which was rendered from `template`.
 ///
 /// # Panics
 ///
@@ -16,7 +16,7 @@ pub fn assert_locked(template: &'static str, key: &str) {
     assert!(lock::holds(key), "`{template}` is not locked here: {}", instead(template, key));
 }
 
-/// Says what is held instead.
+/// Describes what is held instead, for the panic message.
 fn instead(template: &str, key: &str) -> String {
     let mut text = String::new();
     for held in lock::held_by_body() {
@@ -25,7 +25,7 @@ fn instead(template: &str, key: &str) -> String {
         }
         for name in held.names() {
             let and = if text.is_empty() { "the current scope holds " } else { ", " };
-            // Writing to a text cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{and}{name}");
             if name.template() == template {
                 text.push_str(" with other values");

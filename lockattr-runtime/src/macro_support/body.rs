@@ -1,7 +1,6 @@
-//! From the keys to the end of the body: enter, hold, release.
+//! Acquires the lock, runs the body and releases the lock.
 //!
-//! Invariant: a guard exists before the body is first polled, and the body is gone before the guard is
-//! released.
+//! Invariant: a guard exists before the body is first polled, and the body is dropped before the guard is released.
 
 use std::fmt;
 use std::future::Future;
@@ -20,14 +19,14 @@ use crate::held::Held;
 use crate::lock::{self, Guard, LockBuilder, Locker};
 use crate::registry;
 
-/// The place of an attribute in the user's code.
+/// The location of an attribute in the user's code.
 #[derive(Debug)]
 pub struct Site {
     /// The path of the locked function.
     pub function: &'static str,
 }
 
-/// Takes the locks: all of `keys`, in `locker` or the installed one.
+/// Acquires all of `keys` through `locker`, or through the installed locker.
 ///
 /// # Errors
 ///
@@ -47,13 +46,13 @@ async fn entered(
     locker: Option<Locker>,
     keys: Keys,
     options: Options,
-    place: &'static Location<'static>,
+    call_site: &'static Location<'static>,
 ) -> Result<Guard, LockError> {
     let keys = keys.checked()?;
     let options = options.checked(&keys)?;
     let locker = or_installed(locker, &keys)?;
     let span = tracing::debug_span!("lock", function = site.function);
-    Alone::new(async move { locker.enter(keys, options, place).await }.instrument(span)).await
+    Alone::new(async move { locker.enter(keys, options, call_site).await }.instrument(span)).await
 }
 
 /// Like [`enter`], for a plain `fn`.
@@ -106,7 +105,7 @@ pub fn report<T: JobOutput>(guard: &Guard, output: &Result<T, LockError>) {
     }
 }
 
-/// Whether `error` says that the lock is in use, so that `on_busy` decides on the result.
+/// Whether `error` means that the lock is busy, so that `on_busy` decides the result.
 #[must_use]
 pub fn is_taken(error: &LockError) -> bool {
     lock::is_taken(error)
@@ -118,7 +117,7 @@ pub fn held(guard: &Guard) -> Held {
     guard.held()
 }
 
-/// Polls the body under its lock. Returns [`LockError::Lost`] if the lock is lost and the body is to stop.
+/// Polls the body under its lock. Returns [`LockError::Lost`] if a loss cancels the body.
 pub fn body<'a, F: Future>(guard: &'a mut Guard, body: Pin<&'a mut F>) -> Body<'a, F> {
     Body { guard, body }
 }
@@ -144,14 +143,13 @@ impl<F: Future> Future for Body<'_, F> {
     }
 }
 
-/// Gives the locks back and waits for the store's answer.
+/// Releases the locks and waits for the store's response.
 pub async fn release(guard: Guard) {
-    // The body has its result already. A failed release is logged by the core, and the lease then ends by
-    // itself.
+    // The body already has its result. The locker logs a failed release, and the lease then expires.
     let _ = Alone::new(guard.release()).await;
 }
 
-/// Starts to give the locks back, in the background.
+/// Releases the locks in the background.
 pub fn detach(guard: Guard) {
     drop(guard);
 }

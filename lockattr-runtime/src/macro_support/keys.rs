@@ -1,6 +1,6 @@
-//! From placeholders and expressions to keys.
+//! Builds keys from templates and expressions.
 //!
-//! Invariant: a value of a template is always encoded, an expression never; nothing borrowed is kept.
+//! Invariant: a template's values are always encoded, and an expression's result never is. Nothing borrowed is kept.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fmt::{self, Write as _};
@@ -18,7 +18,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// No keys yet.
+    /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
         Self { list: Vec::new(), wrong: None }
@@ -26,13 +26,13 @@ impl Keys {
 
     pub(super) fn checked(self) -> Result<Vec<Locked>, LockError> {
         match self.wrong {
-            Some(wrong) => Err(wrong),
+            Some(error) => Err(error),
             None => Ok(self.list),
         }
     }
 
-    /// Adds a key that an expression gave. If it still has a placeholder for one of `arguments`, it was meant
-    /// as a template. It is refused, since all calls would share one lock.
+    /// Adds the key from an expression. A key that still contains a placeholder for one of `arguments` was meant as a
+    /// template, and is rejected because all calls would share one lock.
     fn push(&mut self, source: &'static str, key: &str, arguments: &[&str]) {
         let locked = Locked::new(source, key);
         if arguments.iter().any(|name| has_placeholder(key, name)) {
@@ -58,7 +58,7 @@ fn has_placeholder(key: &str, name: &str) -> bool {
     })
 }
 
-/// Adds the key that a template gives; `texts` has one more entry than `values`, which stand between them.
+/// Adds the key rendered from a template. `values` go between `texts`, which has one more entry.
 pub fn template(
     keys: &mut Keys,
     template: &'static str,
@@ -69,14 +69,14 @@ pub fn template(
     keys.list.push(Locked::new(template, rendered(separators, texts, values)));
 }
 
-/// The text of a template: `texts` as they are, with `values` between them, encoded.
+/// Renders a template: the literal `texts`, with the encoded `values` between them.
 #[must_use]
 pub fn rendered(separators: &str, texts: &[&str], values: &[fmt::Arguments<'_>]) -> String {
     let mut key = String::with_capacity(texts.iter().map(|text| text.len() + 8).sum());
     for (i, text) in texts.iter().enumerate() {
         key.push_str(text);
         if let Some(value) = values.get(i) {
-            // A `Display` that fails leaves what it has written, as `format!` would before it panics.
+            // If `Display` fails, its partial output is kept. `format!` would panic instead.
             let _ = Encoded { key: &mut key, separators }.write_fmt(*value);
         }
     }
@@ -95,12 +95,12 @@ impl fmt::Write for Encoded<'_> {
     }
 }
 
-/// A placeholder's value, as `Display` shows it.
+/// Returns a placeholder's value for formatting.
 pub fn shown<V: LockValue>(value: &V) -> &dyn fmt::Display {
     value.shown()
 }
 
-/// The types of values that may stand in a placeholder.
+/// Types that can fill a placeholder.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` doesn't implement `std::fmt::Display`",
     label = "cannot be formatted as part of a lock key",
@@ -108,7 +108,7 @@ pub fn shown<V: LockValue>(value: &V) -> &dyn fmt::Display {
     note = "for an `Option`, use an expression that handles `None`"
 )]
 pub trait LockValue {
-    /// The value as `Display` shows it.
+    /// Returns the value for formatting.
     fn shown(&self) -> &dyn fmt::Display;
 }
 
@@ -119,26 +119,26 @@ impl<T: fmt::Display> LockValue for T {
     }
 }
 
-/// Adds the key that an expression gives; `source` is its text.
+/// Adds the key from an expression, whose source code is `source`.
 pub fn expression<K: LockKey + ?Sized>(keys: &mut Keys, source: &'static str, key: &K, arguments: &[&str]) {
     keys.push(source, key.lock_key(), arguments);
 }
 
-/// Adds every key of a list; `source` is the text of the expression that gave the list.
+/// Adds every key of a list. `source` is the source code of the list's expression.
 pub fn each<K: KeyList>(keys: &mut Keys, source: &'static str, list: K, arguments: &[&str]) {
     let before = keys.list.len();
     list.each_key(&mut |key| keys.push(source, key, arguments));
     keys.refuse_none_since(before, source);
 }
 
-/// Adds every key of a list that stays where it is, such as an argument or a field.
+/// Adds every key of a borrowed list, such as an argument or a field.
 pub fn each_of<K: KeyPlace + ?Sized>(keys: &mut Keys, source: &'static str, list: &K, arguments: &[&str]) {
     let before = keys.list.len();
     list.each_key(&mut |key| keys.push(source, key, arguments));
     keys.refuse_none_since(before, source);
 }
 
-/// The types that an expression may give as a key: everything that can be read as text without a format.
+/// Types that a key expression may have: anything that can be borrowed as a `str`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a lock key",
     label = "expected a type that implements `AsRef<str>`",
@@ -155,43 +155,42 @@ impl<T: AsRef<str> + ?Sized> LockKey for T {
     }
 }
 
-/// The types that an expression may give as a list of keys.
+/// Types that a key list expression may have.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a list of lock keys",
     label = "expected an iterator over `AsRef<str>` items",
     note = "use a list such as `[\"account:{{from}}\", \"account:{{to}}\"]`, or an expression such as `ids.iter().map(|id| format!(\"account:{{id}}\"))`"
 )]
 pub trait KeyList {
-    /// Shows each key to `see`.
-    fn each_key(self, see: &mut dyn FnMut(&str));
+    /// Calls `visit` with each key.
+    fn each_key(self, visit: &mut dyn FnMut(&str));
 }
 
 impl<I: IntoIterator<Item: AsRef<str>>> KeyList for I {
-    fn each_key(self, see: &mut dyn FnMut(&str)) {
+    fn each_key(self, visit: &mut dyn FnMut(&str)) {
         for key in self {
-            see(key.as_ref());
+            visit(key.as_ref());
         }
     }
 }
 
-/// The types that an expression that names a place may give as a list of keys. The list is borrowed, so the
-/// body still has it.
+/// Types that a key list may have if it is a place expression. The list is borrowed, so the body can still use it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a list of lock keys",
     label = "expected a slice, array, `Vec` or set of `AsRef<str>` items",
     note = "pass any other collection as an iterator: `keys = ids.iter().map(|id| format!(\"account:{{id}}\"))`"
 )]
 pub trait KeyPlace {
-    /// Shows each key to `see`.
-    fn each_key(&self, see: &mut dyn FnMut(&str));
+    /// Calls `visit` with each key.
+    fn each_key(&self, visit: &mut dyn FnMut(&str));
 }
 
 macro_rules! places {
     ($([$($generics:tt)*] $list:ty;)*) => {$(
         impl<K: AsRef<str>, $($generics)*> KeyPlace for $list {
-            fn each_key(&self, see: &mut dyn FnMut(&str)) {
+            fn each_key(&self, visit: &mut dyn FnMut(&str)) {
                 for key in self {
-                    see(key.as_ref());
+                    visit(key.as_ref());
                 }
             }
         }
@@ -209,8 +208,8 @@ places! {
 macro_rules! pointers {
     ($($pointer:ty),*) => {$(
         impl<P: KeyPlace + ?Sized> KeyPlace for $pointer {
-            fn each_key(&self, see: &mut dyn FnMut(&str)) {
-                (**self).each_key(see);
+            fn each_key(&self, visit: &mut dyn FnMut(&str)) {
+                (**self).each_key(visit);
             }
         }
     )*};

@@ -16,7 +16,7 @@ pub fn locker<L: AsLocker + ?Sized>(locker: &L) -> Option<Locker> {
     Some(locker.as_locker().clone())
 }
 
-/// The types that `locker = expr` may give.
+/// Types that `locker = expr` accepts.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a `Locker`",
     label = "expected a `Locker` or a type that dereferences to one",

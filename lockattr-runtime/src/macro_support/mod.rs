@@ -1,8 +1,7 @@
-//! The functions that the attribute's expansion calls, in the order in which it calls them: keys, options,
-//! enter, body, release, outcome. Also the one that `assert_locked!` calls.
+//! The functions that the attribute's expansion calls, in this order: keys, options, enter, body, release, outcome.
+//! Also the one that `assert_locked!` calls.
 //!
-//! Invariant: nothing here decides anything about locks; that is the job of `lock/`. Values that the user's
-//! code made are passed on unchanged.
+//! Invariant: all locking logic is in `lock/`, not here. Values from the user's code are passed through unchanged.
 
 mod alone;
 mod asserted;

@@ -97,7 +97,7 @@ pub fn window_offset<D: LockDuration + ?Sized>(options: &mut Options, given: &D)
     options.lock.window_offset = options.duration("window_offset", given);
 }
 
-/// The types that an expression may give as a duration.
+/// Types that a duration option accepts.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a lock duration",
     label = "expected a `Duration` or an integer number of seconds",
@@ -108,10 +108,10 @@ pub trait LockDuration {
     fn lock_duration(&self) -> Option<Duration>;
 }
 
-/// The types that an expression may give as a number of permits.
+/// Types that `permits` accepts.
 #[diagnostic::on_unimplemented(message = "`{Self}` is not a permit count", label = "expected an integer")]
 pub trait LockPermits {
-    /// The number. It is zero, which is refused later, if the value is out of bounds.
+    /// The permit count. An out-of-range value becomes zero, which is rejected later.
     fn lock_permits(&self) -> u32;
 }
 
@@ -134,8 +134,8 @@ macro_rules! permits {
 
 permits!(u8 u16 u32 u64 u128 usize i8 i16 i32 i64 i128 isize);
 
-// There is no implementation for all references. With one, an error would name the type that a reference
-// points to, and not the type that was given.
+// There is no blanket impl for references, because compile errors would then name the referenced type instead of the
+// one that the user passed.
 macro_rules! durations {
     ($($given:ty, $this:ident => $duration:expr;)*) => {$(
         impl LockDuration for $given {

@@ -1,6 +1,6 @@
-//! What a locked function returns if its lock could not be taken or kept.
+//! What a locked function returns if its lock could not be acquired or was lost.
 //!
-//! Invariant: the declared return type alone decides. An alias works like the type that it stands for.
+//! Invariant: only the declared return type decides. An alias behaves like its underlying type.
 
 use crate::error::LockError;
 
@@ -12,7 +12,7 @@ use crate::error::LockError;
     note = "or set `on_error` to `handle(function)` or `panic` in the attribute"
 )]
 pub trait LockOutput {
-    /// Holds the error.
+    /// Wraps the error.
     fn from_lock_error(error: LockError) -> Self;
 }
 
@@ -31,7 +31,7 @@ impl<T, E: LockFailure> LockOutput for Result<T, E> {
     note = "or return `Result<_, Box<dyn std::error::Error + Send + Sync>>`"
 )]
 pub trait LockFailure {
-    /// Holds the error.
+    /// Wraps the error.
     fn from_lock_error(error: LockError) -> Self;
 }
 
@@ -42,14 +42,14 @@ impl<E: From<LockError>> LockFailure for E {
     }
 }
 
-/// A return type that can hold the error `E`, which the function of `on_error = map(..)` gives.
+/// A return type that can hold the error `E` returned by the function in `on_error = map(..)`.
 #[diagnostic::on_unimplemented(
     message = "`on_error = map(..)` requires a `Result`, but this function returns `{Self}`",
     label = "expected a `Result`",
     note = "return a `Result`, or supply the whole return value with `on_error = handle(function)`"
 )]
 pub trait ErrorOutput<E> {
-    /// Holds the error.
+    /// Wraps the error.
     fn from_error(error: E) -> Self;
 }
 
@@ -59,7 +59,7 @@ impl<T, E> ErrorOutput<E> for Result<T, E> {
     }
 }
 
-/// A return type with a value for "the lock was taken, so the body was left out".
+/// A return type with a value that means "the lock was busy, so the body was skipped".
 #[diagnostic::on_unimplemented(
     message = "`on_busy = skip` cannot produce a value of type `{Self}`",
     label = "a skipped call returns `()`, `None`, `Ok(())` or `Ok(None)`",
@@ -86,14 +86,14 @@ impl<T: SkipOutput, E> SkipOutput for Result<T, E> {
     }
 }
 
-/// A return type that tells whether a run has succeeded.
+/// A return type that indicates whether a run succeeded.
 #[diagnostic::on_unimplemented(
     message = "`rerun_failed` cannot tell whether `{Self}` is a success",
     label = "expected a `Result` or `()`",
     note = "return `Err` for a run that should be repeated"
 )]
 pub trait JobOutput {
-    /// Whether the run counts.
+    /// Whether the run succeeded.
     fn is_success(&self) -> bool;
 }
 
@@ -109,13 +109,13 @@ impl<T, E> JobOutput for Result<T, E> {
     }
 }
 
-/// The error as the function's output.
+/// Converts the error into the function's output.
 #[must_use]
 pub fn failed<T: LockOutput>(error: LockError) -> T {
     T::from_lock_error(error)
 }
 
-/// What makes the function's error of a lock error, and what makes its output of that.
+/// Two conversions: from a lock error to the function's error, and from that to its output.
 pub type Mapped<T, E> = (fn(LockError) -> E, fn(E) -> T);
 
 /// For `on_error = map(..)`.
@@ -132,7 +132,7 @@ pub fn handler<T>(handle: fn(LockError) -> T) -> fn(LockError) -> T {
 ///
 /// # Panics
 ///
-/// Always, with the error's text.
+/// Always, with the error's message.
 #[must_use]
 #[track_caller]
 #[expect(clippy::needless_pass_by_value, reason = "it stands in for `failed`, which keeps the error")]
@@ -140,7 +140,7 @@ pub fn panicked<T>(error: LockError) -> T {
     panic!("{error}")
 }
 
-/// The empty value as the function's output.
+/// Returns the function's output for a skipped call.
 #[must_use]
 pub fn skipped<T: SkipOutput>() -> T {
     T::skipped()

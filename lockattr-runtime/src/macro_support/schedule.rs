@@ -4,7 +4,7 @@ use super::options::{LockDuration, Options};
 #[cfg(feature = "cron")]
 use crate::schedule::Schedule;
 
-/// The types that an expression may give for `once_per`.
+/// Types that `once_per` accepts.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a `once_per` window",
     label = "expected a `Duration`, an integer number of seconds or a `Schedule`",
