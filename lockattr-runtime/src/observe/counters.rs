@@ -1,7 +1,7 @@
-//! The metrics, through the facade `metrics`. Without the Cargo feature they are nothing.
+//! Metrics, reported through the `metrics` crate. Without the Cargo feature, these functions are no-ops.
 //!
-//! Invariant: what an alert looks at exists from the first lock on. A counter that appears with its first event is
-//! never seen to grow.
+//! Invariant: the counters used by alerts exist from the first lock on. A counter that first appears with its first
+//! event is never seen to increase.
 
 #[cfg(feature = "metrics")]
 pub(super) use self::facade::*;
@@ -30,7 +30,7 @@ mod facade {
     const HELD: &str = "lockattr_held";
     const WAITING: &str = "lockattr_waiting";
 
-    /// Tells the recorder what each metric is, once it is certainly there.
+    /// Registers the metric descriptions. Called at the first lock, when the recorder is sure to be installed.
     fn describe() {
         static ONCE: Once = Once::new();
         ONCE.call_once(|| {
@@ -85,7 +85,7 @@ mod facade {
         count_lost(template, store, cause, 1);
     }
 
-    fn count_lost(template: &str, store: &'static str, cause: LossCause, more: u64) {
+    fn count_lost(template: &str, store: &'static str, cause: LossCause, increment: u64) {
         let cause = match cause {
             LossCause::Expired => "expired",
             LossCause::NotOurs => "not_ours",
@@ -94,7 +94,7 @@ mod facade {
             LossCause::ShutDown => "shut_down",
             LossCause::GivenBack => "given_back",
         };
-        counter!(LOST, "template" => template.to_owned(), "store" => store, "cause" => cause).increment(more);
+        counter!(LOST, "template" => template.to_owned(), "store" => store, "cause" => cause).increment(increment);
     }
 
     pub(in crate::observe) fn hold(template: &str, store: &'static str, held_for: Duration) {
@@ -120,16 +120,16 @@ mod facade {
 
     fn tell_age(template: &str, store: &'static str, now: Moment, change: impl FnOnce(&mut Since)) {
         let age = gauge!(AGE, "template" => template.to_owned(), "store" => store);
-        let tell = |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
-        holds::change(template, store, change, tell);
+        let report = |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
+        holds::change(template, store, change, report);
     }
 
     pub(in crate::observe) fn release_error(template: &str, store: &'static str) {
         count_release_errors(template, store, 1);
     }
 
-    fn count_release_errors(template: &str, store: &'static str, more: u64) {
-        counter!(RELEASE_ERRORS, "template" => template.to_owned(), "store" => store).increment(more);
+    fn count_release_errors(template: &str, store: &'static str, increment: u64) {
+        counter!(RELEASE_ERRORS, "template" => template.to_owned(), "store" => store).increment(increment);
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are doubles")]

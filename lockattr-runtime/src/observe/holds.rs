@@ -1,6 +1,6 @@
-//! Since when this process has held its locks, by store and template.
+//! The start times of this process's holds, by store and template, for the hold age gauge.
 //!
-//! Invariant: all lockers of a process share one list, so none hides the locks of another.
+//! Invariant: all lockers of a process share one map, so none hides the locks of another.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,19 +11,19 @@ use crate::time::Moment;
 /// By store and template.
 static SERIES: OfProcess<Mutex<HashMap<(&'static str, String), Since>>> = OfProcess::new();
 
-/// How many locks of one series were taken at each moment.
+/// How many of a series' current holds started at each moment.
 pub(super) type Since = BTreeMap<Moment, usize>;
 
-/// Changes the list of a series, and then passes on since when its oldest lock is held. `tell` runs before anybody else
-/// can change the list: a gauge would otherwise keep the older of two values.
+/// Applies `change` to a series, and passes the start of its oldest hold to `report`. Both run under the mutex, or a
+/// gauge could end up with the older of two values.
 pub(super) fn change(
     template: &str,
     store: &'static str,
     change: impl FnOnce(&mut Since),
-    tell: impl FnOnce(Option<Moment>),
+    report: impl FnOnce(Option<Moment>),
 ) {
     let mut series = SERIES.get().lock();
-    let since = series.entry((store, template.to_owned())).or_default();
-    change(since);
-    tell(since.first_key_value().map(|(oldest, _)| *oldest));
+    let starts = series.entry((store, template.to_owned())).or_default();
+    change(starts);
+    report(starts.first_key_value().map(|(oldest, _)| *oldest));
 }

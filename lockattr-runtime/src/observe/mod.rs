@@ -1,7 +1,7 @@
-//! What a lock reports to the outside: `tracing` events, and counters with the feature `metrics`.
+//! What locks report: `tracing` events and, with the `metrics` feature, metrics.
 //!
-//! Invariant: labels carry the template, so that there are only as many series as templates. Fields carry the
-//! template too, or the key that the caller gave if there is none. Neither ever contains the owner.
+//! Invariant: labels carry the template, so there are only as many series as templates. Log fields carry the template
+//! too, or the key if there is none. Neither ever contains the owner.
 
 mod counters;
 #[cfg(feature = "metrics")]
@@ -20,7 +20,7 @@ use crate::store::contract::erased::ErasedStore;
 use crate::store::contract::health::Causes;
 use crate::time::Moment;
 
-/// The failure of an acquisition that is a warning: earlier ones may be a moment's.
+/// An acquisition logs a warning at this many failures. Fewer may be transient.
 const TOLD_FAILURE: u32 = 10;
 
 /// The span of one acquisition.
@@ -28,8 +28,8 @@ pub(crate) fn acquiring(locked: &Locked, store: &'static str) -> Span {
     debug_span!("lock.acquire", template = locked.template(), store)
 }
 
-/// The span of the time a lock is held, entered while its body is polled. At the level of most programs' logs, so that
-/// what a body logs shows its lock.
+/// The span of a hold, entered while its body is polled. It is at `info` level, so that the body's logs show the lock
+/// in most programs.
 pub(crate) fn holding(locked: &Locked, store: &'static str, token: Option<&FencingToken>) -> Span {
     let token = token.map_or(0, |token| token.get());
     info_span!("lock.hold", template = locked.template(), store, token)
@@ -40,8 +40,8 @@ pub(crate) fn releasing(locked: &Locked, store: &'static str) -> Span {
     debug_span!("lock.release", template = locked.template(), store)
 }
 
-/// A lock was taken after `waited`; `limit` is how long the caller would have waited, `before` the last holder that kept it
-/// waiting.
+/// A lock was acquired after `waited`. `limit` is the caller's wait timeout, and `before` the last holder that it
+/// waited for.
 pub(crate) fn acquired(
     locked: &Locked,
     store: &'static str,
@@ -65,25 +65,26 @@ pub(crate) fn acquired(
     counters::acquire(locked.series(), store, "acquired", waited);
 }
 
-/// A request has waited for long, and goes on: for `holder`, if the store knows it.
+/// A request is still waiting after a long time. `holder` is set if the store reports it.
 pub(crate) fn waits_long(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
     let template = locked.template();
     let holder = holder.map(tracing::field::display);
     info!(template, store, ?waited, holder, "still waiting for a held lock");
 }
 
-/// A lock was granted whose last holder, `before`, has not given it back: that was killed, or could not reach the store.
+/// A lock was granted although its previous holder, `before`, never released it: it was killed, or could not reach the
+/// store.
 pub(crate) fn taken_over(locked: &Locked, store: &'static str, before: &Holder) {
     let template = locked.template();
     warn!(template, store, %before, "lock taken over: the previous holder did not release it");
 }
 
-/// A body that runs under a lock entered again, without asking the store.
+/// A body reentered a lock that it holds, without contacting the store.
 pub(crate) fn entered_again(locked: &Locked, store: &'static str) {
     debug!(template = locked.template(), store, "lock reentered");
 }
 
-/// An acquisition ended without a lock; `waits` if the caller was ready to wait for one.
+/// An acquisition ended without a lock. `waits` is whether the caller was willing to wait.
 pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Duration, waits: bool) {
     let template = error.locked().map_or("", Locked::template);
     if let LockError::Busy { used_window: Some(window), .. } = error
@@ -111,15 +112,15 @@ pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Durat
     counters::acquire(error.locked().map_or("", Locked::series), store, outcome, waited);
 }
 
-/// A call was left out as if others held its lock, but the body around it holds it. It is left out whenever that
-/// body makes it.
+/// A call was skipped as busy because the enclosing body holds its lock. It will be skipped every time that body makes
+/// it.
 pub(crate) fn left_out(error: &LockError) {
     let template = error.locked().map_or("", Locked::template);
     warn!(template, error = %error, "skipped because the caller already holds the lock; consider `reentrant`");
 }
 
-/// An attempt failed, and others follow: the `failures`th. A caller that waits for ever would learn nowhere else that
-/// the store fails for its key, though it works for others.
+/// An attempt failed for the `failures`th time, and will be retried. Without the warning, a caller that waits forever
+/// would never learn that the store fails for its key but works for others.
 pub(crate) fn acquisition_failed(
     locked: &Locked,
     store: &dyn ErasedStore,
@@ -144,24 +145,24 @@ pub(crate) fn acquire_cancelled(locked: &Locked, store: &'static str, waited: Du
     counters::acquire(locked.series(), store, "cancelled", waited);
 }
 
-/// A lock begins, which counts from `since`. If the application's recorder panics, the lock goes on and ends as any other.
+/// A hold started at `since`. A panic in the application's metrics recorder does not affect the lock.
 pub(crate) fn begins(locked: &Locked, store: &'static str, since: Moment) {
     if cfg!(feature = "metrics") {
-        let tell = || counters::begins(locked.series(), store, since);
-        let _ = catch_unwind(AssertUnwindSafe(tell));
+        let report = || counters::begins(locked.series(), store, since);
+        let _ = catch_unwind(AssertUnwindSafe(report));
     }
 }
 
-/// A lock was lost, or is given back. `times` says since when it counts, and what time it is.
+/// A lock was lost or is being released. `times` returns the start of the hold and the current time.
 pub(crate) fn ends(locked: &Locked, store: &'static str, times: impl FnOnce() -> (Moment, Moment)) {
     if cfg!(feature = "metrics") {
         let (since, now) = times();
-        let tell = || counters::ends(locked.series(), store, since, now);
-        let _ = catch_unwind(AssertUnwindSafe(tell));
+        let report = || counters::ends(locked.series(), store, since, now);
+        let _ = catch_unwind(AssertUnwindSafe(report));
     }
 }
 
-/// A lease was renewed at `now`; `late` with less than a fifth of it left.
+/// A lease was renewed at `now`. `late` means that less than a fifth of it was left.
 pub(crate) fn renewed(locked: &Locked, store: &'static str, now: Moment, late: bool) {
     let template = locked.template();
     if late {
@@ -170,7 +171,7 @@ pub(crate) fn renewed(locked: &Locked, store: &'static str, now: Moment, late: b
     counters::renew(locked.series(), store, if late { "late" } else { "renewed" }, now);
 }
 
-/// A renewal failed, or had no answer in time (`None`). It is tried again until the deadline.
+/// A renewal failed, or timed out (`None`). It is retried until the deadline.
 pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, error: Option<&StoreError>) {
     let template = locked.template();
     if let Some(error) = error {
@@ -181,8 +182,8 @@ pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, 
     counters::renew(locked.series(), store, "failed", now);
 }
 
-/// A held lock was lost. `stood_still`: for how long this process cannot have run before the loss was noticed.
-/// `has_ended`: its job had ended, or was dropped, when that was noticed.
+/// A held lock was lost. `stood_still` is how long the process was paused before it noticed, and `has_ended` is whether
+/// the job had finished or been dropped by then.
 pub(crate) fn lost(
     locked: &Locked,
     store: &dyn ErasedStore,
@@ -210,7 +211,7 @@ pub(crate) fn lost(
     counters::lost(locked.series(), store.name(), cause);
 }
 
-/// An operator has ended the lease of `key` that had `token`, or there was none.
+/// An operator tried to force-release the lease of `key` that has `token`.
 pub(crate) fn forced(
     key: &str,
     token: FencingToken,
@@ -226,7 +227,7 @@ pub(crate) fn forced(
     }
 }
 
-/// A body under a lock was not polled for as long as `idle`. The keeper renews its lock all the same.
+/// A body under a lock has not been polled for `idle`. The keeper still renews its lock.
 pub(crate) fn body_not_polled(locked: &Locked, idle: Duration) {
     let template = locked.template();
     warn!(
@@ -236,7 +237,7 @@ pub(crate) fn body_not_polled(locked: &Locked, idle: Duration) {
     );
 }
 
-/// A lock was given back after `held_for`.
+/// A lock was released after `held_for`. `kept` is its minimum hold, if any.
 pub(crate) fn released(locked: &Locked, store: &'static str, held_for: Duration, kept: Option<Duration>) {
     let template = locked.template();
     if let Some(kept) = kept {
@@ -247,26 +248,26 @@ pub(crate) fn released(locked: &Locked, store: &'static str, held_for: Duration,
     counters::hold(locked.series(), store, held_for);
 }
 
-/// A lock passed on to the next task of this process after `held_for`, and stays held.
+/// A lock was handed off to the next local task after `held_for`, and stays held.
 pub(crate) fn passed_on(locked: &Locked, store: &'static str, held_for: Duration) {
     let template = locked.template();
     debug!(template, store, ?held_for, "lock handed off");
     counters::hold(locked.series(), store, held_for);
 }
 
-/// A lock was passed on to a waiter that is not polled, and is given back.
+/// A lock was offered to a waiter that is not being polled, and is released instead.
 pub(crate) fn not_taken_up(locked: &Locked, store: &'static str) {
     warn!(template = locked.template(), store, "the next waiter is not being polled, releasing the lock");
 }
 
-/// A release failed and goes on in the background, until the lease is over by itself.
+/// A release failed, and is retried in the background until the lease expires.
 pub(crate) fn release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
     debug!(template = locked.template(), store, error = %Causes(error), "release failed, retrying");
     counters::release_error(locked.series(), store);
 }
 
-/// How many tasks of a locker wait, as last reported. Several lockers may have stores of one kind, so each reports only
-/// how its own number changes.
+/// A locker's number of waiting tasks, as last reported. Several lockers may share the gauge of one kind of store, so
+/// each reports only the change in its own number.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting(AtomicUsize);
 

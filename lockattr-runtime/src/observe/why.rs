@@ -1,6 +1,6 @@
-//! Why a store no longer has a lease: what its record says after the loss.
+//! Diagnoses why a store no longer has a lease, by reading its record after the loss.
 //!
-//! Invariant: it is asked after the loss was told, and nothing waits for the answer. It may never come.
+//! Invariant: this runs after the loss was reported, and nothing waits for it. The store may never respond.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,11 @@ use crate::error::Locked;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Record, RecordState};
 use crate::store::contract::erased::ErasedStore;
 
-/// How long the store may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Asks `store` for the records of a lost lock, and logs what they say. The leases have the last of their tokens.
+/// Reads the records of a lost lock, and logs the likely cause. Each lease comes with the last token of its block.
 pub(crate) async fn tell(store: Arc<dyn ErasedStore>, locked: Locked, leases: Vec<(Lease, FencingToken)>) {
-    let asked = tokio::time::timeout(PATIENCE, async {
+    let diagnosis = tokio::time::timeout(PATIENCE, async {
         for (lease, last) in &leases {
             let record = store.inspect(&lease.key).await.ok()?;
             if let Some(why) = why(record.as_ref(), lease.mode, *last, leases.len() == 1) {
@@ -25,15 +24,15 @@ pub(crate) async fn tell(store: Arc<dyn ErasedStore>, locked: Locked, leases: Ve
         }
         None
     });
-    if let Ok(Some((why, record))) = asked.await {
+    if let Ok(Some((why, record))) = diagnosis.await {
         let (template, store) = (locked.template(), store.name());
         let now_held_by = record.as_ref().and_then(holder).map(tracing::field::display);
         warn!(template, store, now_held_by, "why the lock was lost: {why}");
     }
 }
 
-/// What `record` says about a lease whose last token was `last`; `None` if that may still be held.
-fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_alone: bool) -> Option<&'static str> {
+/// Infers from `record` why the lease whose last token was `last` ended. `None` if it may still be held.
+fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_only_key: bool) -> Option<&'static str> {
     let Some(record) = record else {
         return Some("the store has no record of it; the store lost data, or the key was deleted");
     };
@@ -43,12 +42,12 @@ fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_alone: bool) 
         );
     }
     if mode != Mode::Exclusive {
-        // Others take the key without ending this lease.
+        // Others can acquire a shared key without ending this lease.
         return None;
     }
     match record.token.get() - last.get() {
-        // Of several leases, the others have been given back meanwhile.
-        0 => is_alone
+        // With several keys, this may be one of the others, which have been released meanwhile.
+        0 => is_only_key
             .then_some("its lease expired early in the store; check both machines for clock drift or jumps"),
         1 if record.state == RecordState::Free => {
             Some("it was force-released, for example with `lockattr break`")
@@ -87,12 +86,12 @@ mod tests {
             (Some(record(11, held())), "acquired again"),
             (Some(record(99, RecordState::Free)), "acquired again"),
         ] {
-            let said = why(record.as_ref(), Mode::Exclusive, FencingToken::new(10), true);
-            assert!(said.is_some_and(|said| said.contains(reason)), "{record:?}: {said:?}");
+            let found = why(record.as_ref(), Mode::Exclusive, FencingToken::new(10), true);
+            assert!(found.is_some_and(|found| found.contains(reason)), "{record:?}: {found:?}");
         }
         // Another key of the request, or another holder of a shared key, may be the reason.
-        let given_back = record(10, RecordState::Free);
-        assert_eq!(why(Some(&given_back), Mode::Exclusive, FencingToken::new(10), false), None);
+        let released = record(10, RecordState::Free);
+        assert_eq!(why(Some(&released), Mode::Exclusive, FencingToken::new(10), false), None);
         assert_eq!(why(Some(&record(99, held())), Mode::Shared, FencingToken::new(10), true), None);
     }
 }
