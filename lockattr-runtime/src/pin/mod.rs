@@ -1,7 +1,6 @@
-//! Pinning a lock in the application's own transaction: a holder that was paused and has lost the lock cannot
-//! commit.
+//! Pins a lock in the application's own transaction, so that a paused holder that has lost the lock cannot commit.
 //!
-//! Invariant: after a successful pin the lock is granted to no other holder before the transaction ends.
+//! Invariant: after a successful pin, the lock is granted to no other holder before the transaction ends.
 
 #[cfg(feature = "mysql")]
 mod mysql;
@@ -28,8 +27,8 @@ async fn pin<S: Pins>(store: &S, held: &Held, transaction: &mut S::Connection) -
     let leases: Vec<_> = held.holds().flat_map(|hold| hold.leases.iter().cloned()).collect();
     match store.keep(&leases, transaction).await {
         Ok(true) => {
-            // The lease may have been passed on to another task of this process, with the same owner. The
-            // database cannot see that.
+            // The lease may have been handed off to another local task, with the same owner. The database cannot see
+            // that.
             held.check()?;
             held.holds().for_each(|hold| hold.pin(is_kept(store), true));
             Ok(())
@@ -44,7 +43,7 @@ fn store_of<S: Pins>(held: &Held) -> Option<&S> {
     held.holds().find_map(|hold| hold.store.as_any().downcast_ref())
 }
 
-/// How the keeper asks whether a transaction still keeps a lease.
+/// Returns the callback with which the keeper checks whether a transaction still pins a lease.
 fn is_kept<S: Pins>(store: &S) -> IsKept {
     let store = store.clone();
     Arc::new(move |leases| {
@@ -53,7 +52,7 @@ fn is_kept<S: Pins>(store: &S) -> IsKept {
     })
 }
 
-/// Checks what can be checked without asking the database.
+/// Disables handoff for the lock, and makes the checks that need no database query.
 fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
     held.holds().for_each(|hold| hold.pinned.store(true, Ordering::Release));
     held.check()?;
@@ -75,7 +74,7 @@ fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
     Ok(())
 }
 
-/// Finds out why a transaction does not see a lock that we believe to hold. The lock's own store knows.
+/// Inspects the lock's own store to find out why the transaction does not see a lock that is considered held.
 async fn why_not(held: &Held, store: &'static str) -> LockError {
     for hold in held.holds() {
         for (lease, token) in hold.leases.iter().zip(&hold.tokens) {

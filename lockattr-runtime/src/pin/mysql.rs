@@ -1,4 +1,4 @@
-//! In MySQL and MariaDB: the rows of the lock, locked in share mode.
+//! Pinning in MySQL and MariaDB, which locks the lock's rows in share mode.
 
 use sqlx::mysql::MySqlTransaction;
 

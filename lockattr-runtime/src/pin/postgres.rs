@@ -1,4 +1,4 @@
-//! In PostgreSQL: the rows of the lock, locked `for share`.
+//! Pinning in PostgreSQL, which locks the lock's rows `for share`.
 
 use sqlx::postgres::PgTransaction;
 

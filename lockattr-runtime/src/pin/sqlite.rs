@@ -1,4 +1,4 @@
-//! In SQLite: the write lock of the file that has the lock's rows.
+//! Pinning in SQLite, which takes the write lock of the file that contains the lock's rows.
 
 use sqlx::sqlite::SqliteTransaction;
 

@@ -1,6 +1,6 @@
-//! Pinning with the transaction alone: the lock knows its store.
+//! `Held::pin`, which needs only the transaction because the lock knows its store.
 //!
-//! Invariant: a lock is pinned only by a store of the kind that has its record.
+//! Invariant: a lock is pinned only by the kind of store that has its record.
 
 use std::future::Future;
 
@@ -17,7 +17,7 @@ use crate::store::contract::pin::Pins;
 )]
 pub trait PinTransaction: Transaction {}
 
-/// Other crates cannot implement this.
+/// Seals `PinTransaction`: other crates cannot implement this.
 pub trait Transaction: Send {
     fn keep(&mut self, held: &Held) -> impl Future<Output = Result<(), LockError>> + Send;
 }
@@ -61,14 +61,14 @@ impl Held {
     ///
     /// This method is not cancel safe. If the future is dropped, the lock may or may not be pinned, so roll
     /// back.
-    // The documentation of `lockattr` sees the condition of an item, and not that of its module.
+    // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub async fn pin(&self, transaction: &mut impl PinTransaction) -> Result<(), LockError> {
         transaction.keep(self).await
     }
 }
 
-/// Pins `held` with its own store, which must be an `S`. Stores of that kind have the name `store`.
+/// Pins `held` through its own store, which must be an `S`. `store` is the name of that kind of store.
 pub(super) async fn pin<S: Pins>(
     store: &'static str,
     held: &Held,
