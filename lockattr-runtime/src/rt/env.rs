@@ -1,5 +1,5 @@
-//! The one seam to the outside: clock, executor and random numbers. In production these are the keeper thread
-//! and the boot-time clock, in simulations the caller's paused runtime.
+//! The abstraction over the clock, executor and random numbers. Production uses the keeper thread and the boot-time
+//! clock, and simulations use the caller's paused runtime.
 
 use std::fmt;
 use std::io;
@@ -16,22 +16,22 @@ use crate::time::Moment;
 /// The clock, executor and random numbers of a locker.
 pub(crate) trait Environment: Send + Sync + fmt::Debug {
     fn now(&self) -> Moment;
-    /// Makes sure that work can be run.
+    /// Starts the executor if it is not running.
     fn start(&self) -> io::Result<()>;
-    /// Runs `work` to its end, whatever happens to the caller. Never blocks.
+    /// Runs `work` to completion, whatever happens to the caller. Never blocks.
     fn spawn(&self, work: Boxed<'static, ()>);
     /// Ready once the clock has reached `at`.
     fn sleep_until(&self, at: Moment) -> Boxed<'static, ()>;
     fn random(&self) -> u64;
     fn owner(&self) -> Owner;
     fn is_forked(&self) -> bool;
-    /// Whether the caller's thread may wait for work that it [spawns](Self::spawn). If not, `Err` says why.
+    /// Whether the current thread may block on work that it [spawns](Self::spawn). If not, `Err` has the reason.
     fn may_block(&self) -> Result<(), &'static str>;
 }
 
 pub(crate) type Env = Arc<dyn Environment>;
 
-/// The environment of this machine. Its keeper starts with the first lock.
+/// The production environment. Its keeper starts with the first lock.
 #[derive(Debug)]
 pub(crate) struct Machine {
     keeper: OnceLock<Arc<Keeper>>,
@@ -75,14 +75,13 @@ impl Environment for Machine {
         Box::pin(async move {
             match keeper {
                 Some(keeper) => keeper.sleep_until(at).await,
-                // Nothing was taken without a keeper, so there is nothing to wait for.
+                // No lock can have been acquired without a keeper, so there is nothing to wait for.
                 None => std::future::pending().await,
             }
         })
     }
 
-    /// These numbers only spread pauses. It does no harm if they are guessed, so they are not worth a system
-    /// call each time.
+    /// These numbers are only used for jitter. They may be predictable, so they are not worth a system call each.
     fn random(&self) -> u64 {
         random::next(&mut self.chance.fetch_add(random::INCREMENT, Ordering::Relaxed))
     }

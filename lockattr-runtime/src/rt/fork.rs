@@ -1,10 +1,10 @@
-//! Which process this is. After a fork, threads and connections from before it belong to the parent.
+//! Fork detection. After a fork, earlier threads and connections belong to the parent.
 //!
-//! A lock asks several times, so the answer needs no system call: the C library reports each `fork(2)`.
+//! Each lock checks several times, so the check makes no system call: the C library reports each `fork(2)`.
 
 use std::sync::OnceLock;
 
-/// The process in which this value was made.
+/// Remembers the process in which it was created.
 #[derive(Clone, Debug)]
 pub(crate) struct Process(forkguard::Guard);
 
@@ -19,8 +19,8 @@ impl Process {
     }
 }
 
-/// A `T` for each process, for a `static`. A fork begins with a new one: the thread that may have locked its parent's is
-/// not there to unlock it.
+/// A per-process `T`, for use in a `static`. A forked child gets a new one, because the parent's may be locked by a
+/// thread that does not exist in the child.
 pub(crate) struct OfProcess<T>(OnceLock<Generation<T>>);
 
 struct Generation<T> {
@@ -40,16 +40,16 @@ impl<T: Default> OfProcess<T> {
         Self(OnceLock::new())
     }
 
-    /// That of this process.
+    /// Returns the current process's value.
     pub(crate) fn get(&self) -> &T {
-        let mut own = self.0.get_or_init(Generation::new);
-        while own.process.is_forked() {
-            own = own.of_fork.get_or_init(|| Box::new(Generation::new()));
+        let mut generation = self.0.get_or_init(Generation::new);
+        while generation.process.is_forked() {
+            generation = generation.of_fork.get_or_init(|| Box::new(Generation::new()));
         }
-        &own.value
+        &generation.value
     }
 
-    /// Those of the processes that this one descends from by forks, the oldest first.
+    /// Returns the values of the processes from which this one was forked, oldest first.
     pub(crate) fn of_ancestors(&self) -> impl Iterator<Item = &T> {
         let all =
             std::iter::successors(self.0.get(), |generation| generation.of_fork.get().map(|next| &**next));

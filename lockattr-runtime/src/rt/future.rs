@@ -6,7 +6,6 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-/// Async functions behind `dyn` return their futures boxed.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns the output of `work` as `Ok`, or that of `end` as `Err` if it is ready first. `work` is polled first.
@@ -29,7 +28,7 @@ pub(crate) fn until<T>(
     poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(Result::ok))
 }
 
-/// Waits until one of the two is ready. `other` is polled first.
+/// Waits until either future is ready. `other` is polled first.
 pub(crate) fn either(
     one: impl Future<Output = ()> + Unpin,
     other: impl Future<Output = ()> + Unpin,

@@ -1,7 +1,7 @@
-//! The keeper: one thread with a runtime of its own, for renewals, releases in the background and the stores'
-//! connections. So no lease is lost when the user's runtime is blocked or has ended.
+//! The keeper: one thread with a dedicated runtime for renewals, background releases and the stores' connections.
+//! Leases therefore survive when the user's runtime is blocked or has shut down.
 //!
-//! Invariant: handing it work never blocks and never panics, on any thread, with or without a runtime.
+//! Invariant: spawning work on it never blocks and never panics, on any thread, with or without a runtime.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -20,8 +20,7 @@ use super::future::either;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// How often the keeper checks whether the machine was suspended, and by how much the clocks must then
-/// differ.
+/// How often the keeper checks whether the machine was suspended, and the clock difference that counts as a suspend.
 const SUSPEND_CHECK: Duration = Duration::from_secs(1);
 const SUSPEND_SLACK: Duration = Duration::from_millis(50);
 
@@ -62,11 +61,11 @@ impl Keeper {
     }
 
     fn start(thread: thread::Builder) -> io::Result<Self> {
-        // The runtime comes after the thread: to drop one panics in a task of the application.
-        let (give, given) = mpsc::channel::<Runtime>();
+        // Spawn the thread first. If that failed later, dropping the runtime would panic inside an application's task.
+        let (sender, receiver) = mpsc::channel::<Runtime>();
         thread.name("lockattr-keeper".to_owned()).spawn(move || {
             IS_KEEPER.set(true);
-            if let Ok(runtime) = given.recv() {
+            if let Ok(runtime) = receiver.recv() {
                 runtime.block_on(std::future::pending::<()>());
             }
         })?;
@@ -76,8 +75,8 @@ impl Keeper {
         let handle = runtime.handle().clone();
         let resumed = Arc::new(Notify::new());
         handle.spawn(watch_for_suspend(Arc::clone(&resumed)));
-        // The thread waits for it.
-        let _ = give.send(runtime);
+        // The thread is waiting to receive, so this cannot fail.
+        let _ = sender.send(runtime);
         Ok(Self { handle, resumed })
     }
 
@@ -98,22 +97,22 @@ impl Keeper {
     /// Waits until the machine's clock reaches `at`, under any executor. Time in suspend counts.
     pub(crate) async fn sleep_until(&self, at: Moment) {
         loop {
-            let left = Moment::now().until(at);
-            if left.is_zero() {
+            let remaining = Moment::now().until(at);
+            if remaining.is_zero() {
                 return;
             }
             let resumed = pin!(self.resumed.notified());
             let sleep = {
                 let _context = self.handle.enter();
-                tokio::time::sleep(left)
+                tokio::time::sleep(remaining)
             };
             either(pin!(sleep), resumed).await;
         }
     }
 }
 
-/// Timers use a clock that stands still while the machine is suspended. This task notices a suspend, and has
-/// all sleepers check the clock that went on.
+/// Timers use a clock that stops while the machine is suspended. This task detects a suspend, and wakes all sleepers to
+/// check the boot-time clock.
 async fn watch_for_suspend(resumed: Arc<Notify>) {
     let (mut steady, mut boot) = (Instant::now(), Moment::now());
     loop {

@@ -1,4 +1,4 @@
-//! The searches that the models of the lock and of the quorum share.
+//! Model-checking helpers, shared by the models of the lock and of the quorum.
 //!
 //! `LOCKATTR_MODEL_DEPTH` widens a model's bounds. `LOCKATTR_MODEL_STATES` stops a search after that many states, counted
 //! with repetition.

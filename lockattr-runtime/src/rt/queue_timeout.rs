@@ -10,7 +10,7 @@ tokio::task_local! {
     static QUEUE_TIMEOUT: Option<Duration>;
 }
 
-/// The caller must retry a rejected release.
+/// Runs `call` with this queue timeout. The caller must retry a release that is rejected.
 pub(crate) fn scope<F: Future + Unpin>(
     timeout: impl Into<Option<Duration>>,
     mut call: F,
