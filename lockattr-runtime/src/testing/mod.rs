@@ -19,16 +19,16 @@ use crate::registry;
 #[must_use]
 pub fn is_held(key: &str) -> bool {
     let locker = registry::needed(|| Locked::plain(key)).expect("`is_held` requires an installed locker");
-    // This needs a thread of its own, since the caller may be inside a runtime that must not block on itself.
+    // Use a separate thread, since the caller may be inside a runtime, where `block_on` panics.
     let record = thread::scope(|scope| {
-        let asked = scope.spawn(|| {
+        let query = scope.spawn(|| {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 .build()
                 .expect("failed to build a runtime");
             runtime.block_on(locker.inspect(key)).expect("failed to inspect the key")
         });
-        asked.join().expect("failed to query the store")
+        query.join().expect("failed to query the store")
     });
     record.is_some_and(|record| matches!(record.state, RecordState::Held { .. } | RecordState::Shared { .. }))
 }

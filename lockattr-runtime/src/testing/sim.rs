@@ -1,5 +1,5 @@
-//! A simulated machine: it has its own clock over the caller's paused runtime, random numbers from a seed,
-//! and a switch that stops everything on it, like a paused process.
+//! A simulated machine, with its own clock on top of the caller's paused runtime and seeded random numbers. All of its
+//! tasks can be paused, like a stopped process.
 //!
 //! Invariant: with the same seed and the same program, everything happens in the same order.
 
@@ -50,8 +50,7 @@ struct Machine {
 }
 
 struct State {
-    /// What the runtime's clock and this machine's clock showed when the rate or offset of the latter changed
-    /// last.
+    /// The runtime's time and this machine's time when the latter's rate or offset last changed.
     anchor: (Instant, Moment),
     /// How much faster this clock runs than the runtime's, in parts per million.
     drift: i64,
@@ -191,12 +190,12 @@ impl Environment for SimMachine {
         Box::pin(async move {
             loop {
                 let jumped = machine.0.jumped.notified();
-                let left = machine.now().until(at);
-                if left.is_zero() {
+                let remaining = machine.now().until(at);
+                if remaining.is_zero() {
                     return;
                 }
                 // The runtime's timers are exact to a millisecond. A clock that drifts is checked again.
-                let sleep = tokio::time::sleep(left.max(Duration::from_millis(1)));
+                let sleep = tokio::time::sleep(remaining.max(Duration::from_millis(1)));
                 crate::rt::future::either(pin!(jumped), pin!(sleep)).await;
             }
         })
@@ -223,7 +222,7 @@ impl Environment for SimMachine {
 impl Locker {
     /// Creates a locker on a simulated machine. It runs entirely on the caller's runtime, which may be
     /// paused (`tokio::time::pause`), and uses that machine's clock. No thread is started.
-    // The documentation of `lockattr` sees the condition of an item, and not that of its module.
+    // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn simulated(store: impl Store, machine: &SimMachine) -> Self {
@@ -234,7 +233,7 @@ impl Locker {
 impl Quorum {
     /// Moves the quorum to a simulated machine, so that its timeouts use the caller's runtime and that machine's
     /// clock.
-    // The documentation of `lockattr` sees the condition of an item, and not that of its module.
+    // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn simulated(self, machine: &SimMachine) -> Self {
