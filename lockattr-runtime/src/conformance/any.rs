@@ -1,5 +1,5 @@
-//! Any store as one type, so that a test program has each case once, and not once for every store. It notes what the
-//! store was asked and what it answered.
+//! A type-erased store, so that each case is compiled once rather than once per store. It logs every request and
+//! response.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl AnyStore {
     }
 }
 
-/// The minimum hold of a release.
+/// Formats the minimum hold of a release for the operation log.
 struct Keep(Option<Duration>);
 
 impl fmt::Debug for Keep {
@@ -47,33 +47,33 @@ impl Store for AnyStore {
             supports_rerun_failed retention has_waitlist waitlist watch audit);
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let answer = self.0.acquire(lease).await;
-        self.1.add("acquire", std::slice::from_ref(lease), &(), &answer);
-        answer
+        let response = self.0.acquire(lease).await;
+        self.1.add("acquire", std::slice::from_ref(lease), &(), &response);
+        response
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        let answer = self.0.join(lease, waiting).await;
-        self.1.add("join", std::slice::from_ref(lease), &(), &answer);
-        answer
+        let response = self.0.join(lease, waiting).await;
+        self.1.add("join", std::slice::from_ref(lease), &(), &response);
+        response
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        let answer = self.0.renew(lease).await;
-        self.1.add("renew", std::slice::from_ref(lease), &(), &answer);
-        answer
+        let response = self.0.renew(lease).await;
+        self.1.add("renew", std::slice::from_ref(lease), &(), &response);
+        response
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let answer = self.0.release(lease, keep).await;
-        self.1.add("release", std::slice::from_ref(lease), &Keep(keep), &answer);
-        answer
+        let response = self.0.release(lease, keep).await;
+        self.1.add("release", std::slice::from_ref(lease), &Keep(keep), &response);
+        response
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let answer = self.0.acquire_many(leases).await;
-        self.1.add("acquire all of", leases, &(), &answer);
-        answer
+        let response = self.0.acquire_many(leases).await;
+        self.1.add("acquire all of", leases, &(), &response);
+        response
     }
 
     async fn release_many(
@@ -81,38 +81,38 @@ impl Store for AnyStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
-        let answer = self.0.release_many(leases, keep).await;
-        self.1.add("release all of", leases, &Keep(keep), &answer);
-        answer
+        let response = self.0.release_many(leases, keep).await;
+        self.1.add("release all of", leases, &Keep(keep), &response);
+        response
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let answer = self.0.inspect(key).await;
-        self.1.add("inspect", &[], &key, &answer);
-        answer
+        let response = self.0.inspect(key).await;
+        self.1.add("inspect", &[], &key, &response);
+        response
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let answer = self.0.list(prefix, after, limit).await;
-        self.1.add("list", &[], &(prefix, after, limit), &answer);
-        answer
+        let response = self.0.list(prefix, after, limit).await;
+        self.1.add("list", &[], &(prefix, after, limit), &response);
+        response
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let answer = self.0.force_release(key, token).await;
-        self.1.add("force the release of", &[], &(key, token), &answer);
-        answer
+        let response = self.0.force_release(key, token).await;
+        self.1.add("force the release of", &[], &(key, token), &response);
+        response
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        let answer = self.0.reopen(key, token).await;
-        self.1.add("reopen the window of", &[], &(key, token), &answer);
-        answer
+        let response = self.0.reopen(key, token).await;
+        self.1.add("reopen the window of", &[], &(key, token), &response);
+        response
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let answer = self.0.collect(retention, limit).await;
-        self.1.add("collect", &[], &(retention, limit), &answer);
-        answer
+        let response = self.0.collect(retention, limit).await;
+        self.1.add("collect", &[], &(retention, limit), &response);
+        response
     }
 }

@@ -1,5 +1,4 @@
-//! What a case works with: a handle on its storage, a way to make more of them, and names that no other run
-//! uses.
+//! The fixture of a case: a store handle, a way to open more, and keys that no other run uses.
 
 use std::fmt;
 use std::future::Future;
@@ -15,12 +14,12 @@ use crate::rt::future::Boxed;
 use crate::store::{Feature, Store};
 use crate::time::Moment;
 
-/// How long a case waits for something that must happen, beyond the time that it takes by itself.
+/// How long a case waits for something that must happen, beyond the time that it is expected to take.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
 type Open<S> = Arc<dyn Fn(String) -> Boxed<'static, S> + Send + Sync>;
-/// A case, as one type for all.
+/// A type-erased case.
 type Case = for<'a> fn(&'a Bench<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 /// The fixture for a conformance test.
@@ -38,8 +37,8 @@ impl<S> fmt::Debug for Bench<S> {
     }
 }
 
-/// Runs one case on a runtime of its own. Panics if the store breaks its rule, with a text that says which, what was found,
-/// and the steps before.
+/// Runs one case on a dedicated runtime. If the store violates the rule, panics with the rule, the observed result and
+/// the preceding operations.
 #[doc(hidden)]
 pub fn run<S, W>(
     open: impl Fn(String) -> W + Send + Sync + 'static,
@@ -75,8 +74,8 @@ fn run_any(
     let run = Owner::random().as_uuid().simple().to_string();
     let prefix = super::child::prefix().unwrap_or_else(|| format!("conformance:{}:", &run[..12]));
     let steps = Steps::new(&prefix);
-    let noted = steps.clone();
-    let open: Open<AnyStore> = Arc::new(move |storage| open(storage, noted.clone()));
+    let log = steps.clone();
+    let open: Open<AnyStore> = Arc::new(move |storage| open(storage, log.clone()));
     let case = AssertUnwindSafe(|| {
         block_on(async {
             let store = Arc::new(open(storage.to_owned()).await);
@@ -92,7 +91,7 @@ fn run_any(
 
 /// Runs `work` on a tokio runtime on this thread.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
-    // As one type: the compiler would make tokio's runtime again for each case.
+    // Erase the type, or tokio's runtime would be monomorphized for each case.
     let work: Pin<&mut dyn Future<Output = T>> = pin!(work);
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -102,7 +101,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 impl<S: Store> Bench<S> {
-    /// A new handle on the same storage.
+    /// Opens another handle on the same storage.
     pub(super) fn another(&self) -> impl Future<Output = S> + Send + use<S> {
         (self.open)(self.storage.to_owned())
     }
@@ -111,7 +110,7 @@ impl<S: Store> Bench<S> {
         format!("{}{name}", self.prefix).into()
     }
 
-    /// A lease that does not end while a case runs.
+    /// A lease that does not expire during a case.
     pub(super) fn lease(&self, name: &str) -> Lease {
         let ttl = Duration::from_secs(600).min(self.store.ttl_range().max);
         let mut lease = Lease::new(self.key(name), Owner::random(), ttl);
@@ -119,7 +118,7 @@ impl<S: Store> Bench<S> {
         lease
     }
 
-    /// A lease that ends soon, but not before a slow machine has looked at it.
+    /// A lease that expires soon, but not before a slow machine can inspect it.
     pub(super) fn brief(&self, name: &str) -> Lease {
         let ttl = Duration::from_secs(1).max(self.store.ttl_range().min);
         Lease { ttl, ..self.lease(name) }
@@ -131,7 +130,7 @@ pub(super) fn rival(lease: &Lease) -> Lease {
     Lease { owner: Owner::random(), ..lease.clone() }
 }
 
-/// Takes a key that must be free.
+/// Acquires a key, and panics unless it is granted.
 pub(super) async fn take<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
@@ -139,7 +138,7 @@ pub(super) async fn take<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     }
 }
 
-/// Checks that a key is taken. Returns how long the store says that remains.
+/// Asserts that an attempt finds the key held. Returns the remaining time that the store reports.
 pub(super) async fn refuse<S: Store>(store: &S, lease: &Lease) -> Duration {
     match store.acquire(lease).await {
         Ok(Acquired::Taken { remaining, .. }) => remaining,
@@ -147,11 +146,10 @@ pub(super) async fn refuse<S: Store>(store: &S, lease: &Lease) -> Duration {
     }
 }
 
-/// Asks until it is granted.
+/// Retries until the lease is granted.
 pub(super) async fn take_over<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     if !store.supports(Feature::OneStep) {
-        // If an owner asks while the key is only partly free, its attempt is over for good. So this waits
-        // first.
+        // An owner that makes an attempt while the key is only partly free is spent, so wait first.
         eventually("the key to be free", async || {
             matches!(state(store, &lease.key).await, None | Some(RecordState::Free)).then_some(())
         })
@@ -165,23 +163,23 @@ pub(super) async fn take_over<S: Store>(store: &S, lease: &Lease) -> FencingToke
     .await
 }
 
-/// Asks again and again, as many contenders do, until one of its requests is granted. Returns that request.
+/// Retries under contention, even after errors, until a lease like `like` is granted. Returns that lease.
 pub(super) async fn persist<S: Store>(store: &S, like: &Lease) -> (Lease, FencingToken) {
     const MOST_FAILURES: u32 = 100;
     let (mut lease, mut failures, deadline) = (rival(like), 0, Moment::now() + PATIENCE * 2);
     loop {
-        let answer = store.acquire(&lease).await;
-        if let Ok(Acquired::Granted { token, .. }) = answer {
+        let response = store.acquire(&lease).await;
+        if let Ok(Acquired::Granted { token, .. }) = response {
             return (lease, token);
         }
-        failures = if answer.is_err() { failures + 1 } else { 0 };
-        assert!(failures < MOST_FAILURES, "{failures} consecutive failures; the last was {answer:?}");
+        failures = if response.is_err() { failures + 1 } else { 0 };
+        assert!(failures < MOST_FAILURES, "{failures} consecutive failures; the last was {response:?}");
         assert!(
             Moment::now() < deadline,
-            "not acquired within {:?}; the last response was {answer:?}",
+            "not acquired within {:?}; the last response was {response:?}",
             PATIENCE * 2
         );
-        // The core, too, asks again after a failure, and gives up an owner that the store may have granted a part.
+        // Like the locker, retry after a failure, and replace an owner that may have received a partial grant.
         if !store.supports(Feature::OneStep) {
             store.release(&lease, None).await.ok();
             lease = rival(like);
@@ -190,7 +188,7 @@ pub(super) async fn persist<S: Store>(store: &S, like: &Lease) -> (Lease, Fencin
     }
 }
 
-/// Waits until the key is not held any more. It asks without an owner, which might revive the lease.
+/// Waits until the key is no longer held. Uses `inspect`, because a request with the owner might revive the lease.
 pub(super) async fn until_free<S: Store>(store: &S, key: &str) {
     eventually("the lease to expire", async || (!is_held(store, key).await).then_some(())).await;
 }
@@ -203,11 +201,11 @@ pub(super) async fn state<S: Store>(store: &S, key: &str) -> Option<RecordState>
     store.inspect(key).await.expect("`inspect` failed").map(|record| record.state)
 }
 
-/// Calls `look` until it returns something.
-pub(super) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+/// Calls `check` until it returns `Some`.
+pub(super) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Moment::now() + PATIENCE;
     loop {
-        if let Some(seen) = look().await {
+        if let Some(seen) = check().await {
             return seen;
         }
         assert!(Moment::now() < deadline, "timed out after {PATIENCE:?} waiting for {what}");

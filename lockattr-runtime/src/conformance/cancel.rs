@@ -1,5 +1,5 @@
-//! A future that is dropped anywhere: its request may still arrive later, and a release by the same owner
-//! ends that lease.
+//! Cancellation at any await point: the request may still arrive later, and a release by the same owner ends that
+//! lease.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -19,7 +19,7 @@ pub(super) async fn polled<T>(work: impl Future<Output = T>, times: usize) -> Op
         }
         left -= 1;
         match work.as_mut().poll(cx) {
-            Poll::Ready(answer) => Poll::Ready(Some(answer)),
+            Poll::Ready(response) => Poll::Ready(Some(response)),
             Poll::Pending if left == 0 => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
@@ -27,7 +27,7 @@ pub(super) async fn polled<T>(work: impl Future<Output = T>, times: usize) -> Op
     .await
 }
 
-/// Runs `work` with 0, 1, 2 … polls, until it once comes to its end.
+/// Runs `work` with a limit of 0, 1, 2 … polls, until it completes.
 pub(super) async fn at_every_poll<T>(mut work: impl AsyncFnMut(usize) -> Option<T>) {
     for polls in 0..100_000 {
         if work(polls).await.is_some() {
@@ -42,7 +42,7 @@ pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(be
     let store = &*bench.store;
     at_every_poll(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
-        let ended = polled(store.acquire(&lease), polls).await.map(|answer| answer.unwrap());
+        let ended = polled(store.acquire(&lease), polls).await.map(|response| response.unwrap());
         eventually("all keys to be released", async || {
             store.release(&lease, None).await.unwrap();
             (!is_held(store, &lease.key).await).then_some(())
@@ -59,7 +59,7 @@ pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: S
     at_every_poll(async |polls| {
         let owner = Owner::random();
         let leases = ["a", "b", "c"].map(|name| Lease { owner, ..bench.lease(&format!("{name}{polls}")) });
-        let ended = polled(store.acquire_many(&leases), polls).await.map(|answer| answer.unwrap());
+        let ended = polled(store.acquire_many(&leases), polls).await.map(|response| response.unwrap());
         for lease in &leases {
             eventually("all keys to be released", async || {
                 store.release_many(&leases, None).await.unwrap();
@@ -80,7 +80,7 @@ pub(super) async fn a_release_dropped_anywhere_can_be_repeated<S: Store>(bench: 
     at_every_poll(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
         take(store, &lease).await;
-        let ended = polled(store.release(&lease, None), polls).await.map(|answer| answer.unwrap());
+        let ended = polled(store.release(&lease, None), polls).await.map(|response| response.unwrap());
         store.release(&lease, None).await.unwrap();
         let record = store.inspect(&lease.key).await.unwrap();
         assert!(record.is_none_or(|record| record.state == RecordState::Free));

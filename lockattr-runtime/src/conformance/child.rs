@@ -1,8 +1,8 @@
-//! Contenders that are separate processes, and are killed.
+//! Contenders that run as separate processes, and are killed.
 //!
-//! A child is this test program again. Its environment tells it to contend. It writes to a log when it
-//! believes that it holds the key: `got` after a grant's answer, with the end of the lease, and `left` before a release. All
-//! processes read the same clock, so these intervals can be compared.
+//! A child is this test program, with environment variables that make it contend. It logs when it considers the key
+//! held: `got` after a grant, with the lease's expiry, and `left` before a release. All processes read the same clock,
+//! so these intervals can be compared.
 
 use std::collections::HashMap;
 use std::env;
@@ -20,7 +20,7 @@ use crate::time::Moment;
 const PREFIX: &str = "LOCKATTR_CONFORMANCE_PREFIX";
 const LOG: &str = "LOCKATTR_CONFORMANCE_LOG";
 const CHILDREN: usize = 4;
-/// How many children are killed while they hold the key, and how many at any moment.
+/// How many children are killed while they hold the key, and how many at an arbitrary moment.
 const KILLED_HOLDING: usize = 5;
 const KILLED_ANYHOW: usize = 5;
 /// After this many grants a child keeps the key and waits to be killed.
@@ -49,14 +49,14 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
     let mut rounds = 0;
     while now() < deadline {
         let lease = bench.brief("contended");
-        // A clock may run a little faster than the store's.
+        // Allow for drift between this clock and the store's.
         let end = now() + lease.ttl * 49 / 50;
         if let Ok(Acquired::Granted { token, .. }) = store.acquire(&lease).await {
             write(format!("got {token} {} {}\n", now().as_nanos(), end.as_nanos()));
             rounds += 1;
             if rounds == ROUNDS {
                 write("stuck\n".to_owned());
-                // A lease that is renewed ends with its holder, and not before.
+                // A renewed lease must last until its holder is killed.
                 while !matches!(store.renew(&lease).await, Ok(Renewed::Lost)) {
                     tokio::time::sleep(lease.ttl / 4).await;
                 }
@@ -67,12 +67,12 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
             write(format!("left {token} {}\n", now().as_nanos()));
             store.release(&lease, None).await.ok();
         }
-        let spread = u32::from(Owner::random().as_uuid().as_bytes()[0] % 16);
-        tokio::time::sleep(Duration::from_millis(1) * spread).await;
+        let jitter = u32::from(Owner::random().as_uuid().as_bytes()[0] % 16);
+        tokio::time::sleep(Duration::from_millis(1) * jitter).await;
     }
 }
 
-/// This program again, to run the same case with the same keys.
+/// The command that runs this program again, with the same case and keys.
 fn again(test: &str, prefix: &str) -> Command {
     let (_, test) = test.split_once("::").expect("the test path should start with the crate name");
     let mut command = Command::new(env::current_exe().expect("failed to locate the test executable"));
@@ -97,7 +97,7 @@ impl Drop for Other {
     }
 }
 
-/// The children. They are killed when this is dropped.
+/// The contending child processes. They are killed when this is dropped.
 struct Brood {
     test: &'static str,
     prefix: String,
@@ -127,8 +127,7 @@ impl Brood {
 
     fn kill(&mut self, index: usize) {
         let (mut child, log) = self.children.swap_remove(index);
-        // Until this moment the child may have believed that it holds the key. After the kill it believes
-        // nothing.
+        // The child may consider the key held until this moment, but not after the kill.
         self.killed.insert(log, now());
         child.kill().expect("failed to kill a child process");
         child.wait().expect("failed to wait for a child process");
@@ -139,14 +138,14 @@ impl Brood {
     }
 }
 
-/// Whole lines only: a kill may have come in the middle of one.
+/// Reads complete lines only, since a kill may have interrupted the last one.
 fn lines(log: &Path) -> Vec<String> {
     let text = fs::read_to_string(log).expect("failed to read the log");
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     whole.lines().map(str::to_owned).collect()
 }
 
-/// An interval in which a child believed that it holds the key.
+/// An interval in which a child considered the key held.
 #[derive(Debug)]
 struct Belief {
     from: u64,
@@ -155,81 +154,81 @@ struct Belief {
 }
 
 fn beliefs(log: &Path, killed: Moment) -> Vec<Belief> {
-    let mut beliefs: Vec<Belief> = Vec::new();
+    let mut intervals: Vec<Belief> = Vec::new();
     for line in lines(log) {
         let words: Vec<_> = line.split(' ').collect();
-        let number = |place: usize| words[place].parse::<u64>().expect("invalid number in the log");
+        let number = |index: usize| words[index].parse::<u64>().expect("invalid number in the log");
         match words[0] {
             "got" => {
                 let until = number(3).min(killed.as_nanos()).max(number(2));
-                beliefs.push(Belief { from: number(2), until, token: number(1) });
+                intervals.push(Belief { from: number(2), until, token: number(1) });
             }
             "left" => {
-                let last = beliefs.last_mut().expect("a release was logged without a grant");
+                let last = intervals.last_mut().expect("a release was logged without a grant");
                 last.until = last.until.min(number(2));
             }
             "stuck" => {
-                beliefs.last_mut().expect("a renewal was logged without a grant").until = killed.as_nanos();
+                intervals.last_mut().expect("a renewal was logged without a grant").until = killed.as_nanos();
             }
             other => panic!("a child lost a lease that it renewed: {other}"),
         }
     }
-    beliefs
+    intervals
 }
 
 /// Starts the children, kills them, and checks their logs.
 pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
     let directory = env::temp_dir().join(format!("lockattr-{}", Owner::random().as_uuid().simple()));
     fs::create_dir_all(&directory).expect("failed to create the log directory");
-    let mut brood = Brood {
+    let mut contenders = Brood {
         test: bench.test,
         prefix: bench.prefix.clone(),
         directory,
         children: Vec::new(),
         killed: HashMap::new(),
     };
-    (0..CHILDREN).for_each(|_| brood.spawn());
+    (0..CHILDREN).for_each(|_| contenders.spawn());
 
-    let (deadline, mut holding, mut anyhow, mut ticks) = (now() + PATIENCE * 2, Vec::new(), 0, 0_u32);
-    while holding.len() < KILLED_HOLDING || anyhow < KILLED_ANYHOW {
+    let (deadline, mut holding, mut at_random, mut ticks) = (now() + PATIENCE * 2, Vec::new(), 0, 0_u32);
+    while holding.len() < KILLED_HOLDING || at_random < KILLED_ANYHOW {
         assert!(
             now() < deadline,
-            "timed out after killing {} holders and {anyhow} other processes",
+            "timed out after killing {} holders and {at_random} other processes",
             holding.len()
         );
         tokio::time::sleep(PAUSE).await;
         ticks += 1;
-        if let Some(index) = brood.stuck() {
-            brood.kill(index);
+        if let Some(index) = contenders.stuck() {
+            contenders.kill(index);
             holding.push(now().as_nanos());
-            brood.spawn();
-        } else if ticks.is_multiple_of(20) && anyhow < KILLED_ANYHOW {
-            brood.kill(ticks as usize % CHILDREN);
-            anyhow += 1;
-            brood.spawn();
+            contenders.spawn();
+        } else if ticks.is_multiple_of(20) && at_random < KILLED_ANYHOW {
+            contenders.kill(ticks as usize % CHILDREN);
+            at_random += 1;
+            contenders.spawn();
         }
     }
-    // The key must also pass on from the last child that was killed while it held it.
-    let (last, mut passed_on) = (holding[KILLED_HOLDING - 1], false);
-    while !passed_on {
+    // Another child must also take over from the last holder that was killed.
+    let (last, mut taken_over) = (holding[KILLED_HOLDING - 1], false);
+    while !taken_over {
         assert!(now() < deadline + PATIENCE, "no child took over from the last one killed");
         tokio::time::sleep(PAUSE).await;
-        passed_on =
-            brood.children.iter().any(|(_, log)| beliefs(log, Moment::NEVER).iter().any(|b| b.from > last));
+        taken_over =
+            contenders.children.iter().any(|(_, log)| beliefs(log, Moment::NEVER).iter().any(|b| b.from > last));
     }
-    while !brood.children.is_empty() {
-        brood.kill(0);
+    while !contenders.children.is_empty() {
+        contenders.kill(0);
     }
 
-    let mut all: Vec<_> = brood.killed.iter().flat_map(|(log, killed)| beliefs(log, *killed)).collect();
-    all.sort_by_key(|belief| belief.from);
+    let mut all: Vec<_> = contenders.killed.iter().flat_map(|(log, killed)| beliefs(log, *killed)).collect();
+    all.sort_by_key(|interval| interval.from);
     for pair in all.windows(2) {
         assert!(pair[0].until <= pair[1].from, "two processes held the lock at once: {pair:?}");
         assert!(pair[0].token < pair[1].token, "tokens did not increase: {pair:?}");
     }
     for killed in holding {
         assert!(
-            all.iter().any(|belief| belief.from > killed),
+            all.iter().any(|interval| interval.from > killed),
             "no child took over from the one killed at {killed}"
         );
     }

@@ -1,4 +1,4 @@
-//! Many tasks or processes that want one key at once. Some of the processes are killed.
+//! Many tasks or processes contend for one key. Some of the processes are killed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,7 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
     assert!(tokens.is_sorted_by(|a, b| a < b), "tokens did not increase: {tokens:?}");
 }
 
-/// A holder that crashed has left its keys to many that wait.
+/// Many waiters contend for the keys of a crashed holder.
 pub(super) async fn an_expired_lease_has_one_successor<S: Store>(bench: &Bench<S>) {
     const KEYS: usize = 6;
     let keys: Vec<_> = (0..KEYS).map(|number| bench.brief(&format!("left{number}"))).collect();

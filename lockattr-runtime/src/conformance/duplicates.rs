@@ -1,4 +1,4 @@
-//! One attempt, one lease at most: answers that get lost, and requests that land late or twice.
+//! An owner gets at most one lease, even if responses are lost or requests arrive late or twice.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ async fn faulty<S: Store>(bench: &Bench<S>) -> FaultStore<S> {
     FaultStore::new(bench.another().await)
 }
 
-/// Lets the late duplicates land.
+/// Waits until the delayed duplicates have arrived.
 async fn later() {
     tokio::time::sleep(LATE * 2).await;
 }
@@ -32,7 +32,7 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
     }
     assert!(refuse(store, &rival(&lease)).await <= lease.ttl);
     tokio::time::sleep(LATE).await;
-    // A caller whose first answer was lost counts what remains from its second request.
+    // A caller whose first response was lost measures the remaining time from its second request.
     let Acquired::Granted { remaining, .. } = store.acquire(&lease).await.unwrap() else {
         panic!("the lease should still be live")
     };
@@ -93,7 +93,7 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
     later().await;
     assert!(!is_held(&*bench.store, &lease.key).await);
 
-    // Nor does one that lands in the lease of another.
+    // Nor does a late renewal extend another owner's lease.
     let (first, second) = (bench.lease("next"), bench.brief("next"));
     store.faults().once(Verb::Renew, Fault::Repeat(LATE));
     take(&store, &first).await;
@@ -131,7 +131,7 @@ pub(super) async fn a_shorter_renewal_that_lands_late_shortens_nothing<S: Store>
     take(&store, &lease).await;
     store.faults().once(Verb::Renew, Fault::LateRequest(LATE));
     let (late, prompt) = tokio::join!(store.renew(&short), async {
-        // The late one is asked first, and so gets the fault.
+        // Let the other renewal be sent first, so that it gets the fault.
         tokio::task::yield_now().await;
         bench.store.renew(&long).await
     });
@@ -139,7 +139,7 @@ pub(super) async fn a_shorter_renewal_that_lands_late_shortens_nothing<S: Store>
     let Ok(Renewed::Renewed { remaining }) = late else { panic!("the lease should still be live") };
     assert!(remaining > lease.ttl * 2, "{remaining:?}");
     assert!(refuse(&*bench.store, &rival(&lease)).await > lease.ttl * 2);
-    // By then the store would have ended the lease, had it kept the shorter time.
+    // By then the lease would have expired, had the store kept the shorter TTL.
     tokio::time::sleep(lease.ttl * 2).await;
     refuse(&*bench.store, &rival(&lease)).await;
 }

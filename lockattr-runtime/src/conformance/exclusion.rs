@@ -1,4 +1,4 @@
-//! One holder at a time, and no request is refused without a holder.
+//! A key has one holder at a time, and a free key is always granted.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -68,9 +68,9 @@ pub(super) async fn of_many_first_requests_one_is_granted<S: Store>(bench: &Benc
             let (store, lease) = (bench.another().await, rival(&lease));
             requests.spawn(async move { persistent(&store, &lease).await });
         }
-        let answers = requests.join_all().await;
-        let grants = answers.iter().filter(|answer| matches!(answer, Acquired::Granted { .. })).count();
-        assert_eq!(grants, 1, "{answers:?}");
+        let responses = requests.join_all().await;
+        let grants = responses.iter().filter(|response| matches!(response, Acquired::Granted { .. })).count();
+        assert_eq!(grants, 1, "{responses:?}");
     }
 }
 
@@ -81,31 +81,31 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
         for _ in 0..8 {
             let (store, lease) = (bench.another().await, rival(&lease));
             requests.spawn(async move {
-                let answer = store.acquire(&lease).await;
-                if answer.is_err() {
+                let response = store.acquire(&lease).await;
+                if response.is_err() {
                     store.release(&lease, None).await.unwrap();
                 }
-                answer
+                response
             });
         }
-        let answers = requests.join_all().await;
-        let grants = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Granted { .. }))).count();
-        assert!(grants <= 1, "{answers:?}");
+        let responses = requests.join_all().await;
+        let grants = responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
+        assert!(grants <= 1, "{responses:?}");
         if grants == 0 {
             eventually("rejected requests to be cleaned up", async || {
-                let answer = bench.store.acquire(&rival(&lease)).await;
-                matches!(answer, Ok(Acquired::Granted { .. })).then_some(())
+                let response = bench.store.acquire(&rival(&lease)).await;
+                matches!(response, Ok(Acquired::Granted { .. })).then_some(())
             })
             .await;
         }
     }
 }
 
-/// Asks again if the store fails, as the core does: a conflict is a failure, never a grant.
+/// Retries if the store fails, as the locker does: a conflict is an error, never a grant.
 async fn persistent<S: Store>(store: &S, lease: &Lease) -> Acquired {
     for _ in 0..20 {
         match store.acquire(lease).await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(_) => tokio::time::sleep(super::bench::PAUSE).await,
         }
     }

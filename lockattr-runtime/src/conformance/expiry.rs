@@ -1,4 +1,4 @@
-//! A lease ends by the store's clock: not before its time, and for good.
+//! A lease expires by the store's clock: never early, and permanently.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::time::Moment;
 
 pub(super) async fn an_expired_lease_is_taken_over_but_not_before_its_time<S: Store>(bench: &Bench<S>) {
     let mut lease = bench.brief("crashed");
-    // Stores count in other units.
+    // Use a fractional TTL, since stores count in different units.
     lease.ttl += Duration::from_millis(900);
     let sent = Moment::now();
     let token = take(&*bench.store, &lease).await;
@@ -34,7 +34,7 @@ pub(super) async fn an_expired_holder_does_not_disturb_its_successor<S: Store>(b
     take(store, &old).await;
     let token = take_over(store, &new).await;
     assert_eq!(store.renew(&old).await.unwrap(), Renewed::Lost);
-    // It has not released the key before: another owner has overtaken it.
+    // The old owner never released the key, so the response is not `AlreadyReleased`.
     assert_eq!(store.release(&old, None).await.unwrap(), Released::NotHeld);
     assert_eq!(store.release(&old, Some(old.ttl)).await.unwrap(), Released::NotHeld);
     assert_eq!(store.acquire(&old).await.unwrap(), Acquired::Spent);
@@ -48,8 +48,8 @@ pub(super) async fn a_lock_delay_keeps_an_expired_lease_out<S: Store>(bench: &Be
     let lease = bench.brief("delayed");
     take(store, &lease).await;
     until_free(store, &lease.key).await;
-    let patient = Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) };
-    assert!(refuse(store, &patient).await > lease.ttl);
+    let delayed = Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) };
+    assert!(refuse(store, &delayed).await > lease.ttl);
     take(store, &rival(&lease)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Tokens grow with every grant, whatever happened in between.
+//! Tokens increase with every grant, whatever happened in between.
 
 use std::time::{Duration, SystemTime};
 
@@ -36,10 +36,10 @@ pub(super) async fn tokens_grow_after_the_record_was_collected<S: Store>(bench: 
 pub(super) async fn a_token_is_an_exact_double<S: Store>(bench: &Bench<S>) {
     let token = take(&*bench.store, &bench.lease("double")).await.get();
     assert!(token < 1 << 53, "{token}");
-    // A counter would begin anew on a server that has lost its data.
+    // Tokens must come from the clock, because a counter would restart on a server that has lost its data.
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let least = now.saturating_sub(Duration::from_secs(10 * 60)).as_micros();
-    assert!(u128::from(token) > least, "token {token} is less than the Unix time in microseconds");
+    let min = now.saturating_sub(Duration::from_secs(10 * 60)).as_micros();
+    assert!(u128::from(token) > min, "token {token} is less than the Unix time in microseconds");
 }
 
 pub(super) async fn a_block_of_tokens_is_the_holders_alone<S: Store>(bench: &Bench<S>) {

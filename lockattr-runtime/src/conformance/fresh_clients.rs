@@ -26,15 +26,15 @@ async fn release<S: Store>(bench: &Bench<S>, lease: &Lease, keep: Option<Duratio
     bench.another().await.release(lease, keep).await.unwrap();
 }
 
-/// Repeats `run` until it succeeds, which must not be earlier than `least` after `start`.
-async fn succeeds_after(start: Moment, least: Duration, mut run: impl AsyncFnMut() -> Option<Lease>) {
+/// Repeats `run` until it succeeds, which must not be earlier than `min_wait` after `start`.
+async fn succeeds_after(start: Moment, min_wait: Duration, mut run: impl AsyncFnMut() -> Option<Lease>) {
     eventually("a new client to acquire the key", async || {
         tokio::time::sleep(INTERVAL).await;
         run().await
     })
     .await;
     let waited = Moment::now().since(start);
-    assert!(waited >= least * 49 / 50, "acquired after {waited:?} of {least:?}");
+    assert!(waited >= min_wait * 49 / 50, "acquired after {waited:?} of {min_wait:?}");
 }
 
 pub(super) async fn a_crashed_lease_and_its_lock_delay_end<S: Store>(bench: &Bench<S>) {

@@ -1,10 +1,10 @@
-//! A key is its bytes: no collation, no pattern, no quoting, no trimming.
+//! Keys are compared byte for byte, without collation, patterns, quoting or trimming.
 
 use super::bench::{Bench, take};
 use crate::lease::RecordState;
 use crate::store::Store;
 
-/// Each pair or triple is one key under some collation, pattern language or careless quoting.
+/// Groups of keys that would be equal under some collation, pattern language or careless quoting.
 const NAMES: [&str; 30] = [
     "A", "a", "job", "job ", " job", "Job", "é", "e\u{301}", "ß", "ss", "%", "%25", "_", "x_y", "x%y", "*",
     "[a]", "a\\", "a\\\\", "'", "''", "'; drop table lockattr_lock; --", "\"", "$owner", "{a}", "a?b", "🔒",

@@ -1,4 +1,4 @@
-//! The core on this store: the promises of a locker, whatever happens to its futures, guards and answers.
+//! The guarantees of a `Locker` on this store, despite dropped futures, dropped guards and lost responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -65,7 +65,7 @@ pub(super) async fn an_acquire_dropped_at_every_await_leaves_nothing_held<S: Sto
             let key = format!("{late:?}{polls}");
             let ended = polled(locker.lock(&key).expires(LONG).acquire(), polls).await;
             let ended = ended.map(|guard| guard.map(drop).unwrap());
-            // A request that is still on its way must arrive before we look.
+            // Let any in-flight request arrive before checking.
             tokio::time::sleep(PAUSE * 2).await;
             becomes_free(&observer, &key).await;
             ended
@@ -140,14 +140,14 @@ pub(super) async fn an_outcome_that_stays_unknown_is_undone<S: Store>(bench: &Be
     becomes_free(&observer, "k").await;
 }
 
-/// A store knows the last owners of a key. After two others, a late request seems to come from somebody new.
+/// A store remembers only a key's last owners. After two others, a late request looks like one from a new owner.
 pub(super) async fn a_request_that_arrives_after_later_owners_is_undone<S: Store>(bench: &Bench<S>) {
     let observer = locker(bench).await;
     let mut late = Duration::from_millis(1500);
     loop {
         let (locker, faults) = faulty(bench).await;
         faults.once(Verb::Acquire, Fault::LateRequest(late));
-        // With a wait below a second, the first attempt is given up after a second. It is retried only if it was sent
+        // With a wait below a second, the first attempt times out after a second. It is retried only if it was sent
         // before the deadline.
         let request = locker.lock("k").expires(LONG).wait(PAUSE * 45);
         request.acquire().await.unwrap().release().await.unwrap();

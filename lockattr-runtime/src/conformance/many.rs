@@ -1,4 +1,4 @@
-//! Several keys: all or none.
+//! Several keys are acquired all together or not at all.
 
 use super::bench::{Bench, is_held, refuse, rival, take};
 use crate::lease::{AcquiredMany, FencingToken, Lease, Owner};
@@ -43,20 +43,20 @@ pub(super) async fn all_are_granted_with_their_tokens<S: Store>(bench: &Bench<S>
 
 pub(super) async fn one_that_is_taken_leaves_none_held<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    for (place, name) in ["a", "b", "c"].into_iter().enumerate() {
+    for (position, name) in ["a", "b", "c"].into_iter().enumerate() {
         let blocker = bench.lease(name);
         take(store, &blocker).await;
         let leases = group(bench, &["a", "b", "c"]);
         match store.acquire_many(&leases).await.unwrap() {
             AcquiredMany::Taken { index, remaining, holder } => {
-                assert_eq!(index, place);
+                assert_eq!(index, position);
                 assert!(remaining <= blocker.ttl);
                 assert!(holder.is_none_or(|holder| holder == blocker.holder));
             }
             other => panic!("{other:?}"),
         }
         for (other, lease) in leases.iter().enumerate() {
-            assert_eq!(is_held(store, &lease.key).await, other == place, "{}", lease.key);
+            assert_eq!(is_held(store, &lease.key).await, other == position, "{}", lease.key);
         }
         store.release(&blocker, None).await.unwrap();
     }
@@ -65,12 +65,12 @@ pub(super) async fn one_that_is_taken_leaves_none_held<S: Store>(bench: &Bench<S
 
 pub(super) async fn one_that_is_spent_leaves_none_held<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    for place in 0..3 {
+    for position in 0..3 {
         let leases = group(bench, &["a", "b", "c"]);
         let tokens = take_all(store, &leases).await;
-        store.force_release(&leases[place].key, tokens[place]).await.unwrap();
+        store.force_release(&leases[position].key, tokens[position]).await.unwrap();
         match store.acquire_many(&leases).await.unwrap() {
-            AcquiredMany::Spent { index } => assert_eq!(index, place),
+            AcquiredMany::Spent { index } => assert_eq!(index, position),
             other => panic!("{other:?}"),
         }
         for lease in &leases {
@@ -103,7 +103,7 @@ pub(super) async fn all_are_released_and_once_more_without_harm<S: Store>(bench:
 pub(super) async fn a_refusal_is_never_seen_by_others<S: Store>(bench: &Bench<S>) {
     let (store, prober) = (&*bench.store, bench.another().await);
     take(store, &bench.lease("taken")).await;
-    let refused = async {
+    let rejected = async {
         for _ in 0..50 {
             let leases = group(bench, &["free", "taken"]);
             assert!(matches!(store.acquire_many(&leases).await.unwrap(), AcquiredMany::Taken { .. }));
@@ -116,7 +116,7 @@ pub(super) async fn a_refusal_is_never_seen_by_others<S: Store>(bench: &Bench<S>
             prober.release(&lease, None).await.unwrap();
         }
     };
-    tokio::join!(refused, probing);
+    tokio::join!(rejected, probing);
 }
 
 pub(super) async fn opposite_orders_never_share<S: Store>(bench: &Bench<S>) {
@@ -124,7 +124,7 @@ pub(super) async fn opposite_orders_never_share<S: Store>(bench: &Bench<S>) {
     for _ in 0..50 {
         let (ours, theirs) = (group(bench, &["a", "b"]), group(bench, &["b", "a"]));
         let (one, other) = tokio::join!(here.acquire_many(&ours), there.acquire_many(&theirs));
-        let won = [one.unwrap(), other.unwrap()].map(|answer| matches!(answer, AcquiredMany::Granted { .. }));
+        let won = [one.unwrap(), other.unwrap()].map(|response| matches!(response, AcquiredMany::Granted { .. }));
         assert_eq!(
             won.iter().filter(|won| **won).count(),
             1,

@@ -1,4 +1,4 @@
-//! A key that is released with `keep` stays taken until that long after its grant, without a holder.
+//! A key that is released with `keep` stays reserved, without a holder, until that long after its grant.
 
 use std::time::Duration;
 
@@ -89,13 +89,13 @@ pub(super) async fn a_lost_lease_is_not_kept<S: Store>(bench: &Bench<S>) {
     let lease = bench.brief("lost");
     take(store, &lease).await;
     until_free(store, &lease.key).await;
-    let answer = store.release(&lease, Some(Duration::from_secs(600))).await.unwrap();
-    assert_eq!(answer, Released::Released);
+    let response = store.release(&lease, Some(Duration::from_secs(600))).await.unwrap();
+    assert_eq!(response, Released::Released);
     assert!(matches!(state(store, &lease.key).await, None | Some(RecordState::Free)));
     take(store, &rival(&lease)).await;
 }
 
-/// The handle stands for its process: with it ends whatever the store keeps for that.
+/// Dropping the handle simulates the end of its process, including any session that the store keeps for it.
 pub(super) async fn a_minimum_hold_outlasts_its_process<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("kept");
     let other = bench.another().await;

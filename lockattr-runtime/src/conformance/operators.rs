@@ -1,4 +1,4 @@
-//! What operators see and do from outside: inspect, list, force, audit.
+//! The operator commands: inspect, list, force-release and audit.
 
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("stuck");
     let token = take(store, &lease).await;
     for wrong in [token.get() - 1, token.get() + 1, 0] {
-        let answer = store.force_release(&lease.key, FencingToken::new(wrong)).await.unwrap();
-        assert_eq!(answer, Forced::Changed);
+        let response = store.force_release(&lease.key, FencingToken::new(wrong)).await.unwrap();
+        assert_eq!(response, Forced::Changed);
     }
     assert!(is_held(store, &lease.key).await);
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
@@ -82,7 +82,7 @@ pub(super) async fn an_expired_lease_can_be_forced<S: Store>(bench: &Bench<S>) {
     let lease = bench.brief("expired");
     let token = take(store, &lease).await;
     until_free(store, &lease.key).await;
-    // It still keeps out others that have a lock delay.
+    // The expired lease still blocks requests that have a lock delay.
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
     assert!(take(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token);

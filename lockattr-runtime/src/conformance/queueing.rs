@@ -1,4 +1,4 @@
-//! Queues that a store keeps: waiters get the key in order, and none is lost.
+//! The store's own wait queue: waiters get the key in order, and none is lost.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::time::Moment;
 
 const LONG: Duration = Duration::from_secs(600);
 
-/// Takes a place in the queue, once the store can announce its grants.
+/// Joins the queue, retrying until the store is ready to deliver grants.
 async fn wait_in_line<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Waiting {
     let waiting = Waiting::new(watch.number(), Moment::now(), LONG);
     eventually("the owner to be queued", async || match store.join(lease, waiting).await.unwrap() {
@@ -83,8 +83,8 @@ pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(bench: &Bench
     assert_eq!(store.release(&one, None).await.unwrap(), Released::Released);
     assert_eq!(store.release(&one, None).await.unwrap(), Released::NotHeld);
     let gives_up = Waiting::new(watch.number(), Moment::now(), Duration::ZERO);
-    let answer = store.join(&two, gives_up).await.unwrap();
-    assert!(matches!(answer, Acquired::Taken { queued: false, .. }), "{answer:?}");
+    let response = store.join(&two, gives_up).await.unwrap();
+    assert!(matches!(response, Acquired::Taken { queued: false, .. }), "{response:?}");
     store.release(&holder, None).await.unwrap();
     assert_eq!(turn(&mut watch).await.owner, three.owner);
 }
@@ -98,7 +98,7 @@ pub(super) async fn a_waiter_out_of_reach_is_passed_over<S: Store>(bench: &Bench
     wait_in_line(&other, &one, &others).await;
     wait_in_line(store, &two, &watch).await;
     drop((others, other));
-    // Each store may take its own time to notice that.
+    // The store may need some time to notice that the waiter is gone.
     tokio::time::sleep(Duration::from_secs(2)).await;
     store.release(&holder, None).await.unwrap();
     assert_eq!(turn(&mut watch).await.owner, two.owner);
@@ -133,7 +133,7 @@ pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(bench: &Bench<S>)
     let record = store.inspect(&next.key).await.unwrap().unwrap();
     assert_eq!(record.token.get(), turn.token.get() + 4);
     refuse(store, &rival(&holder)).await;
-    // A late duplicate request of the earlier holder gets nothing, and the new holder's lease ends by itself.
+    // A late duplicate of the earlier holder's request is not granted, and the new holder's lease expires normally.
     assert_eq!(store.acquire(&holder).await.unwrap(), Acquired::Spent);
     until_free(store, &next.key).await;
     assert_eq!(store.acquire(&next).await.unwrap(), Acquired::Spent);
@@ -161,8 +161,8 @@ pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(bench: &
         .map(|lease| Lease { waits: LONG, ..lease });
     store.acquire_many(&several).await.unwrap();
     store.release(&holder, None).await.unwrap();
-    let answer = store.acquire_many(&several).await.unwrap();
-    assert!(matches!(answer, crate::lease::AcquiredMany::Granted { .. }), "{answer:?}");
+    let response = store.acquire_many(&several).await.unwrap();
+    assert!(matches!(response, crate::lease::AcquiredMany::Granted { .. }), "{response:?}");
 }
 
 pub(super) async fn a_holder_hears_that_others_wait<S: Store>(bench: &Bench<S>) {
@@ -171,7 +171,7 @@ pub(super) async fn a_holder_hears_that_others_wait<S: Store>(bench: &Bench<S>) 
     // This must also work for a waiter with another watch on the same handle.
     for (name, from) in [("wanted", &other), ("wanted here", store)] {
         let others = from.watch().unwrap();
-        // A holder that passes its lease on has asked for a block of tokens, and by `join`.
+        // A holder that hands off its lease requests a block of tokens, through `join`.
         let mut holder = bench.lease(name);
         take(store, &holder).await;
         let next = Lease { tokens: 9, ..rival(&holder) };
@@ -191,22 +191,22 @@ pub(super) async fn a_waiter_without_a_watch_has_no_place<S: Store>(bench: &Benc
     let _watch = store.watch().unwrap();
     let holder = bench.lease("not told");
     take(store, &holder).await;
-    let answer = store.join(&rival(&holder), Waiting::new(0, Moment::now(), LONG)).await.unwrap();
-    assert!(matches!(answer, Acquired::Taken { queued: false, .. }), "{answer:?}");
+    let response = store.join(&rival(&holder), Waiting::new(0, Moment::now(), LONG)).await.unwrap();
+    assert!(matches!(response, Acquired::Taken { queued: false, .. }), "{response:?}");
     store.release(&holder, None).await.unwrap();
     take(store, &rival(&holder)).await;
 }
 
 pub(super) async fn a_turn_that_nobody_hears_of_goes_back<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    // With another watch open, the store itself goes on listening.
+    // With another watch open, the store keeps listening.
     let _other = store.watch().unwrap();
-    for told_before in [false, true] {
+    for notified_first in [false, true] {
         let mut watch = Some(store.watch().unwrap());
-        let holder = bench.lease(if told_before { "told and gone" } else { "gone" });
+        let holder = bench.lease(if notified_first { "told and gone" } else { "gone" });
         take(store, &holder).await;
         wait_in_line(store, &rival(&holder), watch.as_ref().unwrap()).await;
-        if !told_before {
+        if !notified_first {
             watch = None;
         }
         store.release(&holder, None).await.unwrap();

@@ -50,6 +50,6 @@ pub(super) async fn an_expired_lease_is_released_without_a_lock_delay<S: Store>(
     take(store, &lease).await;
     until_free(store, &lease.key).await;
     assert_eq!(store.release(&lease, None).await.unwrap(), Released::Released);
-    // The holder has said that it is done, so no lock delay is needed.
+    // The holder has confirmed that it is done, so no lock delay is needed.
     take(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await;
 }

@@ -77,7 +77,7 @@ pub(super) async fn an_expired_lease_is_not_revived<S: Store>(bench: &Bench<S>) 
     let lease = bench.brief("expired");
     take(store, &lease).await;
     until_free(store, &lease.key).await;
-    // Nobody has taken the key meanwhile, but somebody might have.
+    // Nobody has acquired the key meanwhile, but somebody could have.
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
     assert!(!is_held(store, &lease.key).await);
     assert_eq!(store.acquire(&lease).await.unwrap(), Acquired::Spent);

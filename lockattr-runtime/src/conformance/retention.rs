@@ -76,7 +76,7 @@ pub(super) async fn collect_removes_thousands_of_keys_in_bounded_steps<S: Store>
     take(store, &Lease { key: bench.key("order:7"), ..rival(&held) }).await;
 }
 
-/// Between the moment in which a record is found to be unused and its removal, somebody may take the key.
+/// A key may be acquired between the check that finds its record unused and the deletion.
 pub(super) async fn collect_removes_nothing_that_was_just_taken<S: Store>(bench: &Bench<S>) {
     let (store, other) = (&*bench.store, bench.another().await);
     for _ in 0..20 {
@@ -92,8 +92,8 @@ pub(super) async fn collect_removes_nothing_that_was_just_taken<S: Store>(bench:
     }
 }
 
-/// A handle may remember the record as it left it. The next one must not look the same after some writes: in a store of bytes
-/// the version of a removed key must not come again.
+/// A handle may cache the record that it last wrote. A recreated record must never match that after some writes, so a
+/// key-value store must not reuse the versions of a deleted key.
 pub(super) async fn earlier_holders_of_collected_keys_are_refused<S: Store>(bench: &Bench<S>) {
     let (store, other) = (&*bench.store, bench.another().await);
     for renewals in 0..4 {

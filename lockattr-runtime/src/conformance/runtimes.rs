@@ -11,7 +11,7 @@ use super::bench::{Bench, PAUSE, block_on, persist, rival, take};
 use crate::lease::{Released, Renewed};
 use crate::store::Store;
 
-/// The smallest possible executor.
+/// The waker of a minimal executor that parks its thread.
 struct Unpark(Thread);
 
 impl Wake for Unpark {
@@ -24,8 +24,8 @@ fn parked<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     loop {
-        if let Poll::Ready(answer) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return answer;
+        if let Poll::Ready(response) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return response;
         }
         thread::park();
     }
@@ -81,7 +81,7 @@ pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(
                 tokio::time::sleep(PAUSE / 10).await;
             }
         };
-        // This runtime goes on meanwhile: a driver may have its connection there.
+        // Keep this runtime running meanwhile, since a driver's connection may live on it.
         tokio::task::spawn_blocking(|| block_on(contend))
     };
     let threads: Vec<_> = (0..4).map(contender).collect();

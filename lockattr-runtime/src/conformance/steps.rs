@@ -1,4 +1,4 @@
-//! What a case asked of the store and what the store answered, for the text of a failure.
+//! A log of a case's requests and responses, for its failure message.
 
 use std::any::Any;
 use std::collections::{HashMap, VecDeque};
@@ -9,20 +9,20 @@ use crate::lease::{Lease, Mode, Owner};
 use crate::rt::sync::Mutex;
 use crate::store::StoreError;
 
-/// The text of a failure has this many steps, the last ones.
+/// A failure message shows this many of the most recent operations.
 const MOST: usize = 20;
 
-/// The steps of one case, on all of its handles.
+/// The operations of one case, on all of its handles.
 #[derive(Clone, Debug)]
 pub(super) struct Steps(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     store: &'static str,
-    /// What all keys of the case begin with.
+    /// The common prefix of the case's keys.
     prefix: String,
     steps: VecDeque<Step>,
-    /// An owner has no text, so that no log has one. Here each gets a number.
+    /// Owners are never printed, so each gets a number instead.
     owners: HashMap<Owner, usize>,
 }
 
@@ -30,7 +30,7 @@ struct State {
 struct Step {
     asked: String,
     answer: String,
-    /// How often it was asked in a row. The last answer stands for all.
+    /// How often the request was sent in a row. Only the last response is kept.
     times: usize,
 }
 
@@ -52,47 +52,47 @@ impl Steps {
         self.state().store = store;
     }
 
-    /// Adds one step: what was asked, for which leases, and the answer.
+    /// Records one operation, with its leases, other arguments and response.
     pub(super) fn add<T: Debug>(
         &self,
-        verb: &str,
+        operation: &str,
         leases: &[Lease],
-        with: &dyn Debug,
-        answer: &Result<T, StoreError>,
+        arguments: &dyn Debug,
+        response: &Result<T, StoreError>,
     ) {
         let mut state = self.state();
-        let mut asked = verb.to_owned();
+        let mut request = operation.to_owned();
         for lease in leases {
             let next = state.owners.len() + 1;
             let owner = *state.owners.entry(lease.owner).or_insert(next);
             let key = lease.key.strip_prefix(&state.prefix).unwrap_or(&lease.key);
             // Writing to a string cannot fail.
-            let _ = write!(asked, " {key:?} by owner {owner} for {:?}{}", lease.ttl, rest(lease));
+            let _ = write!(request, " {key:?} by owner {owner} for {:?}{}", lease.ttl, rest(lease));
         }
-        let with = format!("{with:?}").replace(&state.prefix, "");
-        if with != "()" {
-            let _ = write!(asked, " {with}");
+        let arguments = format!("{arguments:?}").replace(&state.prefix, "");
+        if arguments != "()" {
+            let _ = write!(request, " {arguments}");
         }
-        let answer = match answer {
-            Ok(answer) => format!("{answer:?}").replace(&state.prefix, ""),
+        let response = match response {
+            Ok(response) => format!("{response:?}").replace(&state.prefix, ""),
             Err(error) => format!("{error}: {}", why(error)),
         };
-        if let Some(last) = state.steps.back_mut().filter(|last| last.asked == asked) {
-            (last.answer, last.times) = (answer, last.times + 1);
+        if let Some(last) = state.steps.back_mut().filter(|last| last.asked == request) {
+            (last.answer, last.times) = (response, last.times + 1);
             return;
         }
         if state.steps.len() == MOST {
             state.steps.pop_front();
         }
-        state.steps.push_back(Step { asked, answer, times: 1 });
+        state.steps.push_back(Step { asked: request, answer: response, times: 1 });
     }
 
-    /// Whether the store was asked nothing yet. Its server may be missing.
+    /// Whether no request has been made yet, for example because the server is missing.
     pub(super) fn is_empty(&self) -> bool {
         self.state().steps.is_empty()
     }
 
-    /// The text of a failure of the case `test`, which ended with `panic`.
+    /// The failure message for the case `test`, which ended with `panic`.
     pub(super) fn failure(&self, test: &str, panic: &(dyn Any + Send)) -> String {
         let state = self.state();
         let rule = test.rsplit("::").next().unwrap_or(test).replace('_', " ");
@@ -101,19 +101,19 @@ impl Steps {
             found.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
         let mut failure =
             format!("store `{}` violates a rule: {rule}\n{found}\nPreceding operations:", state.store);
-        for Step { asked, answer, times } in &state.steps {
+        for Step { asked: request, answer: response, times } in &state.steps {
             let times = if *times > 1 { format!(" ({times} times)") } else { String::new() };
-            let _ = write!(failure, "\n- {asked}{times} → {answer}");
+            let _ = write!(failure, "\n- {request}{times} → {response}");
         }
         failure
     }
 }
 
-/// What else a request asks for, beyond the defaults.
+/// Describes the options of a request that differ from the defaults.
 fn rest(lease: &Lease) -> String {
     let mut text = String::new();
-    let mut add = |is_asked: bool, what: String| {
-        if is_asked {
+    let mut add = |is_set: bool, what: String| {
+        if is_set {
             text.push_str(", ");
             text.push_str(&what);
         }

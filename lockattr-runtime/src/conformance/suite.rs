@@ -1,4 +1,4 @@
-//! From the list of cases to the macro that puts a store through them.
+//! Generates the `conformance!` macro from the list of cases.
 
 macro_rules! suite {
     (
@@ -114,7 +114,7 @@ macro_rules! __conformance_case {
     };
 }
 
-/// Whether a row says yes.
+/// Whether a row is `yes`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __conformance_row {

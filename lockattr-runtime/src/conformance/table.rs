@@ -1,4 +1,4 @@
-//! Compares the rows of a store's table with what the store says about itself.
+//! Compares the `supports` rows of `conformance!` with what the store reports.
 
 use super::bench::block_on;
 use crate::store::{Feature, Store};

@@ -8,7 +8,7 @@ use crate::lease::Lease;
 use crate::store::contract::waitlist::PlaceId;
 use crate::store::{Store, WaitlistRequest};
 
-/// Takes a place that nobody polls.
+/// Adds a waitlist entry that is never polled.
 async fn join(store: &impl Store, held: &Lease) {
     store.waitlist(&rival(held), WaitlistRequest::new(PlaceId(1), Duration::MAX)).await.unwrap();
 }

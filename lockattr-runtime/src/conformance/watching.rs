@@ -1,4 +1,4 @@
-//! Hints: a missing one only costs time, but a store that supports them must send them.
+//! Wakeups: a missed one only costs time, but a store that supports them must send them.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::time::Moment;
 use crate::{Guard, Locker, SimMachine, Wait};
 
 const LONG: Duration = Duration::from_secs(600);
-/// How often a waiter must be woken. At the beginning of a stream it is woken once, because it may have
-/// missed something.
+/// How often a waiter must be woken. Once is not enough, because a new watch always wakes it in case it missed
+/// something.
 const ROUNDS: usize = 4;
 
-/// Frees a key for which a caller of another handle waits, again and again until the stream of that handle names it,
-/// since it may not listen yet at first. The caller has no place in a queue. The leases are like `like`.
+/// Frees a key that another handle is waiting for, until that handle's watch reports it. This repeats because the watch
+/// may not be listening at first. The waiter is not queued, and the leases are copies of `like`.
 async fn hinted<S: Store>(
     bench: &Bench<S>,
     like: &Lease,
@@ -30,16 +30,16 @@ async fn hinted<S: Store>(
     let mut watch =
         other.watch().expect("`watch` returned `None` although the store supports `Feature::Watch`");
     let freed = Wake::Freed(Arc::clone(&like.key));
-    let mut named =
+    let mut notified =
         async || while watch.next().await.expect("the watch ended while its store was alive") != freed {};
     eventually("a notification", async || {
         let lease = rival(like);
         let token = take(&lease).await;
         let waiting = Waiting::new(0, Moment::now(), PATIENCE);
-        let answer = other.join(&rival(&lease), waiting).await.unwrap();
-        assert!(matches!(answer, Acquired::Taken { .. }), "{answer:?}");
+        let response = other.join(&rival(&lease), waiting).await.unwrap();
+        assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
         free(&lease, token).await;
-        timeout(PAUSE * 10, named()).await.ok()
+        timeout(PAUSE * 10, notified()).await.ok()
     })
     .await;
 }
@@ -85,7 +85,7 @@ pub(super) async fn a_permit_that_comes_back_is_hinted<S: Store>(bench: &Bench<S
     hinted(bench, &two, async |lease| take(store, lease).await, release).await;
 }
 
-/// A locker whose clock stands still: it asks once, and after that only when it is told to.
+/// A locker whose clock is stopped: it makes one attempt, and retries only after a wakeup.
 async fn patient<S: Store>(bench: &Bench<S>) -> (Locker, Faults) {
     let machine = SimMachine::new(1);
     machine.drift(-1_000_000);
@@ -94,37 +94,36 @@ async fn patient<S: Store>(bench: &Bench<S>) -> (Locker, Faults) {
     (Locker::simulated(store, &machine).prefix(&bench.prefix).unwrap(), faults)
 }
 
-/// Acquires the key without joining its waitlist. A place that is removed late would keep a [`patient`] locker waiting.
+/// Acquires the key without joining its waitlist. An entry that is removed late would keep a [`frozen_locker`] waiting.
 async fn hold(locker: &Locker) -> Guard {
     eventually("the key", async || locker.lock("k").expires(LONG).acquire().await.ok()).await
 }
 
-/// Waits for the key, which `free` gives back once it was asked for. Also returns whether the wait took more
-/// than one request. It does, unless the store has a queue and hands the key on; then this is always true.
+/// Waits for the key, which `free` releases after the first request. Also returns whether a wakeup was needed: the wait
+/// took more than one request, or the store grants from its queue.
 async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>) -> (Guard, bool) {
-    // No notification announces that the previous round's place has been removed.
+    // No notification announces that the previous round's waitlist entry has been removed.
     locker.shared.store_queue.drained().await;
     // A waiter that expects contention starts with the waitlist, whose requests count as `Inspect`.
     let requests = || faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect);
     let before = requests();
-    let asked = async || (requests() > before).then_some(());
+    let has_requested = async || (requests() > before).then_some(());
     let (guard, while_held) = tokio::join!(
         async {
             let waiting = locker.lock("k").expires(LONG).wait(Wait::Forever).acquire();
             timeout(PATIENCE, waiting).await.expect("a notification should wake the waiter").unwrap()
         },
         async {
-            eventually("the waiter's request", asked).await;
-            // Most of the time the request has been refused by this moment. If it has not, the round does not
-            // count.
+            eventually("the waiter's request", has_requested).await;
+            // The request has usually found the key held by now. If not, the round does not count.
             tokio::time::sleep(PAUSE).await;
             let while_held = requests();
             free.await;
             while_held
         }
     );
-    let is_handed_on = locker.shared.store.supports(Feature::Queue);
-    (guard, is_handed_on || requests() > while_held)
+    let has_queue = locker.shared.store.supports(Feature::Queue);
+    (guard, has_queue || requests() > while_held)
 }
 
 pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(bench: &Bench<S>) {
@@ -139,7 +138,7 @@ pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(bench: &Be
     }
 }
 
-/// The other process gives the key back whenever "go" is held, and takes it again when that is free.
+/// The other process releases the key whenever "go" is held, and reacquires it when "go" is free.
 pub(super) async fn a_waiter_is_woken_by_another_process<S: Store>(bench: &Bench<S>) {
     let locker = Locker::new(bench.another().await).prefix(&bench.prefix).unwrap();
     let until = async |name: &str, held: bool| {
@@ -161,11 +160,11 @@ pub(super) async fn a_waiter_is_woken_by_another_process<S: Store>(bench: &Bench
     while rounds < ROUNDS {
         until("k", true).await;
         let go = locker.lock("go").expires(LONG);
-        let mut gone = None;
+        let mut go_guard = None;
         let (guard, was_woken) =
-            woken(&waiter, &faults, async { gone = Some(go.acquire().await.unwrap()) }).await;
+            woken(&waiter, &faults, async { go_guard = Some(go.acquire().await.unwrap()) }).await;
         guard.release().await.unwrap();
-        drop(gone);
+        drop(go_guard);
         rounds += usize::from(was_woken);
     }
 }

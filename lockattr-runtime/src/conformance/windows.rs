@@ -7,7 +7,7 @@ use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Owner, Released, R
 use crate::store::Store;
 use crate::{LockError, Locker};
 
-/// A window that began a while ago and does not end while a case runs.
+/// A window length such that the current window began a while ago and does not end during a case.
 fn wide() -> Duration {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     let hours = (1..=24).find(|hours| (600..hours * 3600 - 600).contains(&(wall % (hours * 3600))));
@@ -90,7 +90,7 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
     store.release(&first, None).await.unwrap();
     let left = refuse(store, &daily(wall + DAY / 2)).await;
     assert!(left.abs_diff(DAY / 2) < PATIENCE, "expected half a day to remain in the window, got {left:?}");
-    // The next window begins in a second by the store's clock, long before the one that the first request was in has ended.
+    // The next window begins in a second by the store's clock, long before the first request's window ends.
     let edge = (wall + DAY / 2).saturating_sub(left) + Duration::from_secs(1);
     take_over(store, &daily(edge)).await;
 }
@@ -115,15 +115,15 @@ pub(super) async fn collect_does_not_forget_a_window<S: Store>(bench: &Bench<S>)
     refuse(store, &rival(&lease)).await;
 }
 
-/// Whether the store reopens windows. If it does not, a locker has to say so.
+/// Whether the store supports reopening windows. If not, checks that a locker reports `Unsupported`.
 async fn reopens<S: Store>(bench: &Bench<S>) -> bool {
-    let answer = bench.store.reopen(&bench.key("never"), FencingToken::new(0)).await.unwrap();
-    if answer == Reopened::Unsupported {
+    let response = bench.store.reopen(&bench.key("never"), FencingToken::new(0)).await.unwrap();
+    if response == Reopened::Unsupported {
         let error = Locker::new(bench.another().await).reopen("never").await.unwrap_err();
         assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
         return false;
     }
-    assert_eq!(answer, Reopened::NotUsed);
+    assert_eq!(response, Reopened::NotUsed);
     true
 }
 
@@ -149,11 +149,11 @@ pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>
     }
     let store = &*bench.store;
     let ran = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
-    let refused = rival(&ran).unused();
+    let rejected = rival(&ran).unused();
     take(store, &ran).await;
-    assert_eq!(store.release(&refused, None).await.unwrap(), Released::NotHeld);
+    assert_eq!(store.release(&rejected, None).await.unwrap(), Released::NotHeld);
     store.release(&ran, None).await.unwrap();
-    for late in [refused, ran.unused()] {
+    for late in [rejected, ran.unused()] {
         store.release(&late, None).await.unwrap();
         refuse(store, &rival(&ran)).await;
     }
@@ -171,8 +171,8 @@ pub(super) async fn a_refused_key_leaves_the_windows_of_the_others_open<S: Store
     let first = Lease { once_per: Some(wide()), ..bench.lease("a") };
     let second = Lease { key: bench.key("b"), ..first.clone() };
     take(store, &rival(&second)).await;
-    let answer = store.acquire_many(&[first.clone(), second]).await.unwrap();
-    assert!(matches!(answer, AcquiredMany::Taken { index: 1, .. }), "{answer:?}");
+    let response = store.acquire_many(&[first.clone(), second]).await.unwrap();
+    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
     take(store, &rival(&first)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Readers together, a writer alone, and as many holders as there are permits.
+//! Shared locks: readers overlap, a writer is exclusive, and permits limit the number of holders.
 
 mod permits;
 mod several;
@@ -23,7 +23,7 @@ pub(super) use several::{
     readers_take_several_keys_or_none,
 };
 
-/// Longer than a writer that has given up may keep others out.
+/// Longer than a writer that has given up may block other requests.
 const A_FEW_SECONDS: Duration = Duration::from_secs(5);
 /// How many grants each contender gets.
 const GRANTS: usize = 10;
@@ -80,13 +80,13 @@ pub(super) async fn a_writer_that_gave_up_keeps_nobody_out_for_long<S: Store>(be
     let inside = reader(&bench.lease("k"));
     take(store, &inside).await;
     refuse(store, &waiting(&bench.lease("k"))).await;
-    let asked = Moment::now();
+    let requested_at = Moment::now();
     let next = reader(&inside);
     eventually("readers to be admitted", async || {
         matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }).then_some(())
     })
     .await;
-    let waited = Moment::now().since(asked);
+    let waited = Moment::now().since(requested_at);
     assert!(waited < A_FEW_SECONDS, "{waited:?}");
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn each_reader_has_a_lease_of_its_own<S: Store>(bench: &Bench<S
     assert!(take(store, &bench.lease("k")).await > token);
 }
 
-/// The store may keep one mark for all readers, which the last one to come in has written.
+/// The store may keep one liveness marker for all readers, written by the last one to join.
 pub(super) async fn a_reader_stays_in_when_the_process_of_another_ends<S: Store>(bench: &Bench<S>) {
     let (store, other) = (&*bench.store, bench.another().await);
     let staying = reader(&bench.lease("k"));
@@ -190,15 +190,15 @@ pub(super) async fn a_lock_delay_counts_for_readers_that_crashed<S: Store>(bench
     let (crashed, other) = (reader(&bench.brief("k")), reader(&bench.lease("k")));
     take(store, &crashed).await;
     take(store, &other).await;
-    let patient = Lease { lock_delay: Duration::from_secs(600), ..bench.lease("k") };
+    let delayed = Lease { lock_delay: Duration::from_secs(600), ..bench.lease("k") };
     eventually("one of two leases to expire", async || {
         let one = matches!(state(store, &crashed.key).await, Some(RecordState::Shared { holders, .. }) if holders.len() == 1);
         one.then_some(())
     })
     .await;
     store.release(&other, None).await.unwrap();
-    assert!(refuse(store, &patient).await > crashed.ttl);
-    take(store, &reader(&patient)).await;
+    assert!(refuse(store, &delayed).await > crashed.ttl);
+    take(store, &reader(&delayed)).await;
 }
 
 pub(super) async fn inspect_and_errors_name_the_holders<S: Store>(bench: &Bench<S>) {
@@ -237,8 +237,8 @@ pub(super) async fn many_requests_at_once_are_all_let_in<S: Store>(bench: &Bench
     assert_eq!(tasks.join_all().await.len(), 100);
 }
 
-/// Starts a task for each lease, which takes such a lease again and again. The number says how many
-/// hundredths of the key it uses.
+/// Starts one task per lease, which acquires and releases it repeatedly. The number is the percentage of the key's
+/// capacity that the lease uses.
 async fn contend<S: Store>(bench: &Bench<S>, leases: &[(Lease, u32)]) {
     let used = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();

@@ -1,4 +1,4 @@
-//! As many holders as there are permits.
+//! Semaphores: a key has at most as many holders as permits.
 
 use std::num::NonZeroU32;
 
@@ -7,8 +7,8 @@ use crate::conformance::bench::{Bench, refuse, rival, state, take, take_over};
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::Store;
 
-fn permits(lease: &Lease, most: u32) -> Lease {
-    Lease { mode: Mode::Permits(NonZeroU32::new(most).unwrap()), ..rival(lease) }
+fn permits(lease: &Lease, count: u32) -> Lease {
+    Lease { mode: Mode::Permits(NonZeroU32::new(count).unwrap()), ..rival(lease) }
 }
 
 pub(in crate::conformance) async fn as_many_are_in_as_there_are_permits<S: Store>(bench: &Bench<S>) {
@@ -42,9 +42,9 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
     take(store, &first).await;
     let keep = bench.brief("k").ttl;
     assert_eq!(store.release(&first, Some(keep)).await.unwrap(), Released::Released);
-    let answer = store.acquire(&rival(&first)).await.unwrap();
-    let Acquired::Taken { remaining, holder, .. } = answer else {
-        panic!("expected the permit to be reserved, got {answer:?}")
+    let response = store.acquire(&rival(&first)).await.unwrap();
+    let Acquired::Taken { remaining, holder, .. } = response else {
+        panic!("expected the permit to be reserved, got {response:?}")
     };
     assert!(remaining <= keep && holder.is_none(), "{holder:?}");
     assert_eq!(store.release(&first, None).await.unwrap(), Released::AlreadyReleased);
@@ -57,8 +57,8 @@ pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Stor
     let three = permits(&bench.lease("k"), 3);
     take(store, &three).await;
     for other in [permits(&three, 4), reader(&three)] {
-        let answer = store.acquire(&other).await.unwrap();
-        let Acquired::OtherMode { mode, .. } = answer else { panic!("{answer:?}") };
+        let response = store.acquire(&other).await.unwrap();
+        let Acquired::OtherMode { mode, .. } = response else { panic!("{response:?}") };
         assert_eq!(mode, three.mode);
     }
     store.release(&three, None).await.unwrap();

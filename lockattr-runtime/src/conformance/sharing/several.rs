@@ -1,4 +1,4 @@
-//! Several keys that are shared, taken together.
+//! Acquiring several shared keys together.
 
 use super::{A_FEW_SECONDS, reader, waiting};
 use crate::conformance::bench::{Bench, eventually, refuse, rival, state, take};
@@ -7,11 +7,11 @@ use crate::store::{Feature, Store};
 
 pub(in crate::conformance) async fn readers_take_several_keys_or_none<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let of_both = || {
+    let both_keys = || {
         let one = reader(&bench.lease("a"));
         [one.clone(), Lease { key: bench.key("b"), ..one }]
     };
-    let (first, second) = (of_both(), of_both());
+    let (first, second) = (both_keys(), both_keys());
     for both in [&first, &second] {
         assert!(matches!(store.acquire_many(both).await.unwrap(), AcquiredMany::Granted { .. }));
     }
@@ -19,13 +19,13 @@ pub(in crate::conformance) async fn readers_take_several_keys_or_none<S: Store>(
     store.release_many(&second, None).await.unwrap();
     let writer = bench.lease("b");
     take(store, &writer).await;
-    let beside = reader(&bench.lease("a"));
-    take(store, &beside).await;
-    let third = of_both().map(|lease| Lease { waits: A_FEW_SECONDS, ..lease });
-    let answer = store.acquire_many(&third).await.unwrap();
-    assert!(matches!(answer, AcquiredMany::Taken { index: 1, .. }), "{answer:?}");
-    // A waiting request for a read lock keeps no readers out.
-    take(store, &reader(&beside)).await;
+    let other_reader = reader(&bench.lease("a"));
+    take(store, &other_reader).await;
+    let third = both_keys().map(|lease| Lease { waits: A_FEW_SECONDS, ..lease });
+    let response = store.acquire_many(&third).await.unwrap();
+    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
+    // A waiting reader does not block other readers.
+    take(store, &reader(&other_reader)).await;
 }
 
 pub(in crate::conformance) async fn a_waiter_for_another_key_keeps_no_readers_out<S: Store>(
@@ -41,8 +41,8 @@ pub(in crate::conformance) async fn a_waiter_for_another_key_keeps_no_readers_ou
     take(store, &bench.lease("b")).await;
     let one = waiting(&bench.lease("a"));
     let both = [one.clone(), Lease { key: bench.key("b"), ..one }];
-    let answer = store.acquire_many(&both).await.unwrap();
-    assert!(matches!(answer, AcquiredMany::Taken { index: 1, .. }), "{answer:?}");
+    let response = store.acquire_many(&both).await.unwrap();
+    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
     take(store, &reader(&bench.lease("a"))).await;
 }
 
@@ -54,22 +54,21 @@ pub(in crate::conformance) async fn a_waiter_for_several_keys_keeps_newcomers_ou
     for reader in &inside {
         take(store, reader).await;
     }
-    // The readers of `a` have gone, and others may come.
+    // `a` now has no readers, but new ones could join.
     store.release(&inside[0], None).await.unwrap();
-    // If a store gives some keys back on the way, their owner is used up. So each attempt has a new one.
+    // If a store rolls back some of the keys, their owner is spent, so each attempt uses a new one.
     let all = || {
         let one = waiting(&bench.lease("a"));
         ["a", "b", "c"].map(|name| Lease { key: bench.key(name), ..one.clone() })
     };
     assert!(matches!(store.acquire_many(&all()).await.unwrap(), AcquiredMany::Taken { index: 1, .. }));
     refuse(store, &rival(&inside[1])).await;
-    // A store that takes keys one by one gave `a` to the writer for a moment, so `a` is not a shared key any
-    // more.
+    // A store that acquires keys one by one briefly granted `a` to the writer, so `a` is no longer shared.
     if store.supports(Feature::AtomicMany) {
         refuse(store, &rival(&inside[0])).await;
     }
-    // A reader of one key may wait for a later key. So the writer, which waits for that reader, must not keep
-    // it out there.
+    // A reader of one key may wait for a later key. The writer is waiting for that reader, so it must not block it
+    // there.
     let late = rival(&inside[2]);
     take(store, &late).await;
     store.release_many(&[inside[1].clone(), inside[2].clone()], None).await.unwrap();
