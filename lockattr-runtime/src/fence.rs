@@ -1,7 +1,6 @@
-//! A resource of this process that refuses stale tokens.
+//! An in-process resource that rejects stale fencing tokens.
 //!
-//! Invariant: the value behind the gate is only reached with a token that is not smaller than any the gate
-//! has seen.
+//! Invariant: the value is only accessible with a token at least as large as any that the gate has seen.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -60,12 +59,12 @@ impl<T> FenceGate<T> {
     ///
     /// Returns [`StaleToken`] without running `work` if the gate has seen a larger token.
     pub fn enter<R>(&self, token: FencingToken, work: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
-        let mut behind = self.behind();
-        if let Some(newest) = behind.newest.filter(|newest| token < *newest) {
+        let mut state = self.behind();
+        if let Some(newest) = state.newest.filter(|newest| token < *newest) {
             return Err(StaleToken { token, newest });
         }
-        behind.newest = Some(token);
-        Ok(work(&mut behind.value))
+        state.newest = Some(token);
+        Ok(work(&mut state.value))
     }
 
     /// Returns the largest token seen so far, if any.
@@ -79,7 +78,7 @@ impl<T> FenceGate<T> {
     }
 
     fn behind(&self) -> MutexGuard<'_, Behind<T>> {
-        // The token is set before the work begins, so a panic in the work leaves the gate itself in order.
+        // Poisoning is harmless: the token is recorded before the work starts, so a panic leaves the gate consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -126,8 +125,8 @@ mod tests {
         for (number, value) in [(5, 1), (5, 2), (7, 3)] {
             assert!(gate.enter(token(number), |held| *held = value).is_ok());
         }
-        let refused = gate.enter(token(6), |held| *held = 9).expect_err("7 has been there");
-        assert_eq!((refused.token(), refused.newest()), (token(6), token(7)));
+        let rejected = gate.enter(token(6), |held| *held = 9).expect_err("7 has been there");
+        assert_eq!((rejected.token(), rejected.newest()), (token(6), token(7)));
         assert_eq!(gate.into_inner(), 3);
         assert!(FenceGate::since(token(7), 0).enter(token(6), |_| ()).is_err());
     }

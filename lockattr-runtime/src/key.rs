@@ -1,25 +1,24 @@
-//! Keys: from values to text, and from text to the form that a store keeps.
+//! Key encoding: from placeholder values to a key, and from a key to its stored form.
 //!
 //! The percent-encoding is a stored format, so it is implemented here and cannot change with a dependency.
 //!
-//! Invariant: two different lists of formatted values of one template never give the same key, and two
-//! different keys never share a record.
+//! Invariant: two different lists of formatted values for one template never give the same key, and two different keys
+//! never share a record.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use sha2::{Digest as _, Sha256};
 
-/// Longest key that goes to the store as it is, in bytes, without the locker's prefix.
+/// The longest key that is stored unchanged, excluding the locker's prefix.
 const PLAIN: usize = 255;
-/// How much of a longer key stays readable, in bytes.
+/// How much of a longer key is kept in front of its digest.
 const READABLE: usize = 120;
-/// Longest key there may be, in bytes.
 const LONGEST: usize = 64 * 1024;
-/// A SHA-256 in unpadded base32.
+/// The length of a SHA-256 in unpadded base32.
 const DIGEST: usize = 52;
 
-/// Appends `value` to `key` so that it can be told apart from the template's text around it.
+/// Appends `value` to `key`, escaped so that it cannot be confused with the template's literal text.
 ///
 /// `%`, `:`, `/`, braces, control characters and every character of `separators` (the first characters of
 /// the texts between the template's placeholders) are percent-encoded as UTF-8 in upper-case hexadecimal.
@@ -36,7 +35,7 @@ pub(crate) fn push_value(key: &mut String, value: &str, separators: &str) {
     }
 }
 
-/// Says what is wrong with a key, if anything.
+/// Validates a key. The error describes the problem.
 pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     if key.is_empty() {
         Err("is empty")
@@ -49,10 +48,10 @@ pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     }
 }
 
-/// The key as stores keep it. Up to 255 bytes it is unchanged. A longer key becomes its longest prefix of at
-/// most 120 bytes that ends on a character boundary, then `~`, and the SHA-256 of the whole key in RFC 4648
-/// base32, lower case, unpadded. A shorter key that already has this form is hashed too. Otherwise a caller
-/// could write a key that shares a longer one's record.
+/// Returns the stored form of a key. Up to 255 bytes it is unchanged. A longer key becomes its longest prefix of at
+/// most 120 bytes that ends on a character boundary, then `~`, and the SHA-256 of the whole key in RFC 4648 base32,
+/// lower case, unpadded. A shorter key that already has this form is hashed too. Otherwise a caller could write a key
+/// that shares a longer one's record.
 pub(crate) fn canonical(key: &str) -> Cow<'_, str> {
     if key.len() <= PLAIN && !is_short_form(key) {
         return Cow::Borrowed(key);
@@ -66,7 +65,7 @@ pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
     (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// Whether `key` has the form in which stores keep a long key.
+/// Whether `key` looks like the stored form of a long key.
 pub(crate) fn is_short_form(key: &str) -> bool {
     key.len().checked_sub(DIGEST).is_some_and(|start| {
         start > 0
@@ -109,7 +108,7 @@ mod tests {
         assert!(check(&"x".repeat(LONGEST + 1)).is_err());
     }
 
-    // Published test vectors: other programs that share a store must get the same text.
+    // Published test vectors: other programs that share a store must compute the same key.
     #[test]
     fn long_keys_become_a_prefix_and_a_digest() {
         assert_eq!(canonical(&"x".repeat(255)), "x".repeat(255));

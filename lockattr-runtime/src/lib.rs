@@ -43,7 +43,7 @@ pub use schedule::{InvalidSchedule, Schedule};
 pub use testing::sim::SimMachine;
 pub use time::Moment;
 
-// The drivers whose types stand in the API, in the version that fits.
+// Re-exports the drivers whose types appear in the API, so that users get matching versions.
 #[cfg(feature = "etcd")]
 pub use etcd_client;
 #[cfg(feature = "mongodb-core")]

@@ -69,7 +69,7 @@ pub struct LockOptions {
     pub reentrant: bool,
     /// The label that describes the holder in the store. Defaults to the key template.
     pub label: Option<String>,
-    /// Set by `lead`, for which an endless wait is normal.
+    /// Set for leader election, where an indefinite wait is normal.
     pub(crate) is_campaign: bool,
 }
 
@@ -98,7 +98,7 @@ impl Default for LockOptions {
 
 #[cfg(feature = "cron")]
 impl LockOptions {
-    /// Sets the current window of the schedule, within which the wait has to end.
+    /// Converts the schedule into its current window, and limits the wait to that window.
     pub(crate) fn resolve_schedule(&mut self) -> Result<(), String> {
         let Some(schedule) = &self.once_per_schedule else { return Ok(()) };
         if self.once_per.is_some() || !self.window_offset.is_zero() {

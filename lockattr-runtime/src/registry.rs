@@ -39,11 +39,11 @@ pub fn install(locker: Locker) -> Option<Locker> {
 #[must_use]
 pub fn installed() -> Option<Locker> {
     let installed = INSTALLED.get().read().unwrap_or_else(PoisonError::into_inner).clone();
-    // The calls of a locker from before a fork fail, and say so.
+    // Fall back to a locker from before a fork, so that calls fail with `Forked` rather than `NotInstalled`.
     installed.or_else(|| INSTALLED.of_ancestors().filter_map(|before| before.try_read().ok()?.clone()).last())
 }
 
-/// The installed locker, or the error of a call that needs it for what `locked` names.
+/// Returns the installed locker, or a `NotInstalled` error for the lock that `locked` names.
 pub(crate) fn needed(locked: impl FnOnce() -> Locked) -> Result<Locker, LockError> {
     installed().ok_or_else(|| LockError::NotInstalled { locked: locked() })
 }

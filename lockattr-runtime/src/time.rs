@@ -1,7 +1,7 @@
-//! Local time: a clock that goes on during suspend, and the deadline until which a lease is valid.
+//! Local time: a clock that advances during suspend, and the deadline until which a lease is valid.
 //!
-//! Invariant: nothing here is ever compared with another machine's clock. Durations go to the store, and the
-//! durations that come back count from before the request was sent.
+//! Invariant: nothing here is ever compared with another machine's clock. Requests and responses carry durations, and
+//! those in a response count from before the request was sent.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -66,11 +66,11 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// Until when a lease is valid if the store, asked at `sent`, said that it lasts `remaining`.
+/// When a lease stops being valid, given that the response to a request sent at `sent` reported `remaining`.
 ///
-/// The store read its clock no earlier than `sent`, so counting from there is safe however long the answer
-/// took. One per cent is for clock rates (NTP slews by at most 500 ppm), two milliseconds are for rounding.
-/// Both are the defaults of the Redlock description (redis.io, "Distributed Locks with Redis").
+/// The store read its clock no earlier than `sent`, so counting from there is safe however long the response took. One
+/// per cent covers clock drift (NTP slews by at most 500 ppm), and two milliseconds cover rounding. Both are the
+/// defaults of the Redlock description (redis.io, "Distributed Locks with Redis").
 pub(crate) fn valid_until(sent: Moment, remaining: Duration) -> Moment {
     sent + remaining.saturating_sub(remaining / 100).saturating_sub(Duration::from_millis(2))
 }
@@ -80,8 +80,7 @@ fn boot_nanos() -> u64 {
     nanos(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
 }
 
-// On Darwin CLOCK_MONOTONIC goes on while the system sleeps (clock_gettime(3) there); on the BSDs it is
-// the best there is.
+// On Darwin, CLOCK_MONOTONIC advances while the system sleeps (see clock_gettime(3)). The BSDs have nothing better.
 #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
 fn boot_nanos() -> u64 {
     nanos(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
