@@ -1,4 +1,5 @@
-//! The store contract behind `dyn`, so that a locker has one type for every store, and knows whether it answers.
+//! The `Store` trait as a trait object, so that a locker has one type for every store. It also tracks the store's
+//! health.
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 use std::any::Any;
@@ -15,10 +16,9 @@ use crate::lease::{
 use crate::rt::future::Boxed;
 
 pub(crate) trait ErasedStore: Send + Sync {
-    /// The store itself, for those who know its type.
+    /// The concrete store, for downcasting.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any;
-    /// Whether it answers.
     fn reach(&self) -> &Health;
     fn name(&self) -> &'static str;
     fn location(&self) -> Option<String>;
@@ -66,14 +66,15 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>>;
 }
 
-/// Hides the type of `store`.
+/// Erases the type of `store`.
 pub(crate) fn erase(store: impl Store) -> Arc<dyn ErasedStore> {
     Arc::new(Erased { reach: Health::of(store.name()), store })
 }
 
 struct Erased<S> {
     store: S,
-    /// Taking, keeping and releasing locks counts. Whoever may not list or remove records can lock all the same.
+    /// Tracks only acquisitions, renewals and releases: a client without permission to list or delete records can still
+    /// lock.
     reach: Health,
 }
 

@@ -1,6 +1,6 @@
 //! Forwards methods of [`Store`](super::Store) to a wrapped store.
 
-/// `forward_store!(inner: name renew)` implements these methods by calling the field `inner`. `*` stands for all.
+/// `forward_store!(inner: name renew)` implements these methods by calling the field `inner`. `*` forwards all methods.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __forward_store {

@@ -1,7 +1,7 @@
-//! Whether a store does what locks need, told in one line when that ends and one when it is back.
+//! Tracks store outages, and logs once when an outage begins and once when it ends.
 //!
-//! Invariants: it only watches the answers, and changes none. An outage ends with an answer that shows that what has
-//! failed works again: a store that grants nothing may still release.
+//! Invariants: responses are only observed, never changed. An outage ends only when a response shows that the failed
+//! capability works again: a store that cannot grant leases may still release them.
 
 use std::error::Error;
 use std::fmt;
@@ -17,19 +17,19 @@ use crate::error::{Duty, StoreError};
 use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
 use crate::rt::sync::Mutex;
 
-/// A request that was dropped sooner says nothing about the store: its caller may have gone.
+/// A request dropped sooner than this does not count as a timeout: its caller may simply have been cancelled.
 const PATIENCE: Duration = Duration::from_millis(900);
-/// A shorter failure is not worth a line: the next attempt succeeds.
+/// A shorter outage is not logged, because a retry usually succeeds.
 const MOMENT: Duration = Duration::from_secs(1);
-/// A store that fails for one key and works for others would fill the log, so outages within this time share a line.
+/// At most one outage is logged per interval. Otherwise a store that fails for only one key would flood the log.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// An answer of a store.
+/// A store response, as evidence of the store's health.
 pub(crate) trait Answer {
-    /// Whether the caller has a time limit for it, and says by [`Health::silent`] when that is over.
+    /// Whether the caller enforces its own timeout, and reports it with [`Health::record_timeout`].
     const IS_TIMED: bool = false;
 
-    /// What it shows to work.
+    /// The capability that this response proves to be working.
     fn shows(&self) -> Duty {
         Duty::Answer
     }
@@ -40,7 +40,7 @@ impl Answer for Released {}
 impl Answer for Vec<Released> {}
 
 impl Answer for Renewed {
-    /// The limit is a part of the lease, and may be shorter than [`PATIENCE`].
+    /// The timeout is a fraction of the TTL, and may be shorter than [`SILENCE_THRESHOLD`].
     const IS_TIMED: bool = true;
 
     fn shows(&self) -> Duty {
@@ -60,18 +60,18 @@ impl Answer for AcquiredMany {
     }
 }
 
-/// What is known of a store from its answers.
+/// A store's health, as inferred from its responses.
 #[derive(Debug)]
 pub(crate) struct Health {
     store: &'static str,
-    /// Whether there is an outage, so that a request of a store that works takes no mutex.
+    /// Whether there is an outage. Lets requests to a healthy store skip the mutex.
     fails: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// One for each [`Duty`]: a store that grants nothing may go on renewing.
+    /// One per [`Capability`]: a store that cannot grant leases may still renew them.
     outages: [Option<Outage>; 3],
     told: Option<Instant>,
 }
@@ -96,54 +96,55 @@ impl Health {
         Self { store, fails: AtomicBool::new(false), state: Mutex::default() }
     }
 
-    /// Waits for `request`, and notes whether the store answered. The request stays where it is: it may be large, and a
-    /// future that takes another one as an argument has room for it twice.
+    /// Awaits `request` and records its outcome. The request is borrowed because it may be large, and an async function
+    /// reserves space twice for a future that it takes by value.
     pub(crate) async fn note<T: Answer>(
         &self,
         request: Pin<&mut impl Future<Output = Result<T, StoreError>>>,
     ) -> Result<T, StoreError> {
         let since = (!T::IS_TIMED).then(Instant::now);
-        let mut unanswered = Unanswered { reach: self, since };
-        let answer = request.await;
-        unanswered.since = None;
-        match &answer {
-            Ok(answer) if self.fails.load(Ordering::Relaxed) => self.works(answer.shows()),
+        let mut in_flight = Unanswered { reach: self, since };
+        let response = request.await;
+        in_flight.since = None;
+        match &response {
+            Ok(response) if self.fails.load(Ordering::Relaxed) => self.works(response.shows()),
             Ok(_) => {}
             Err(error) => self.failed(error.fails_at(), &Causes(error)),
         }
-        answer
+        response
     }
 
-    /// A request was given up after `waited`, because the store had not answered.
+    /// Records that a request was abandoned after `waited` without a response.
     pub(crate) fn silent(&self, waited: Duration) {
         self.failed(Duty::Answer, &format_args!("no response within {waited:.1?}"));
     }
 
-    /// For how long the store has failed, if held locks may be lost by that.
+    /// The duration of the current outage, if it puts held locks at risk.
     pub(crate) fn fails_for(&self) -> Option<Duration> {
         let state = self.state.lock();
         let outages = state.outages[..Duty::Grant as usize].iter().flatten();
         outages.map(|outage| outage.since.elapsed()).max()
     }
 
-    /// Whether the log says that the store fails.
+    /// Whether a current outage has been logged.
     pub(crate) fn is_told(&self) -> bool {
         self.fails.load(Ordering::Relaxed)
             && self.state.lock().outages.iter().flatten().any(|outage| outage.is_told)
     }
 
-    /// A lock was lost. The line that ends an outage says how many.
+    /// Counts a lost lock for the message that is logged on recovery.
     pub(crate) fn lost(&self) {
         for outage in self.state.lock().outages.iter_mut().flatten() {
             outage.lost += 1;
         }
     }
 
-    fn failed(&self, duty: Duty, why: &dyn fmt::Display) {
+    fn failed(&self, capability: Duty, why: &dyn fmt::Display) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let may_tell = state.told.is_none_or(|told| told.elapsed() >= PAUSE);
-        let outage = &mut state.outages[duty as usize];
-        // Nothing may have shown meanwhile that it works again: a process that waits for a key is granted none.
+        let may_log = state.told.is_none_or(|logged_at| logged_at.elapsed() >= PAUSE);
+        let outage = &mut state.outages[capability as usize];
+        // Discard a stale outage. The store may have recovered unnoticed, because a process that is waiting for a key
+        // sees no grants.
         if outage.as_ref().is_some_and(|outage| !outage.is_told && outage.latest.elapsed() >= PAUSE) {
             *outage = None;
         }
@@ -151,7 +152,7 @@ impl Health {
         outage.latest = now;
         outage.failures = outage.failures.saturating_add(1);
         let lasts = outage.since.elapsed();
-        if lasts >= MOMENT && may_tell && !outage.is_told {
+        if lasts >= MOMENT && may_log && !outage.is_told {
             outage.is_told = true;
             state.told = Some(now);
             warn!(store = self.store, ?lasts, error = %why, "store unavailable, retrying");
@@ -159,10 +160,10 @@ impl Health {
         self.fails.store(true, Ordering::Relaxed);
     }
 
-    /// An answer has shown that the store does `duty`, and what comes before it.
-    fn works(&self, duty: Duty) {
+    /// Ends the outages of `capability` and of all lesser capabilities.
+    fn works(&self, capability: Duty) {
         let mut state = self.state.lock();
-        let ended = state.outages[..=duty as usize].iter_mut().filter_map(Option::take);
+        let ended = state.outages[..=capability as usize].iter_mut().filter_map(Option::take);
         let ended = ended.filter(|outage| outage.is_told).min_by_key(|outage| outage.since);
         self.fails.store(state.outages.iter().any(Option::is_some), Ordering::Relaxed);
         drop(state);
@@ -172,7 +173,7 @@ impl Health {
     }
 }
 
-/// A request on its way. If it is dropped after a long time, the store has not answered.
+/// Guards an in-flight request. Records a timeout if it is dropped after a long wait.
 struct Unanswered<'a> {
     reach: &'a Health,
     since: Option<Instant>,
@@ -186,7 +187,7 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-/// An error with its causes on one line.
+/// Displays an error and its sources on one line.
 pub(crate) struct Causes<'a>(pub(crate) &'a StoreError);
 
 impl fmt::Display for Causes<'_> {
@@ -210,22 +211,22 @@ mod tests {
 
     #[tokio::test]
     async fn an_outage_ends_when_that_works_which_failed() {
-        async fn goes_on<T: Answer>(reach: &Health, answer: Result<T, StoreError>) -> bool {
-            let _ = reach.note(pin!(async { answer })).await;
-            reach.fails.load(Ordering::Relaxed)
+        async fn goes_on<T: Answer>(health: &Health, response: Result<T, StoreError>) -> bool {
+            let _ = health.note(pin!(async { response })).await;
+            health.fails.load(Ordering::Relaxed)
         }
         let remaining = Duration::from_secs(1);
-        for duty in [Duty::Answer, Duty::Renew, Duty::Grant] {
-            let reach = Health::of("redis");
-            assert!(goes_on::<Acquired>(&reach, Err(StoreError::refused("no").failing_at(duty))).await);
-            assert_eq!(reach.fails_for().is_some(), duty < Duty::Grant);
-            // A server that answers nothing endangers locks, whatever failed before.
-            assert!(goes_on::<Acquired>(&reach, Err(StoreError::refused("no"))).await);
-            assert!(reach.fails_for().is_some());
-            assert_eq!(goes_on(&reach, Ok(Released::Released)).await, duty > Duty::Answer);
-            assert_eq!(goes_on(&reach, Ok(Renewed::Renewed { remaining })).await, duty > Duty::Renew);
+        for capability in [Duty::Answer, Duty::Renew, Duty::Grant] {
+            let health = Health::of("redis");
+            assert!(goes_on::<Acquired>(&health, Err(StoreError::refused("no").failing_at(capability))).await);
+            assert_eq!(health.fails_for().is_some(), capability < Duty::Grant);
+            // An unresponsive server puts locks at risk, whatever failed before.
+            assert!(goes_on::<Acquired>(&health, Err(StoreError::refused("no"))).await);
+            assert!(health.fails_for().is_some());
+            assert_eq!(goes_on(&health, Ok(Released::Released)).await, capability > Duty::Answer);
+            assert_eq!(goes_on(&health, Ok(Renewed::Renewed { remaining })).await, capability > Duty::Renew);
             let token = FencingToken::new(1);
-            assert!(!goes_on(&reach, Ok(Acquired::Granted { token, remaining })).await);
+            assert!(!goes_on(&health, Ok(Acquired::Granted { token, remaining })).await);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What an SQL store can do within a transaction of the application.
+//! Pinning leases inside the application's SQL transaction.
 
 use std::future::Future;
 
@@ -6,22 +6,21 @@ use super::Store;
 use crate::error::StoreError;
 use crate::lease::Lease;
 
-/// A store whose records a transaction of the application can keep from everybody else.
+/// A store whose records can be locked (pinned) by one of the application's transactions.
 pub(crate) trait Pins: Store + Clone {
     /// The transaction's connection.
     type Connection: Send;
 
-    /// Whether the owners hold all of `leases` in the transaction's database. If so, that stays true until the
-    /// transaction ends.
+    /// Pins `leases` until the transaction ends. Returns `false` unless their owners hold all of them in the
+    /// transaction's database.
     fn keep(
         &self,
         leases: &[Lease],
         transaction: &mut Self::Connection,
     ) -> impl Future<Output = Result<bool, StoreError>> + Send;
 
-    /// Whether a transaction still keeps `leases` for their owners. Answers at once, without waiting for the
-    /// transaction.
+    /// Whether a transaction still pins `leases` for their owners. Does not wait for the transaction.
     ///
-    /// It may take another request for a moment for the transaction, so it has to be asked again.
+    /// A concurrent request can briefly be mistaken for the transaction, so the caller must check again.
     fn is_kept(&self, leases: &[Lease]) -> impl Future<Output = Result<bool, StoreError>> + Send;
 }

@@ -257,7 +257,7 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
     let mut tokens = Vec::with_capacity(leases.len());
     let mut shortest = Duration::MAX;
     for (index, lease) in leases.iter().enumerate() {
-        let refusal = match store.acquire(lease).await? {
+        let rejection = match store.acquire(lease).await? {
             Acquired::Granted { token, remaining } => {
                 tokens.push(token);
                 shortest = shortest.min(remaining);
@@ -267,14 +267,14 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
             Acquired::OtherMode { mode, holder } => AcquiredMany::OtherMode { index, mode, holder },
             Acquired::Spent => AcquiredMany::Spent { index },
         };
-        // An earlier attempt of a spent owner, whose answer was lost, may hold the later keys too.
-        let held = if refusal == (AcquiredMany::Spent { index }) {
+        // If the owner is spent, an earlier attempt whose response was lost may hold the later keys too.
+        let held = if rejection == (AcquiredMany::Spent { index }) {
             leases.to_vec()
         } else {
             leases[..index].iter().map(Lease::unused).collect()
         };
         release_one_by_one(store, &held, None).await?;
-        return Ok(refusal);
+        return Ok(rejection);
     }
     Ok(AcquiredMany::Granted { tokens, remaining: shortest })
 }
@@ -284,16 +284,16 @@ pub(crate) async fn release_one_by_one<S: Store + ?Sized>(
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
-    let mut answers = Vec::with_capacity(leases.len());
+    let mut responses = Vec::with_capacity(leases.len());
     let mut failure = None;
     for lease in leases.iter().rev() {
         match store.release(lease, keep).await {
-            Ok(answer) => answers.push(answer),
+            Ok(response) => responses.push(response),
             Err(error) => failure = failure.or(Some(error)),
         }
     }
-    answers.reverse();
-    failure.map_or(Ok(answers), Err)
+    responses.reverse();
+    failure.map_or(Ok(responses), Err)
 }
 
 /// An optional capability of a [`Store`].
@@ -334,7 +334,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// What every store can do whose records follow the common rules of `rules::ops`.
+    /// Whether every store built on `rules::ops` supports this feature.
     pub(crate) fn is_of_records(self) -> bool {
         matches!(
             self,

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use crate::lease::{Holder, Owner};
 
-/// The longest time between two polls. It leaves room for refreshing a place within two requests a second.
+/// The longest time between two polls. It leaves room to refresh a waitlist entry within two requests per second.
 pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
-/// How long an available key is left to the waiters ahead, which may be polling at the slowest rate.
+/// How long an available key is reserved for the waiters ahead, which may be polling at the slowest rate.
 pub(crate) const GRACE: Duration = Duration::from_millis(700);
 
-/// Identifies a place. Its low four bytes come from the waiter's owner, so that others can tell when it has been granted
-/// the key. A separate field would not do: earlier releases drop unknown fields when they rewrite a waitlist.
+/// Identifies a waitlist entry. Its low four bytes come from the waiter's owner, so that others can detect when it has
+/// been granted the key. A separate field would not work: earlier releases drop unknown fields when they rewrite a
+/// waitlist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PlaceId(pub(crate) u64);
 
 impl PlaceId {
-    /// The high byte, which tells release 0.1.3 that this waiter neither expects nor makes a handoff.
+    /// The high byte, which signals to release 0.1.3 that this waiter neither expects nor performs a handoff.
     const POLLS: u64 = 0x80 << 56;
 
     pub(crate) fn new(owner: Owner) -> Self {
@@ -33,15 +34,16 @@ impl PlaceId {
 #[derive(Clone, Copy, Debug)]
 pub struct WaitlistRequest {
     pub(crate) id: PlaceId,
-    /// From an earlier response. It restores the position of a waiter that has lost its place.
+    /// The arrival time from an earlier response. It restores the position of a waiter whose entry was removed.
     pub(crate) arrival: Option<u64>,
-    /// How much longer the caller waits. With zero it takes no place, and gives up one that it has.
+    /// How much longer the caller will wait. Zero adds no entry, and removes an existing one.
     pub(crate) remaining: Duration,
-    /// The first waiter at an earlier poll, and for how long the key may have been available to it.
+    /// The first waiter at an earlier poll, which may have crashed, and for how long the key may have been available to
+    /// it.
     pub(crate) suspect: Option<(PlaceId, Duration)>,
-    /// The caller will almost certainly need a place, so the store may append it without reading the list.
+    /// The caller will almost certainly need an entry, so the store may append one without reading the list.
     pub(crate) is_contended: bool,
-    /// The request must follow the earlier ones of its owner, and run even if its caller has gone.
+    /// The request must run after its owner's earlier requests, even if its caller has been cancelled.
     pub(crate) is_cleanup: bool,
 }
 
@@ -54,18 +56,18 @@ impl WaitlistRequest {
 /// An opaque response of [`Store::waitlist`](super::Store::waitlist).
 #[derive(Clone, Debug)]
 pub struct WaitlistStatus {
-    /// `None` if the waiter has not needed a place.
+    /// The waiter's arrival time, or `None` if it did not need an entry.
     pub(crate) arrival: Option<u64>,
-    /// The number of waiters that go first.
+    /// The number of waiters ahead of this one.
     pub(crate) ahead: u32,
-    /// The first of them, and the time until its place expires.
+    /// The first of the waiters ahead, and the time until its entry expires.
     pub(crate) first: Option<(PlaceId, Duration)>,
     /// The number of other waiters, ahead or behind.
     pub(crate) others: u32,
     /// An estimate of the time between two grants.
     pub(crate) per_turn: Duration,
     pub(crate) should_attempt: bool,
-    /// The key's last token, which shows that it was granted between two polls.
+    /// The key's last fencing token. A change shows that the key was granted between two polls.
     pub(crate) token: u64,
     pub(crate) key: KeyState,
 }

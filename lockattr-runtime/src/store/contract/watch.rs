@@ -1,4 +1,4 @@
-//! What a store tells a process without being asked: that a key may be free, and what its queue has granted.
+//! Notifications that a store pushes to a process: keys that may be free, and queue grants.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -28,7 +28,7 @@ pub struct Watch {
 }
 
 type PollWake = dyn FnMut(&mut Context<'_>) -> Poll<Option<Wake>> + Send;
-/// Takes a message at once, on the thread that has received it, or gives it back.
+/// Handles a notification on the thread that received it, or returns it as `Err` for delivery through the stream.
 pub(crate) type Direct = dyn Fn(Wake) -> Result<(), Wake> + Send + Sync;
 
 impl Watch {
@@ -64,14 +64,15 @@ impl Watch {
         (self.poll)(cx)
     }
 
-    /// `direct` is where [`Watch::take_at_once`] puts its function.
-    pub(crate) fn with_direct(self, direct: Arc<OnceLock<Box<Direct>>>) -> Self {
-        Self { direct, ..self }
+    /// Sets the slot in which [`Watch::set_inline_handler`] stores its handler.
+    pub(crate) fn with_direct(self, inline_handler: Arc<OnceLock<Box<Direct>>>) -> Self {
+        Self { direct: inline_handler, ..self }
     }
 
-    /// Has the store give its messages to `take` first, if it can. Only what that gives back comes by the stream.
-    pub(crate) fn take_at_once(&self, take: impl Fn(Wake) -> Result<(), Wake> + Send + Sync + 'static) {
-        self.direct.set(Box::new(take)).ok();
+    /// Passes notifications to `handler` first, if the store supports that. The stream yields only those that it
+    /// returns.
+    pub(crate) fn take_at_once(&self, handler: impl Fn(Wake) -> Result<(), Wake> + Send + Sync + 'static) {
+        self.direct.set(Box::new(handler)).ok();
     }
 }
 
