@@ -1,4 +1,4 @@
-//! The clocks of stores on this machine: a steady clock for expiry, and the wall clock for tokens, windows
+//! The clocks of stores that run on this machine: a monotonic clock for expiry, and the wall clock for tokens, windows
 //! and retention.
 
 use std::fmt;
@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime};
 use super::server_clock::ServerClock;
 use crate::time::Moment;
 
-/// Both clocks at one instant.
+/// The monotonic and wall-clock times at one instant.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reading {
     pub(crate) now: Moment,
-    /// Since 1970.
+    /// The time since the Unix epoch.
     pub(crate) wall: Duration,
 }
 
@@ -24,7 +24,7 @@ pub(crate) enum Clock {
     /// The boot-time clock. Only on Linux do other processes read the same time from it.
     #[default]
     Machine,
-    /// The wall clock for both, where processes share no better clock.
+    /// Uses the wall clock for expiry too, on platforms where processes share no monotonic clock.
     #[cfg(feature = "sqlite-system")]
     Wall,
     /// The boot-time clock, and a server's wall clock.

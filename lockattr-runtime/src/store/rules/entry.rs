@@ -8,26 +8,25 @@ use super::queue::Queue;
 use crate::lease::{Holder, Owner};
 use crate::time::Moment;
 
-/// Doubles represent every integer up to this one exactly.
+/// The largest integer up to which an `f64` is exact.
 pub(crate) const LARGEST_TOKEN: u64 = (1 << 53) - 1;
 
-/// One record. It is free when it has no expiry. When it has an expiry and no owner, a minimum hold keeps it. A key
-/// without a record is the same as one with the default.
+/// A key's record. It is free if it has no expiry, and in a minimum hold if it has an expiry but no owner. A missing
+/// record is equivalent to the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) owner: Option<Owner>,
     pub(crate) last_owner: Option<Owner>,
-    /// The last token given out.
+    /// The last fencing token issued.
     pub(crate) token: u64,
     pub(crate) expires: Option<Moment>,
-    /// The longest time from now to `expires` while the clock runs forward. If it is longer, the clock went
-    /// back.
+    /// An upper bound on the time until `expires`. More remaining time means that the clock went back.
     pub(crate) ttl: Duration,
     pub(crate) granted: Moment,
     pub(crate) granted_wall: Duration,
-    /// Until this time of the wall clock, earlier grants with `once_per` forbid another.
+    /// The wall-clock time until which earlier `once_per` grants forbid another grant.
     pub(crate) window_end: Duration,
-    /// Since this time of the wall clock, nobody holds the record and no minimum hold keeps it.
+    /// The wall-clock time from which the record is neither held nor in a minimum hold.
     pub(crate) idle_since: Duration,
     pub(crate) holder: Arc<Holder>,
     /// Empty in stores without [`Feature::Queue`](crate::store::Feature::Queue).
@@ -35,12 +34,12 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Time left until another owner may get the record. At most one ttl, in case the clock went back.
+    /// The time until another owner may acquire the key. At most one TTL, in case the clock went back.
     pub(crate) fn remaining(&self, now: Moment) -> Duration {
         self.expires.map_or(Duration::ZERO, |expires| now.until(expires).min(self.ttl))
     }
 
-    /// Cuts the expiry to one ttl from now. Otherwise a clock that went back would prolong the lease.
+    /// Clamps the expiry to one TTL from now. Otherwise a clock that went back would extend the lease.
     pub(crate) fn settle(&mut self, now: Moment) {
         self.expires = self.expires.map(|expires| expires.min(now + self.ttl));
     }

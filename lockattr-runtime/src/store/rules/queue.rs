@@ -1,6 +1,6 @@
-//! The queue of a record: the owners that wait for the key, in the order in which they came.
+//! A record's queue: the owners that are waiting for the key, in arrival order.
 //!
-//! Invariant: an owner has one place at most.
+//! Invariant: an owner has at most one entry.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,20 +8,19 @@ use std::time::Duration;
 use crate::lease::{Lease, Owner, Waiting};
 use crate::time::Moment;
 
-/// The most places in one queue.
 const MOST: usize = 1024;
-/// A waiter without a place asks again every second. For this long after it has asked, the key stays free between two
-/// holders. Otherwise that waiter would never get it.
+/// A waiter that cannot be queued polls every second. For this long after each poll, a released key is left free
+/// instead of granted to the queue. Otherwise that waiter would starve.
 const OPEN: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Queue {
     places: VecDeque<Place>,
-    /// A waiter without a place may ask until this moment, so the queue grants nothing before it.
+    /// The queue grants nothing before this time, so that unqueued waiters get a chance.
     open_until: Moment,
 }
 
-/// An owner that waits.
+/// A waiting owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) lease: Lease,
@@ -34,41 +33,41 @@ impl Queue {
         self.places.is_empty()
     }
 
-    /// Gives the owner of `lease` the last place, or renews the place that it has. Returns whether there was room.
+    /// Appends the owner of `lease`, or refreshes its existing entry. Returns `false` if the queue is full.
     pub(crate) fn join(&mut self, lease: &Lease, waiting: Waiting, now: Moment) -> bool {
-        let place = Place { lease: lease.clone(), waiting, until: now + waiting.stays };
-        if let Some(mine) = self.places.iter_mut().find(|place| place.lease.owner == lease.owner) {
-            *mine = place;
+        let entry = Place { lease: lease.clone(), waiting, until: now + waiting.stays };
+        if let Some(existing) = self.places.iter_mut().find(|entry| entry.lease.owner == lease.owner) {
+            *existing = entry;
         } else if self.places.len() < MOST {
-            self.places.push_back(place);
+            self.places.push_back(entry);
         } else {
             return false;
         }
         true
     }
 
-    /// Gives up a place. Returns whether there was one.
+    /// Removes the owner's entry. Returns whether it had one.
     pub(crate) fn leave(&mut self, owner: Owner) -> bool {
         let before = self.places.len();
-        self.places.retain(|place| place.lease.owner != owner);
+        self.places.retain(|entry| entry.lease.owner != owner);
         self.places.len() < before
     }
 
-    /// A waiter that can have no place has asked for the key.
+    /// Suspends grants, because a waiter that cannot be queued has requested the key.
     pub(crate) fn open(&mut self, now: Moment) {
         self.open_until = now + OPEN;
     }
 
-    /// Takes out the first waiter that still keeps its place, unless the key has to stay free for others.
+    /// Pops the first unexpired entry, unless grants are suspended.
     pub(crate) fn next(&mut self, now: Moment) -> Option<Place> {
-        let open = now.until(self.open_until);
-        // A time further ahead was set before the clock went back.
-        if !open.is_zero() && open <= OPEN {
+        let suspended_for = now.until(self.open_until);
+        // A longer suspension was set before the clock went back, and is ignored.
+        if !suspended_for.is_zero() && suspended_for <= OPEN {
             return None;
         }
-        while let Some(place) = self.places.pop_front() {
-            if now < place.until {
-                return Some(place);
+        while let Some(entry) = self.places.pop_front() {
+            if now < entry.until {
+                return Some(entry);
             }
         }
         None
@@ -77,6 +76,6 @@ impl Queue {
     /// The owners that wait, each with the time of its last request.
     #[cfg(test)]
     pub(crate) fn owners(&self) -> impl Iterator<Item = (Owner, Moment)> {
-        self.places.iter().map(|place| (place.lease.owner, place.waiting.asked))
+        self.places.iter().map(|entry| (entry.lease.owner, entry.waiting.asked))
     }
 }

@@ -22,7 +22,7 @@ impl Entry {
         }
     }
 
-    /// The record as people see it.
+    /// Converts to the public [`Record`].
     pub(crate) fn shown(&self, key: Arc<str>, at: Reading) -> Record {
         let mut record = Record::new(key, FencingToken::new(self.token), self.state(at.now));
         // Reopening clears the time of the grant, but not `window_end`.

@@ -28,7 +28,7 @@ pub(crate) struct Holders {
     pub(crate) oldest_renewal: Moment,
 }
 
-/// `None` unless a group with at least one holder has the record.
+/// `None` unless the record belongs to a group with at least one holder.
 pub(crate) fn holders(entry: &Entry, now: Moment) -> Option<Holders> {
     let group = Group::of(entry, now)?;
     let shortest_ttl = group.holders().map(|member| member.ttl).min()?;

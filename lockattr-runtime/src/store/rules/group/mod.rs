@@ -1,8 +1,8 @@
-//! Keys with several holders at once: readers, or as many holders as there are permits.
+//! Keys with several concurrent holders: readers, or the holders of a semaphore's permits.
 //!
-//! To a request for the key alone, such a group looks like one holder. The record has an owner that no caller uses, its
-//! lease lasts as long as the longest lease of a member, and its token is the last one given out. The holder's label
-//! lists the members. So a store handles exclusive leases only, and this module decides what a member may do.
+//! To an exclusive request, a group looks like a single holder. The record has a synthetic owner, expires with the
+//! members' longest lease, and has the last token issued. The holder's label encodes the members. A store therefore
+//! handles only exclusive leases, and this module implements the rules for members.
 //!
 //! Invariant: as in `rules::ops`, a step depends only on the record, the request and one reading of the clocks.
 
@@ -19,17 +19,17 @@ use super::entry::Entry;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Released, Renewed};
 use crate::time::Moment;
 
-/// A waiting writer keeps new members out for this long after each of its requests, or for as long as it waits, if that
-/// is shorter. It asks again within a second. If it has given up, other callers wait no longer than this.
+/// A waiting writer blocks new members for this long after each of its requests, or until its wait ends if that is
+/// sooner. It retries within a second. If it gives up, other callers are delayed by at most this long.
 const TURN: Duration = Duration::from_millis(2_500);
-/// How many former members are remembered, so that a late request of theirs gets nothing.
+/// How many former members are remembered, so that their late requests are rejected.
 const MOST_GONE: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
     owner: Owner,
     mode: Mode,
-    /// Nobody is let in before this moment, because another caller waits for the key alone.
+    /// No new member is admitted before this time, because a writer is waiting.
     turn: Moment,
     /// The members that have not left. The leases of some may have expired.
     members: Vec<Member>,
@@ -38,7 +38,7 @@ pub(crate) struct Group {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Member {
-    /// `None` if the member has left and a minimum hold keeps its place.
+    /// `None` if the member has released the key and is in a minimum hold.
     owner: Option<Owner>,
     /// The first token of its block.
     token: u64,
@@ -50,7 +50,7 @@ struct Member {
 }
 
 impl Member {
-    /// How much longer its place is not free for `lease`.
+    /// How much longer this member can block `lease`, including the lock delay.
     fn keeps_out(&self, lease: &Lease, now: Moment) -> Duration {
         let delay = if self.owner.is_some() { lease.lock_delay } else { Duration::ZERO };
         now.until(self.expires + delay)
@@ -72,12 +72,12 @@ impl Group {
             return None;
         }
         if let Some(end) = entry.expires {
-            // The group's lease may have been cut short, because its clock ended with a reboot.
+            // The group's lease may have been shortened because a reboot reset its clock.
             for member in &mut group.members {
                 member.expires = member.expires.min(end).min(now + member.ttl);
             }
         } else {
-            // The group's lease may have been ended by force.
+            // The group's lease may have been force-released.
             let members = std::mem::take(&mut group.members);
             members.iter().filter_map(|member| member.owner).for_each(|owner| group.forget(owner));
         }
@@ -102,44 +102,44 @@ impl Group {
         self.members.iter().position(|member| member.owner == Some(owner))
     }
 
-    /// The answer to `lease`, unless the lease is to be granted anew.
+    /// The response to `lease` if it gets no new grant: a rejection, or its existing grant.
     pub(super) fn refusal(&self, lease: &Lease, now: Moment) -> Option<Acquired> {
         if let Some(at) = self.position(lease.owner) {
             let Member { token, expires, .. } = self.members[at];
             let remaining = now.until(expires);
             let token = FencingToken::new(token);
-            let is_over = remaining.is_zero();
-            return Some(if is_over { Acquired::Spent } else { Acquired::Granted { token, remaining } });
+            let is_expired = remaining.is_zero();
+            return Some(if is_expired { Acquired::Spent } else { Acquired::Granted { token, remaining } });
         }
         if self.gone.contains(&lease.owner) {
             return Some(Acquired::Spent);
         }
-        let places = self.members.iter().map(|member| member.keeps_out(lease, now));
-        let taken: Vec<_> = places.filter(|left| !left.is_zero()).collect();
+        let blocked_for = self.members.iter().map(|member| member.keeps_out(lease, now));
+        let in_use: Vec<_> = blocked_for.filter(|left| !left.is_zero()).collect();
         let holder = self.first();
-        if !taken.is_empty() && self.mode != lease.mode {
+        if !in_use.is_empty() && self.mode != lease.mode {
             return Some(Acquired::OtherMode { mode: self.mode, holder });
         }
-        let turn = now.until(self.turn);
-        // A time further away than this was set before the clock went back.
-        if !turn.is_zero() && turn <= TURN {
-            return Some(Acquired::Taken { remaining: turn, holder, queued: false });
+        let reservation = now.until(self.turn);
+        // A longer reservation was made before the clock went back, and is ignored.
+        if !reservation.is_zero() && reservation <= TURN {
+            return Some(Acquired::Taken { remaining: reservation, holder, queued: false });
         }
-        let Mode::Permits(most) = lease.mode else { return None };
-        if taken.len() < usize::try_from(most.get()).unwrap_or(usize::MAX) {
+        let Mode::Permits(permits) = lease.mode else { return None };
+        if in_use.len() < usize::try_from(permits.get()).unwrap_or(usize::MAX) {
             return None;
         }
-        let remaining = taken.into_iter().min().unwrap_or_default();
+        let remaining = in_use.into_iter().min().unwrap_or_default();
         Some(Acquired::Taken { remaining, holder, queued: false })
     }
 
-    /// Adds a member, and removes those whose places are free for it.
+    /// Adds a member, and removes the expired members that no longer block it.
     pub(super) fn let_in(&mut self, lease: &Lease, token: u64, now: Moment) {
         self.mode = lease.mode;
-        let is_over = |member: &Member| member.keeps_out(lease, now).is_zero();
-        let (over, staying) = std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_over);
+        let is_expired = |member: &Member| member.keeps_out(lease, now).is_zero();
+        let (expired, staying) = std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
         self.members = staying;
-        over.iter().filter_map(|member| member.owner).for_each(|owner| self.forget(owner));
+        expired.iter().filter_map(|member| member.owner).for_each(|owner| self.forget(owner));
         self.members.push(Member {
             owner: Some(lease.owner),
             token,
@@ -150,12 +150,12 @@ impl Group {
         });
     }
 
-    /// Lets nobody in for a while, because a caller that `waits` this long wants the key alone.
+    /// Temporarily blocks new members on behalf of a writer that will wait for `waits`.
     fn let_nobody_in(mut self, entry: &mut Entry, waits: Duration, at: Reading) {
-        let turn = waits.min(TURN);
-        // Not at every attempt: each write delays the members' renewals.
-        if !(turn / 2..=TURN).contains(&at.now.until(self.turn)) {
-            self.turn = at.now + turn;
+        let reservation = waits.min(TURN);
+        // Do not extend the reservation on every attempt: each write delays the members' renewals.
+        if !(reservation / 2..=TURN).contains(&at.now.until(self.turn)) {
+            self.turn = at.now + reservation;
             self.save(entry, at);
         }
     }
@@ -178,7 +178,7 @@ impl Group {
     }
 }
 
-/// `entry` must be settled.
+/// Renews a member's lease. Call `clamp_expiry` on `entry` first.
 pub(crate) fn renew(entry: &mut Entry, lease: &Lease, at: Reading) -> Renewed {
     let Some(mut group) = Group::of(entry, at.now) else { return Renewed::Lost };
     let Some(index) = group.position(lease.owner) else { return Renewed::Lost };
@@ -186,16 +186,16 @@ pub(crate) fn renew(entry: &mut Entry, lease: &Lease, at: Reading) -> Renewed {
     if member.expires <= at.now {
         return Renewed::Lost;
     }
-    let moved = at.now + lease.ttl;
-    if moved > member.expires {
-        (member.expires, member.ttl) = (moved, lease.ttl);
+    let new_expiry = at.now + lease.ttl;
+    if new_expiry > member.expires {
+        (member.expires, member.ttl) = (new_expiry, lease.ttl);
     }
     let remaining = at.now.until(member.expires);
     group.save(entry, at);
     Renewed::Renewed { remaining }
 }
 
-/// `entry` must be settled.
+/// Releases a member's lease. Call `clamp_expiry` on `entry` first.
 pub(crate) fn release(entry: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -> Released {
     let Some(mut group) = Group::of(entry, at.now) else { return Released::NotHeld };
     let Some(index) = group.position(lease.owner) else {
@@ -205,9 +205,9 @@ pub(crate) fn release(entry: &mut Entry, lease: &Lease, keep: Option<Duration>, 
     let mut member = group.members.remove(index);
     group.forget(lease.owner);
     if let Some(keep) = keep.filter(|_| member.expires > at.now) {
-        let kept = at.now.until(member.granted + keep).min(keep);
-        if !kept.is_zero() {
-            (member.owner, member.expires, member.ttl) = (None, at.now + kept, kept);
+        let min_hold_left = at.now.until(member.granted + keep).min(keep);
+        if !min_hold_left.is_zero() {
+            (member.owner, member.expires, member.ttl) = (None, at.now + min_hold_left, min_hold_left);
             group.members.push(member);
         }
     }
@@ -229,83 +229,83 @@ pub(crate) fn permits_in_use(entry: &Entry, lease: &Lease, now: Moment) -> usize
     members.iter().filter(|member| !member.keeps_out(lease, now).is_zero()).count()
 }
 
-/// Whether only minimum holds keep its places.
+/// Whether the record belongs to a group whose members are all in a minimum hold.
 pub(crate) fn is_kept(entry: &Entry) -> bool {
     text::read(&entry.holder.label)
         .is_some_and(|group| entry.owner == Some(group.owner) && group.holders().next().is_none())
 }
 
-/// Whether a minimum hold keeps one of its places.
+/// Whether any member is in an unexpired minimum hold.
 #[cfg(any(test, feature = "redis"))]
 pub(crate) fn keeps_a_place(entry: &Entry, now: Moment) -> bool {
-    let is_kept = |member: &Member| member.owner.is_none() && member.expires > now;
-    Group::of(entry, now).is_some_and(|group| group.members.iter().any(is_kept))
+    let is_min_hold = |member: &Member| member.owner.is_none() && member.expires > now;
+    Group::of(entry, now).is_some_and(|group| group.members.iter().any(is_min_hold))
 }
 
-/// Whether a permit was returned between the two while others are still in use.
+/// Whether a permit was released between `before` and `after`.
 pub(crate) fn frees_a_place(before: &Holder, after: &Holder) -> bool {
     left(before, after).is_some_and(|group| matches!(group.mode, Mode::Permits(_)))
 }
 
-/// Whether a member has left between the two while others stay.
+/// Whether a member left the group between `before` and `after`.
 #[cfg(any(test, feature = "redis"))]
 pub(crate) fn leaves(before: &Holder, after: &Holder) -> bool {
     left(before, after).is_some()
 }
 
-/// The group that a member has left between the two.
+/// The group in `after`, if it has fewer members than the one in `before`.
 fn left(before: &Holder, after: &Holder) -> Option<Group> {
     let (before, after) = text::read(&before.label).zip(text::read(&after.label))?;
     (before.members.len() > after.members.len()).then_some(after)
 }
 
-/// Whether a caller that waits for a permit may have one now.
+/// Whether a permit can be granted now.
 #[cfg(any(test, feature = "sqlite-system"))]
 pub(crate) fn has_place(entry: &Entry, now: Moment) -> bool {
     Group::of(entry, now).is_some_and(|group| {
-        let taken = group.members.iter().filter(|member| member.expires > now).count();
-        let Mode::Permits(most) = group.mode else { return false };
-        now >= group.turn && taken < usize::try_from(most.get()).unwrap_or(usize::MAX)
+        let in_use = group.members.iter().filter(|member| member.expires > now).count();
+        let Mode::Permits(permits) = group.mode else { return false };
+        now >= group.turn && in_use < usize::try_from(permits.get()).unwrap_or(usize::MAX)
     })
 }
 
-/// Returns whether a group keeps `lease` waiting, if that asks for the key alone and will ask again. In that case the
-/// group lets nobody in for a while.
+/// If `lease` is an exclusive request that will retry and the group blocks it, temporarily blocks new members and
+/// returns `true`.
 pub(crate) fn wait_for_turn(entry: &mut Entry, lease: &Lease, at: Reading) -> bool {
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return false;
     }
     let Some(group) = Group::of(entry, at.now) else { return false };
-    // The window of its `once_per` may be what keeps it waiting.
-    let keeps_out = group.members.iter().any(|member| !member.keeps_out(lease, at.now).is_zero());
-    if keeps_out {
+    // It may be blocked only by its `once_per` window, and not by a member.
+    let is_blocked = group.members.iter().any(|member| !member.keeps_out(lease, at.now).is_zero());
+    if is_blocked {
         group.let_nobody_in(entry, lease.waits, at);
     }
-    keeps_out
+    is_blocked
 }
 
-/// The same for an earlier key of a request for several keys that a group keeps waiting. If readers came and went on
-/// each key, all of them would hardly ever be free at once.
+/// Blocks new members on an earlier key of a multi-key request that is blocked by a group. If readers kept coming and
+/// going on each key, the keys would rarely all be free at once.
 pub(crate) fn wait_beside(entry: &mut Entry, waits: Duration, at: Reading) {
     if let Some(group) = Group::of(entry, at.now) {
         group.let_nobody_in(entry, waits, at);
     }
 }
 
-/// Both, for `leases` that were refused because of the one at `refused`. Each lease has its record.
-pub(crate) fn wait_for_turns(records: &mut [Entry], leases: &[Lease], refused: usize, at: Reading) {
-    let waits = leases[refused].waits;
-    if wait_for_turn(&mut records[refused], &leases[refused], at) {
-        for index in reserved(leases, refused) {
+/// Applies both rules to `leases`, which were rejected because of the one at `blocked`. Each has its record.
+pub(crate) fn wait_for_turns(records: &mut [Entry], leases: &[Lease], blocked: usize, at: Reading) {
+    let waits = leases[blocked].waits;
+    if wait_for_turn(&mut records[blocked], &leases[blocked], at) {
+        for index in reserved(leases, blocked) {
             wait_beside(&mut records[index], waits, at);
         }
     }
 }
 
-/// The indexes of the keys that come before the one at `refused`. A member of its group may be waiting for one of the
+/// The indexes of the keys that come before the one at `blocked`. A member of its group may be waiting for one of the
 /// others. It would then wait for the writer, and the writer for it.
-pub(crate) fn reserved(leases: &[Lease], refused: usize) -> impl Iterator<Item = usize> {
-    (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[refused].rank, refused))
+pub(crate) fn reserved(leases: &[Lease], blocked: usize) -> impl Iterator<Item = usize> {
+    (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[blocked].rank, blocked))
 }
 
 /// The state that people see of a group's record; `None` if no group holds it.
@@ -321,8 +321,7 @@ pub(crate) fn state(entry: &Entry, now: Moment) -> Option<RecordState> {
     })
 }
 
-/// The holder that an answer names. For a group this is one of its members; the rest of the label is for the store
-/// alone.
+/// The holder to report in a response. For a group this is one of its members, because the group's label is internal.
 pub(crate) fn holder(holder: &Arc<Holder>) -> Option<Arc<Holder>> {
     text::read(&holder.label).map_or_else(|| Some(Arc::clone(holder)), |group| group.first())
 }

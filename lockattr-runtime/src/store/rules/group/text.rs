@@ -1,7 +1,6 @@
-//! A group as text: one line for the group, and one for each member. Times are nanoseconds of the store's
-//! clock.
+//! Encodes a group as a string: one line for the group, and one per member. Times are nanoseconds on the store's clock.
 //!
-//! Invariant: a group is read back as it was written. Any other text is not a group.
+//! Invariant: encoding round-trips, and no other string decodes as a group.
 
 use std::fmt::Write as _;
 use std::num::NonZeroU32;
@@ -15,7 +14,7 @@ use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
 
 const BEGINNING: &str = "lockattr group ";
-/// Stands for a member that has left.
+/// Written as the owner of a member that has released the key and is in a minimum hold.
 const NOBODY: &str = "-";
 
 pub(super) fn is_group(label: &str) -> bool {
@@ -24,13 +23,13 @@ pub(super) fn is_group(label: &str) -> bool {
 
 pub(crate) fn write(group: &Group) -> String {
     let permits = match group.mode {
-        Mode::Permits(most) => most.get(),
+        Mode::Permits(max) => max.get(),
         Mode::Exclusive | Mode::Shared => 0,
     };
     let mut text = format!("{BEGINNING}{} {permits} {}", shown(group.owner), group.turn.as_nanos());
     // Writing to a string cannot fail.
-    for gone in &group.gone {
-        let _ = write!(text, " {}", shown(*gone));
+    for former in &group.gone {
+        let _ = write!(text, " {}", shown(*former));
     }
     for Member { owner, token, expires, ttl, granted, holder } in &group.members {
         let owner = owner.map_or_else(|| NOBODY.to_owned(), shown);
@@ -47,10 +46,10 @@ pub(crate) fn read(text: &str) -> Option<Group> {
     let mut words = lines.next()?.split(' ');
     let owner = as_owner(words.next()?)?;
     let mode = NonZeroU32::new(words.next()?.parse().ok()?).map_or(Mode::Shared, Mode::Permits);
-    let turn = as_moment(words.next()?)?;
-    let gone = words.map(as_owner).collect::<Option<_>>()?;
+    let reserved_until = as_moment(words.next()?)?;
+    let former_members = words.map(as_owner).collect::<Option<_>>()?;
     let members = lines.map(member).collect::<Option<_>>()?;
-    Some(Group { owner, mode, turn, members, gone })
+    Some(Group { owner, mode, turn: reserved_until, members, gone: former_members })
 }
 
 fn member(line: &str) -> Option<Member> {

@@ -1,9 +1,8 @@
-//! The rules of a lock, written once for all stores: what becomes of the record of a key when something is asked of it.
-//! `group` has the rules for several holders at once, `many` those for several keys, and `entry.rs` those of
-//! time; `queue.rs` keeps the order of waiters.
+//! The lock rules, shared by all stores: how each request changes a key's record. `group` handles multiple holders,
+//! `many` multiple keys, `record_data` expiry, and `queue` the order of waiters.
 //!
 //! Invariant: a step depends only on the record, the request and one reading of the store's clocks. It does no I/O, and
-//! says instead whom the store has to tell. After a step that fails, the record means the same as before.
+//! instead returns the event that the store must publish. A step that fails leaves the record logically unchanged.
 
 mod many;
 mod reopen;
@@ -23,45 +22,45 @@ use super::group;
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Remark, Renewed, Turn, Waiting};
 
-/// What a store tells its watches after it has stored the record.
+/// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum News {
-    /// To all: this key, or a place in it, is free, or will be earlier than waiters were told.
+    /// Sent to all watches: the key or one of its permits is free, or will be free earlier than previously reported.
     Freed(Arc<str>),
-    /// To all but the watch with this number: others have begun to wait for the key.
+    /// Sent to all watches except the one with this ID: others have started waiting for the key.
     Wanted(Arc<str>, u64),
-    /// To the watch with this number: its owner has the key. If that watch is gone, the lease is released.
+    /// Sent to the watch with this ID: its waiter was granted the key. If that watch is closed, the lease is released.
     Granted(u64, Turn),
 }
 
-/// What an answer relies on if nothing was written for it.
+/// What a response assumes when it is returned without a write to the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relies {
     Record,
-    /// That the store's clock was read: it says how long a lease lasts.
+    /// The store's clock is accurate, because the response states how long a lease lasts.
     Time,
-    /// That no earlier request of the owner can still arrive.
+    /// No earlier write by this owner is still in flight.
     Silence,
 }
 
-/// Something that is asked of one key.
+/// A request on one key, and the state transition that it causes.
 pub(crate) trait Request: Copy + Send + Sync {
     type Answer: Send;
 
-    /// The rule for this request.
+    /// Updates `record`, and returns the response and any event to publish.
     fn decide(self, record: &mut Entry, at: Reading) -> Result<(Self::Answer, Option<News>), StoreError>;
 
-    fn relies(_answer: &Self::Answer) -> Relies {
+    fn relies(_response: &Self::Answer) -> Relies {
         Relies::Record
     }
 
-    /// The answer while a transaction of the application pins the record. `None` if the request has to be repeated.
+    /// The response while an application transaction pins the record. `None` if the request must be retried.
     fn while_pinned(self, _record: &Entry) -> Option<Self::Answer> {
         None
     }
 }
 
-/// Changes the record of a key as `request` asks for at this time.
+/// Applies `request` to `record` at the time `at`.
 pub(crate) fn step<R: Request>(
     record: &mut Entry,
     request: R,
@@ -71,7 +70,7 @@ pub(crate) fn step<R: Request>(
     request.decide(record, at)
 }
 
-/// Takes the key if it is free.
+/// Acquires the key if it is free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acquire<'a>(pub(crate) &'a Lease);
 
@@ -81,17 +80,17 @@ impl Request for Acquire<'_> {
     fn decide(self, record: &mut Entry, at: Reading) -> Result<(Acquired, Option<News>), StoreError> {
         let Self(lease) = self;
         if !record.is_live_for(lease.owner, at.now) {
-            // This step may be made again, because another request was faster. What it said before is void.
+            // This may be a retry after a write conflict, so discard the remark of the previous try.
             let _ = lease.take_remark();
         }
         if lease.mode != Mode::Exclusive {
             return Ok((shared::acquire(record, lease, at)?, None));
         }
-        if let Some(refusal) = refusal(record, lease, at) {
-            if let Acquired::Taken { .. } = refusal {
+        if let Some(response) = refusal(record, lease, at) {
+            if let Acquired::Taken { .. } = response {
                 group::wait_for_turn(record, lease, at);
             }
-            return Ok((refusal, None));
+            return Ok((response, None));
         }
         let (first, last) = tokens(record, lease, at)?;
         if let Some(before) = record.owner.and_then(|_| group::holder(&record.holder)) {
@@ -110,11 +109,11 @@ impl Request for Acquire<'_> {
         Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, None))
     }
 
-    fn relies(answer: &Acquired) -> Relies {
-        if matches!(answer, Acquired::Granted { .. }) { Relies::Time } else { Relies::Record }
+    fn relies(response: &Acquired) -> Relies {
+        if matches!(response, Acquired::Granted { .. }) { Relies::Time } else { Relies::Record }
     }
 
-    /// The holder keeps the key until its transaction has ended, even if its lease has run out.
+    /// The holder keeps the key until its transaction ends, even if its lease has expired.
     fn while_pinned(self, record: &Entry) -> Option<Acquired> {
         record.owner.filter(|owner| *owner != self.0.owner)?;
         let (remaining, holder) = (Duration::ZERO, group::holder(&record.holder));
@@ -122,7 +121,7 @@ impl Request for Acquire<'_> {
     }
 }
 
-/// The answer to `lease`, unless the lease is to be granted anew.
+/// The response to `lease` if it gets no new grant: a rejection, or its existing grant.
 pub(crate) fn refusal(record: &Entry, lease: &Lease, at: Reading) -> Option<Acquired> {
     if record.is_live_for(lease.owner, at.now) {
         let first = record.token.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
@@ -145,17 +144,18 @@ pub(crate) fn refusal(record: &Entry, lease: &Lease, at: Reading) -> Option<Acqu
     if lease.owner.is_provisional() && record.owner.is_some_and(|owner| owner.is_provisional()) {
         return None;
     }
-    // A key that was never granted has used up no window.
+    // A key that was never granted has not used its window.
     let remaining = window_left(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
     lease.remark(Remark::WindowUsed(group::holder(&record.holder)));
     Some(Acquired::Taken { remaining, holder: None, queued: false })
 }
 
-/// The clocks of machines that share a store differ by less, and so does one clock when it is set. A time further ahead is a
-/// mistake, and is not waited for.
+/// An upper bound on clock skew between machines, and on clock adjustments. A timestamp further in the future is
+/// treated as an error, and not waited for.
 pub(crate) const MOST_AHEAD: Duration = Duration::from_secs(60 * 60);
 
-/// The rest of the window of `lease` that contains `wall`; `None` if `granted` lies in another one, or there are none.
+/// The time left in the `once_per` window that contains `wall`. `None` if `granted` is in another window, or `lease`
+/// has no `once_per`.
 fn window_left(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
     let length = lease.once_per?;
     let window = length.as_nanos().max(1);
@@ -164,7 +164,7 @@ fn window_left(lease: &Lease, granted: Duration, wall: Duration) -> Option<Durat
     let ahead = if ahead < length.min(MOST_AHEAD) { ahead } else { Duration::ZERO };
     let wall = wall + ahead;
     let offset = lease.window_offset.as_nanos() % window;
-    // One window more, so that nothing is below zero.
+    // Add one window to avoid underflow.
     let [granted, wall] = [granted, wall].map(|time| time.as_nanos() + window - offset);
     if granted / window != wall / window {
         return None;
@@ -192,7 +192,7 @@ fn last_of(first: u64, lease: &Lease) -> u64 {
     first.saturating_add(u64::from(lease.tokens.max(1)) - 1)
 }
 
-/// Takes the key if it is free. Otherwise its owner waits, with a place in the queue if it can have one.
+/// Acquires the key if it is free. Otherwise adds the owner to the queue, if it is eligible.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Join<'a>(pub(crate) &'a Lease, pub(crate) Waiting);
 
@@ -201,29 +201,29 @@ impl Request for Join<'_> {
 
     fn decide(self, record: &mut Entry, at: Reading) -> Result<(Acquired, Option<News>), StoreError> {
         let Self(lease, waiting) = self;
-        let (answer, _) = Acquire(lease).decide(record, at)?;
-        let Acquired::Taken { remaining, holder, .. } = answer else {
+        let (response, _) = Acquire(lease).decide(record, at)?;
+        let Acquired::Taken { remaining, holder, .. } = response else {
             record.queue.leave(lease.owner);
-            return Ok((answer, None));
+            return Ok((response, None));
         };
-        let taken = |queued| Acquired::Taken { remaining, holder, queued };
+        let held = |queued| Acquired::Taken { remaining, holder, queued };
         if waiting.stays.is_zero() {
             record.queue.leave(lease.owner);
-            return Ok((taken(false), None));
+            return Ok((held(false), None));
         }
-        // A turn is told to a watch, and is a lease of the key alone at any time.
-        let can_have_turns = waiting.watch != 0 && lease.mode == Mode::Exclusive && lease.once_per.is_none();
-        let queued = can_have_turns && record.queue.join(lease, waiting, at.now);
+        // A queue grant needs a watch for delivery, and is always an exclusive lease without `once_per`.
+        let can_be_queued = waiting.watch != 0 && lease.mode == Mode::Exclusive && lease.once_per.is_none();
+        let queued = can_be_queued && record.queue.join(lease, waiting, at.now);
         if !queued {
             record.queue.open(at.now);
         }
-        // Without a turn it waits for the holder to give the key back, even if that is in the same process.
-        let by = if can_have_turns { waiting.watch } else { 0 };
-        Ok((taken(queued), Some(News::Wanted(Arc::clone(&lease.key), by))))
+        // A waiter that cannot be queued needs the holder to release the key, so notify its own process too.
+        let except_watch = if can_be_queued { waiting.watch } else { 0 };
+        Ok((held(queued), Some(News::Wanted(Arc::clone(&lease.key), except_watch))))
     }
 }
 
-/// A caller that can have no place in the queue waits for this key.
+/// Suspends queue grants, because a caller that cannot be queued is waiting for this key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Open<'a>(pub(crate) &'a Arc<str>);
 
@@ -236,7 +236,7 @@ impl Request for Open<'_> {
     }
 }
 
-/// Moves the expiry of a live lease, but never back.
+/// Extends a live lease. Never shortens it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renew<'a>(pub(crate) &'a Lease);
 
@@ -251,10 +251,10 @@ impl Request for Renew<'_> {
         if !record.is_live_for(lease.owner, at.now) {
             return Ok((Renewed::Lost, None));
         }
-        let moved = at.now + lease.ttl;
-        if record.expires.is_some_and(|expires| moved > expires) {
-            // The ttl changes only with the expiry: a ttl below the time left would cut the lease short.
-            (record.expires, record.ttl) = (Some(moved), lease.ttl);
+        let new_expiry = at.now + lease.ttl;
+        if record.expires.is_some_and(|expires| new_expiry > expires) {
+            // Update the TTL only together with the expiry: a TTL below the remaining time would shorten the lease.
+            (record.expires, record.ttl) = (Some(new_expiry), lease.ttl);
             record.idle_since = at.wall.saturating_add(lease.ttl);
         }
         if let Some(floor) = lease.token_floor {
@@ -263,13 +263,13 @@ impl Request for Renew<'_> {
         Ok((Renewed::Renewed { remaining: record.remaining(at.now) }, None))
     }
 
-    fn relies(answer: &Renewed) -> Relies {
-        if *answer == Renewed::Lost { Relies::Record } else { Relies::Time }
+    fn relies(response: &Renewed) -> Relies {
+        if *response == Renewed::Lost { Relies::Record } else { Relies::Time }
     }
 }
 
-/// Ends a lease, or gives up a place in the queue. With a duration, the key stays taken until that long after the
-/// grant.
+/// Ends a lease, or removes its owner from the queue. With a minimum hold, the key stays reserved until that long after
+/// the grant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Release<'a>(pub(crate) &'a Lease, pub(crate) Option<Duration>);
 
@@ -279,39 +279,39 @@ impl Request for Release<'_> {
     fn decide(self, record: &mut Entry, at: Reading) -> Result<(Released, Option<News>), StoreError> {
         let Self(lease, keep) = self;
         let before = Arc::clone(&record.holder);
-        let answer = if lease.mode == Mode::Exclusive {
+        let response = if lease.mode == Mode::Exclusive {
             end(record, lease, keep, at)
         } else {
             group::release(record, lease, keep, at)
         };
-        if answer != Released::Released {
-            let had_place = record.queue.leave(lease.owner);
-            return Ok((if had_place { Released::Released } else { answer }, None));
+        if response != Released::Released {
+            let was_queued = record.queue.leave(lease.owner);
+            return Ok((if was_queued { Released::Released } else { response }, None));
         }
-        let news = if record.expires.is_none() {
+        let event = if record.expires.is_none() {
             hand_on(record, at).or_else(|| Some(News::Freed(Arc::clone(&lease.key))))
         } else {
-            // Those that are left may all have crashed.
+            // The remaining members may all have crashed.
             let is_over = record.remaining(at.now).is_zero();
-            let tells =
+            let notifies =
                 lease.mode == Mode::Exclusive || is_over || group::frees_a_place(&before, &record.holder);
-            tells.then(|| News::Freed(Arc::clone(&lease.key)))
+            notifies.then(|| News::Freed(Arc::clone(&lease.key)))
         };
-        Ok((answer, news))
+        Ok((response, event))
     }
 
-    fn relies(answer: &Released) -> Relies {
-        if *answer == Released::Released { Relies::Record } else { Relies::Silence }
+    fn relies(response: &Released) -> Relies {
+        if *response == Released::Released { Relies::Record } else { Relies::Silence }
     }
 }
 
 fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -> Released {
     if record.owner != Some(lease.owner) {
-        // Once another owner has it, the record does not say how the lease before has ended.
-        let was_its_own = record.owner.is_none() && record.last_owner == Some(lease.owner);
-        return if was_its_own { Released::AlreadyReleased } else { Released::NotHeld };
+        // Once another owner holds the key, the record no longer shows how the previous lease ended.
+        let was_last_owner = record.owner.is_none() && record.last_owner == Some(lease.owner);
+        return if was_last_owner { Released::AlreadyReleased } else { Released::NotHeld };
     }
-    let kept = match keep {
+    let min_hold_left = match keep {
         Some(keep) if record.is_live_for(lease.owner, at.now) => {
             at.now.until(record.granted + keep).min(keep)
         }
@@ -321,26 +321,26 @@ fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -
     if lease.is_unused {
         reopen::undo_grant(record, lease);
     }
-    if !kept.is_zero() {
-        (record.expires, record.ttl) = (Some(at.now + kept), kept);
-        record.idle_since = at.wall.saturating_add(kept);
+    if !min_hold_left.is_zero() {
+        (record.expires, record.ttl) = (Some(at.now + min_hold_left), min_hold_left);
+        record.idle_since = at.wall.saturating_add(min_hold_left);
     }
     Released::Released
 }
 
-/// Grants a free key to the first waiter in its queue, as if that waiter had asked at this moment.
+/// Grants a free key to the first waiter in its queue, as if that waiter had just requested it.
 fn hand_on(record: &mut Entry, at: Reading) -> Option<News> {
-    while let Some(place) = record.queue.next(at.now) {
-        if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&place.lease).decide(record, at) {
-            let mut turn = Turn::new(place.lease.key, place.lease.owner, token, place.waiting.asked);
-            turn.others_wait = !record.queue.is_empty();
-            return Some(News::Granted(place.waiting.watch, turn));
+    while let Some(waiter) = record.queue.next(at.now) {
+        if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).decide(record, at) {
+            let mut queue_grant = Turn::new(waiter.lease.key, waiter.lease.owner, token, waiter.waiting.asked);
+            queue_grant.others_wait = !record.queue.is_empty();
+            return Some(News::Granted(waiter.waiting.watch, queue_grant));
         }
     }
     None
 }
 
-/// Ends the lease that has this token, whatever its owner, or the minimum hold that keeps the key.
+/// Ends the lease or minimum hold that has this token, regardless of its owner.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Force<'a>(pub(crate) &'a Arc<str>, pub(crate) FencingToken);
 

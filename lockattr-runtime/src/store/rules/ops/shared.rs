@@ -9,18 +9,18 @@ use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::group::{Group, wait_beside, wait_for_turn};
 
-/// `entry` must be settled.
+/// Adds `lease` to the key's group. Call `clamp_expiry` on `entry` first.
 pub(crate) fn acquire(entry: &mut Entry, lease: &Lease, at: Reading) -> Result<Acquired, StoreError> {
     if lease.once_per.is_some() {
         return Err(StoreError::refused("`once_per` requires an exclusive lock").not_retryable());
     }
     let group = Group::of(entry, at.now);
-    let refusal = match &group {
+    let response = match &group {
         Some(group) => group.refusal(lease, at.now),
         None => super::refusal(entry, lease, at),
     };
-    if let Some(refusal) = refusal {
-        return Ok(refusal);
+    if let Some(response) = response {
+        return Ok(response);
     }
     let (first, last) = super::tokens(entry, lease, at)?;
     let mut group = group.unwrap_or_else(|| Group::new(lease));
@@ -30,7 +30,7 @@ pub(crate) fn acquire(entry: &mut Entry, lease: &Lease, at: Reading) -> Result<A
     Ok(Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl })
 }
 
-/// [`wait_for_turn`] as a request of its own, for stores that change one record at a time.
+/// [`reserve_for_writer`] as a separate request, for stores that update one record at a time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitForTurn<'a>(pub(crate) &'a Lease);
 
@@ -42,7 +42,7 @@ impl Request for WaitForTurn<'_> {
     }
 }
 
-/// The same for [`wait_beside`].
+/// [`reserve_earlier_key`] as a separate request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitBeside(pub(crate) Duration);
 

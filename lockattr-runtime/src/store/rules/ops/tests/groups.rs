@@ -73,9 +73,9 @@ fn other_modes_are_refused_in_the_name_of_a_member_until_it_expires() {
 #[test]
 fn an_expired_permit_is_available_after_the_lock_delay() {
     let mut record = held_by(&[&permit(), &permit()]);
-    let careful = Lease { lock_delay: SECOND * 3, ..permit() };
-    assert_eq!(is_taken_for(&mut record, &careful, at(10)), SECOND * 3);
-    take(&mut record, &careful, at(13));
+    let with_delay = Lease { lock_delay: SECOND * 3, ..permit() };
+    assert_eq!(is_taken_for(&mut record, &with_delay, at(10)), SECOND * 3);
+    take(&mut record, &with_delay, at(13));
 }
 
 #[test]
@@ -83,8 +83,8 @@ fn a_released_permit_wakes_waiters_unless_a_minimum_hold_keeps_it() {
     let member = permit();
     for (keep, is_freed) in [(None, true), (Some(SECOND * 2), true), (Some(SECOND * 3), false)] {
         let mut record = held_by(&[&member, &permit()]);
-        let (_, news) = step(&mut record, Release(&member, keep), at(2)).unwrap();
-        assert_eq!(news, is_freed.then(|| News::Freed("k".into())), "{keep:?}");
+        let (_, event) = step(&mut record, Release(&member, keep), at(2)).unwrap();
+        assert_eq!(event, is_freed.then(|| News::Freed("k".into())), "{keep:?}");
     }
 }
 
@@ -93,7 +93,7 @@ fn a_waiting_writer_blocks_new_readers_for_a_bounded_time() {
     let mut record = held_by(&[&reader()]);
     is_taken_for(&mut record, &writer(), at(3));
     assert_eq!(is_taken_for(&mut record, &reader(), at(3)), SECOND * 2);
-    // With half of its turn left, a retry does not extend it.
+    // While half of the writer's reservation remains, a retry does not extend it.
     is_taken_for(&mut record, &writer(), at(4));
     assert_eq!(is_taken_for(&mut record, &reader(), at(4)), SECOND);
     take(&mut record.clone(), &reader(), at(5));
@@ -116,9 +116,9 @@ fn a_writer_of_several_keys_blocks_readers_up_to_the_refused_key() {
     let expired = held_by(&[&Lease { ttl: SECOND, ..reader() }]);
     let mut records = [expired.clone(), held_by(&[&reader()]), expired];
     acquire_many(&mut records, &[writer(), writer(), writer()], at(1)).unwrap();
-    let [before, refused, after] = &mut records;
+    let [before, blocked, after] = &mut records;
     assert_eq!(is_taken_for(before, &reader(), at(1)), SECOND * 2);
-    assert_eq!(is_taken_for(refused, &reader(), at(1)), SECOND * 2);
+    assert_eq!(is_taken_for(blocked, &reader(), at(1)), SECOND * 2);
     take(after, &reader(), at(1));
     ask(after, WaitBeside(SECOND), at(1));
     assert_eq!(is_taken_for(after, &reader(), at(1)), SECOND);

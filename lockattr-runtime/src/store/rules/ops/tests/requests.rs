@@ -72,9 +72,9 @@ fn an_expired_lease_gets_no_minimum_hold() {
 fn only_an_exclusive_waiter_with_a_watch_is_queued() {
     for (mode, watch) in [(Mode::Shared, 7), (Mode::Exclusive, 0)] {
         let (waiter, waiting) = (Lease { mode, ..lease() }, Waiting::new(watch, at(0).now, TTL));
-        let (answer, news) = step(&mut held().0, Join(&waiter, waiting), at(0)).unwrap();
-        assert_eq!(answer, Acquired::taken(TTL, Some(Arc::default())));
-        assert_eq!(news, Some(News::Wanted("k".into(), 0)));
+        let (response, event) = step(&mut held().0, Join(&waiter, waiting), at(0)).unwrap();
+        assert_eq!(response, Acquired::taken(TTL, Some(Arc::default())));
+        assert_eq!(event, Some(News::Wanted("k".into(), 0)));
     }
 }
 
