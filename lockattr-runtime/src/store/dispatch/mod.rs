@@ -1,11 +1,11 @@
 //! The request path of every built-in store with a driver, except Redis.
 //!
-//! An *operation* is one call of a `Store` method, with all the requests that it takes. It runs on the keeper, and queues
-//! for a slot before its first request. It keeps that slot to its end, so under overload some operations finish and the
+//! An *operation* is one call of a `Store` method, including all of its requests. It runs on the keeper, and queues for
+//! a slot before its first request. It keeps that slot until it ends, so under overload some operations finish and the
 //! others are rejected unsent. Renewals, releases and everything else have separate slots.
 //!
-//! Invariants: a caller whose runtime is blocked holds up nobody. A request that was sent runs to its end. An operation
-//! whose caller has gone sends no further request, unless it is a release.
+//! Invariants: a caller whose runtime is blocked delays no one else. A request that was sent runs to completion. An
+//! operation whose caller was cancelled sends no further requests, unless it is a release.
 
 mod operation;
 mod priority;
@@ -31,7 +31,7 @@ use crate::rt::future::Boxed;
 use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
 
-/// The most releases that a store accepts at once, and the most other operations besides renewals.
+/// The maximum number of pending releases, and separately of other operations. Renewals are unlimited.
 const MAX_PENDING: usize = 32_768;
 /// For a caller that sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// For a driver that multiplexes requests. It cannot take them back, and renewals wait behind them.
+    /// For a driver that multiplexes requests. It cannot cancel submitted requests, and renewals queue behind them.
     pub(crate) const MULTIPLEXED: Self = Self { renewals: 256, releases: 64, others: 64 };
 }
 
@@ -128,20 +128,20 @@ impl Dispatcher {
         async move { if operation::belongs_to(&self.0) { work.await } else { self.spawn(priority, work)?.await } }
     }
 
-    /// Sends one request, once the current operation has its slot. Outside of an operation, it is one by itself.
+    /// Sends one request, once the current operation has its slot. Outside of an operation, it runs as a new one.
     pub(crate) fn send<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         request: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> impl Future<Output = Result<T, E>> + Send {
-        let (shared, request): (_, Boxed<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
+        let (inner, request): (_, Boxed<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
         let admitted = async move {
-            operation::admit(&shared.queue(Priority::current()).slots).await?;
-            request.await.inspect(|_| _ = shared.succeeded.fetch_add(1, Ordering::Relaxed))
+            operation::admit(&inner.queue(Priority::current()).slots).await?;
+            request.await.inspect(|_| _ = inner.succeeded.fetch_add(1, Ordering::Relaxed))
         };
         async move { self.run(Priority::current(), admitted).await }
     }
 
-    /// Like [`run`](Self::run), but a failure tells the locker if none of the keys can have been granted.
+    /// Like [`run`](Self::run), but the error reports whether none of the keys can have been granted.
     pub(crate) async fn acquire_many(
         &self,
         priority: Priority,
@@ -161,20 +161,20 @@ impl Dispatcher {
         priority: Priority,
         work: Boxed<'static, Result<T, E>>,
     ) -> Result<impl Future<Output = Result<T, E>> + use<T, E>, StoreError> {
-        let shared = Arc::clone(&self.0);
+        let inner = Arc::clone(&self.0);
         check_fork(self.is_forked())?;
-        let keeper = shared.keeper.clone().map_or_else(Keeper::get, Ok).map_err(StoreError::refused)?;
+        let keeper = inner.keeper.clone().map_or_else(Keeper::get, Ok).map_err(StoreError::refused)?;
         let is_release = matches!(priority, Priority::Release(_));
-        let pending = Arc::clone(&shared.queue(priority).pending).try_acquire_owned();
+        let pending = Arc::clone(&inner.queue(priority).pending).try_acquire_owned();
         let pending = pending.map_err(|_| overloaded().with_retry_after(QUEUE_FULL_BACKOFF))?;
-        let acquisition = shared.acquisitions.begin(priority);
+        let acquisition = inner.acquisitions.begin(priority);
         let timeout = queue_timeout::current().or((!is_release).then_some(DEFAULT_QUEUE_TIMEOUT));
         let (mut is_waiting, caller) = (!is_release).then(|| watch::channel(())).unzip();
-        let operation = Operation::new(&shared, caller, timeout.map(|timeout| keeper.now() + timeout));
+        let operation = Operation::new(&inner, caller, timeout.map(|timeout| keeper.now() + timeout));
         let mut task = keeper.spawn(operation.scope(async move {
             let _guards = (pending, acquisition);
             if let Priority::Release(owner) = priority {
-                shared.acquisitions.until_ended(owner).await;
+                inner.acquisitions.until_ended(owner).await;
             }
             work.await
         }));
@@ -187,7 +187,7 @@ impl Dispatcher {
     }
 }
 
-/// Awaits a store call whose caller has gone: what is still queued is cancelled, and what was sent reports its outcome.
+/// Awaits a store call whose caller was cancelled. Queued requests are dropped, and sent ones report their outcome.
 pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
     ABANDONED.scope((), call)
 }

@@ -15,7 +15,7 @@ use super::{Priority, Shared, overloaded};
 use crate::error::StoreError;
 use crate::rt::future::race;
 
-/// An operation that has timed out in the queue has waited already, so it may return at once.
+/// An operation that timed out in the queue has already waited, so it may be retried almost immediately.
 const REQUEUE_AFTER: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
@@ -30,7 +30,7 @@ pub(super) struct Operation {
     slot: Cell<Option<OwnedSemaphorePermit>>,
     is_admitted: Cell<bool>,
     has_started: Cell<bool>,
-    /// Closed once the caller has gone. A release has none.
+    /// Closed when the caller is cancelled. `None` for a release.
     caller: Option<watch::Receiver<()>>,
     /// When to reject the operation if it has not started.
     deadline: Option<Instant>,
@@ -68,7 +68,7 @@ impl Operation {
     }
 }
 
-/// Outside of an operation, as in a watch, nothing is queued or cancelled.
+/// Reads the current operation. Outside of one, as in a watch, returns the default, so nothing is queued or cancelled.
 fn with<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
     CURRENT.try_with(read).unwrap_or_default()
 }
@@ -77,7 +77,7 @@ pub(super) fn belongs_to(dispatcher: &Arc<Shared>) -> bool {
     with(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
 }
 
-/// Waits for the operation's slot before its first request. Before a later one, checks that its caller is still there.
+/// Waits for the operation's slot before its first request. Before later requests, fails if the caller was cancelled.
 pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
     if has_slot() {
         return check_caller();
@@ -100,7 +100,7 @@ pub(crate) fn yield_slot() {
     with(|operation| drop(operation.slot.take()));
 }
 
-/// Notes that the operation may have had an effect, after which it no longer times out in a queue.
+/// Records that the operation may have had an effect, after which it no longer times out in a queue.
 pub(crate) fn mark_started() {
     with(|operation| operation.has_started.set(true));
 }
@@ -114,16 +114,17 @@ pub(crate) fn sequence() -> u64 {
     with(|operation| operation.sequence)
 }
 
-/// Waits for the operation's `turn`. Fails once its caller has gone, or at its deadline.
+/// Awaits `ready`. Fails if the caller is cancelled or the operation's deadline passes first.
 ///
-/// An operation that need not wait always proceeds. A locker cannot know that an acquisition was never sent, and keeps
-/// releasing it until it would have expired, whereas one release settles an acquisition that was granted.
-pub(crate) async fn wait<T>(turn: impl Future<Output = T>) -> Result<T, StoreError> {
-    let mut turn = pin!(turn);
-    if let Poll::Ready(turn) = poll_fn(|cx| Poll::Ready(turn.as_mut().poll(cx))).await {
-        return Ok(turn);
+/// An operation that need not wait always proceeds, even if cancelled. A locker cannot know that an acquisition was
+/// never sent, so it retries the release until the lease would have expired, whereas a granted lease needs only one
+/// release.
+pub(crate) async fn wait<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
+    let mut ready = pin!(ready);
+    if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await {
+        return Ok(output);
     }
-    let gone = pin!(async {
+    let cancellation = pin!(async {
         let Some(mut caller) = Caller::current().0 else { return pending().await };
         caller.changed().await.ok();
         cancelled()
@@ -136,13 +137,13 @@ pub(crate) async fn wait<T>(turn: impl Future<Output = T>) -> Result<T, StoreErr
         sleep_until(deadline).await;
         CURRENT.with(Operation::timed_out)
     });
-    match race(race(gone, timeout), turn).await {
+    match race(race(cancellation, timeout), ready).await {
         Ok(Ok(error) | Err(error)) => Err(error),
-        Err(turn) => Ok(turn),
+        Err(output) => Ok(output),
     }
 }
 
-/// Fails if the caller has gone. Call it before sending, after any wait for a connection.
+/// Fails if the caller was cancelled. Call it before sending, after any wait for a connection.
 pub(crate) fn check_caller() -> Result<(), StoreError> {
     Caller::current().check()
 }

@@ -20,8 +20,8 @@ tokio::task_local! {
 pub(crate) enum Priority {
     /// A held lease depends on it. Its queue has no size limit, because the held locks bound it.
     Renewal,
-    /// It runs even if its caller has gone, and after this owner's acquisitions. On another connection it could
-    /// overtake one whose caller has gone, and that lease would stay.
+    /// Runs even if its caller was cancelled, and only after this owner's acquisitions. Otherwise it could overtake a
+    /// cancelled acquisition on another connection, and leak that lease.
     Release(Owner),
     Acquisition(Owner),
     Other,
@@ -38,14 +38,14 @@ impl Priority {
     }
 }
 
-/// The acquisitions that are on their way.
+/// Tracks in-flight acquisitions by owner.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Acquisitions(Arc<Mutex<Underway>>);
 
-/// How many each owner has, and what is notified when its last has ended.
+/// Each owner's number of in-flight acquisitions, and a `Notify` that fires when the last one ends.
 type Underway = HashMap<Owner, (usize, Arc<Notify>)>;
 
-/// An acquisition on its way. Dropping this ends it.
+/// Counts an acquisition as in flight until dropped.
 #[derive(Debug)]
 pub(super) struct Acquisition {
     all: Acquisitions,
@@ -60,7 +60,7 @@ impl Acquisitions {
         Some(Acquisition { all: self.clone(), owner })
     }
 
-    /// Waits until no acquisition of this owner is on its way.
+    /// Waits until this owner has no acquisition in flight.
     pub(super) async fn until_ended(&self, owner: Owner) {
         loop {
             let ended = self.owners().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
