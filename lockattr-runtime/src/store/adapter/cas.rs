@@ -1,8 +1,8 @@
-//! Steps on records that a store reads and replaces. The store reads a record with its time, `rules::ops` decides, and the
-//! store writes the result if the record has not changed since.
+//! Runs the lock rules by compare-and-swap. The store reads a record and its own time, `rules::ops` computes the
+//! change, and the store writes the result if the record has not changed since.
 //!
-//! Invariant: a step that another request overtook has done nothing. A grant counts from the reading, so a late write
-//! gives less time than the answer said, never more.
+//! Invariant: a step that loses a race has no effect. A lease is timed from the read, so a late write leaves less time
+//! than the response reported, never more.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::pin::pin;
@@ -26,44 +26,45 @@ use crate::store::rules::ops::{
 };
 use crate::time::Moment;
 
-/// How often a step may start again. Each time it is overtaken, another request has succeeded.
+/// The maximum number of tries per step. Each conflict means that another request has succeeded.
 pub(crate) const ROUNDS: usize = 64;
 
-/// How often to try to mark that a writer waits. The answer to its request is already known, and is delayed meanwhile.
+/// The maximum number of tries to reserve a key for a waiting writer. They delay a response that is already known.
 const MARK_ROUNDS: usize = 2;
 
-/// How long a request stands in a line before it begins another. An attempt to acquire takes a second or more.
+/// How long a request waits for a stripe before replacing it. The timeout of an acquisition attempt is a second or
+/// more.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// Lines for this process's requests to join a group, each for a key and a few others. If many requests read a record
-/// at once, only one of them could replace it.
+/// Serializes this process's requests to join a group, using one mutex per hash bucket of keys. If many requests read a
+/// record at once, only one of them could write it.
 ///
-/// A line only saves repetitions, so nothing depends on it. The request at its head may be one that its caller has stopped
-/// to poll and not dropped. Those behind it then begin a new line.
+/// This only avoids retries, and is not needed for correctness. A stripe may be held by a future that is neither polled
+/// nor dropped, so waiters replace the stripe after a timeout.
 #[derive(Debug, Default)]
 pub(crate) struct Lines([Mutex<Arc<Line>>; 32]);
 
 type Line = tokio::sync::Mutex<()>;
 
 impl Lines {
-    /// `None` if there is no timer, without which the wait might not end.
+    /// Returns `None` if no timer is available, because the wait might then never end.
     async fn turn(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
-        let place = &self.0[usize::try_from(hasher.finish() % 32).unwrap_or_default()];
-        let current = || place.lock();
+        let bucket = &self.0[usize::try_from(hasher.finish() % 32).unwrap_or_default()];
+        let current = || bucket.lock();
         loop {
-            let line = Arc::clone(&current());
-            if let Ok(turn) = Arc::clone(&line).try_lock_owned() {
-                return Some(turn);
+            let stripe = Arc::clone(&current());
+            if let Ok(guard) = Arc::clone(&stripe).try_lock_owned() {
+                return Some(guard);
             }
             let keeper = Keeper::get().ok()?;
-            let over = pin!(keeper.sleep_until(Moment::now() + PATIENCE));
-            if let Some(turn) = until(over, pin!(Arc::clone(&line).lock_owned())).await {
-                return Some(turn);
+            let timeout = pin!(keeper.sleep_until(Moment::now() + PATIENCE));
+            if let Some(guard) = until(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
+                return Some(guard);
             }
             let mut current = current();
-            if Arc::ptr_eq(&current, &line) {
+            if Arc::ptr_eq(&current, &stripe) {
                 *current = Arc::default();
             }
         }
@@ -74,60 +75,61 @@ impl Lines {
 #[derive(Clone, Debug)]
 pub(crate) struct Seen<V> {
     pub(crate) record: Entry,
-    /// By this the store knows whether the record has changed since.
+    /// Lets the store detect whether the record has changed since.
     pub(crate) version: V,
-    /// The store's time after the reading.
+    /// The store's time after the read.
     pub(crate) at: Reading,
 }
 
-/// A grant in one request; or the record, if the store knows it, that did not allow that.
+/// The result of a single-request acquisition: the grant, or else the record that prevented it, if known.
 pub(crate) type Taken<V> = Result<Acquired, Option<Seen<V>>>;
 
-/// What became of an attempt to replace a record.
+/// The outcome of a compare-and-swap.
 #[derive(Debug)]
 pub(crate) enum Replaced {
     Done,
     /// Another request has changed the record first.
     Overtaken,
-    /// A transaction of the application pins the record. The error is for requests that cannot be answered without it.
+    /// An application transaction pins the record. The error is for requests that have no [`Rule::while_pinned`]
+    /// response.
     Pinned(StoreError),
 }
 
-/// What a store must provide.
+/// The storage operations that this adapter needs.
 ///
-/// The last three methods are the usual cases of their verbs, in one request instead of two. A store without them
-/// answers that nothing was done. A store that has them does exactly what `rules::ops` would do.
+/// The last three methods are optional fast paths that handle the common case in one request instead of two. Their
+/// defaults do nothing. An implementation must behave exactly as `rules::ops` would.
 pub(crate) trait Records: Sync {
     type Version: Send + Sync;
 
-    /// The windows of `once_per` have whole units of this. Processes of the first version cut them so.
+    /// `once_per` windows are truncated to a multiple of this, for compatibility with the first release.
     const WINDOW: Duration = Duration::from_nanos(1);
 
     fn lines(&self) -> &Lines;
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Seen<Self::Version>, StoreError>> + Send;
 
-    /// Puts `after` in the place of the record if it is still the one that was `seen`, and tells `news`.
+    /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
     fn replace(
         &self,
         key: &str,
-        seen: &Seen<Self::Version>,
+        snapshot: &Seen<Self::Version>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> impl Future<Output = Result<Replaced, StoreError>> + Send;
 
-    /// Whether the record has to be written though the answer changes nothing in it, because the store cannot know what
-    /// the answer relies on.
-    fn must_write(&self, _key: &str, _seen: &Seen<Self::Version>, _relies: Relies) -> bool {
+    /// Whether an unchanged record must be written anyway, because the store cannot otherwise confirm what the response
+    /// depends on.
+    fn must_write(&self, _key: &str, _snapshot: &Seen<Self::Version>, _depends_on: Relies) -> bool {
         false
     }
 
-    /// Grants a key that was given back or never used to an owner that has not had it.
+    /// Grants a released or never used key to an owner that has not held it before.
     fn take(&self, _lease: &Lease) -> impl Future<Output = Result<Taken<Self::Version>, StoreError>> + Send {
         async { Ok(Err(None)) }
     }
 
-    /// Moves the expiry of a live lease, and returns how long it lasts.
+    /// Extends a live lease, and returns its remaining time.
     fn prolong(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
         async { Ok(None) }
     }
@@ -138,28 +140,28 @@ pub(crate) trait Records: Sync {
     }
 }
 
-/// Does what `request` asks for, and begins with the record as it was seen, if it was.
+/// Applies `request`, retrying on conflicts. The first try uses the snapshot `first`, if given, instead of a read.
 async fn run<S: Records, R: Request>(
-    records: &S,
-    rounds: usize,
+    backend: &S,
+    max_tries: usize,
     key: &str,
     request: R,
     mut first: Option<Seen<S::Version>>,
 ) -> Result<R::Answer, StoreError> {
-    for _ in 0..rounds {
-        let seen = match first.take() {
-            Some(seen) => seen,
-            None => records.read(key).await?,
+    for _ in 0..max_tries {
+        let snapshot = match first.take() {
+            Some(snapshot) => snapshot,
+            None => backend.read(key).await?,
         };
-        let mut after = seen.record.clone();
-        let (answer, news) = ops::step(&mut after, request, seen.at)?;
-        if after == seen.record && !records.must_write(key, &seen, R::relies(&answer)) {
-            return Ok(answer);
+        let mut after = snapshot.record.clone();
+        let (response, event) = ops::step(&mut after, request, snapshot.at)?;
+        if after == snapshot.record && !backend.must_write(key, &snapshot, R::relies(&response)) {
+            return Ok(response);
         }
-        match records.replace(key, &seen, &after, news.as_ref()).await? {
-            Replaced::Done => return Ok(answer),
+        match backend.replace(key, &snapshot, &after, event.as_ref()).await? {
+            Replaced::Done => return Ok(response),
             Replaced::Overtaken => {}
-            Replaced::Pinned(error) => return request.while_pinned(&seen.record).ok_or(error),
+            Replaced::Pinned(error) => return request.while_pinned(&snapshot.record).ok_or(error),
         }
     }
     Err(overtaken())
@@ -169,30 +171,30 @@ pub(crate) fn overtaken() -> StoreError {
     StoreError::refused("too many concurrent updates to the record; retry later")
 }
 
-/// Does what `request` asks for.
+/// Reads the record, applies `request` and writes the result, retrying on conflicts.
 pub(crate) async fn step<R: Request>(
-    records: &impl Records,
+    backend: &impl Records,
     key: &str,
     request: R,
 ) -> Result<R::Answer, StoreError> {
-    run(records, ROUNDS, key, request, None).await
+    run(backend, ROUNDS, key, request, None).await
 }
 
-pub(crate) async fn acquire<S: Records>(records: &S, lease: &Lease) -> Result<Acquired, StoreError> {
+pub(crate) async fn acquire<S: Records>(backend: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     if lease.mode != Mode::Exclusive {
-        // With a slot it must not wait: the head of the line may be waiting for that slot.
-        let turn = records.lines().turn(&lease.key);
-        let _turn = if dispatch::has_slot() { None } else { Some(dispatch::wait(turn).await?) };
-        return step(records, &lease.key, Acquire(lease)).await;
+        // An operation that has a dispatcher slot must not wait here: the stripe's holder may be waiting for that slot.
+        let lock = backend.lines().turn(&lease.key);
+        let _guard = if dispatch::has_slot() { None } else { Some(dispatch::wait(lock).await?) };
+        return step(backend, &lease.key, Acquire(lease)).await;
     }
-    let mut seen = None;
+    let mut snapshot = None;
     if lease.once_per.is_none() && lease.token_floor.is_none() {
-        match records.take(lease).await? {
+        match backend.take(lease).await? {
             Ok(granted) => return Ok(granted),
-            Err(found) => seen = found,
+            Err(found) => snapshot = found,
         }
     }
-    run(records, ROUNDS, &lease.key, Acquire(&in_whole_units::<S>(lease)), seen).await
+    run(backend, ROUNDS, &lease.key, Acquire(&in_whole_units::<S>(lease)), snapshot).await
 }
 
 /// `lease`, with its window truncated to the store's resolution.
@@ -205,60 +207,59 @@ fn in_whole_units<S: Records>(lease: &Lease) -> Lease {
     Lease { once_per, ..lease.clone() }
 }
 
-pub(crate) async fn renew(records: &impl Records, lease: &Lease) -> Result<Renewed, StoreError> {
+pub(crate) async fn renew(backend: &impl Records, lease: &Lease) -> Result<Renewed, StoreError> {
     if lease.mode == Mode::Exclusive
         && lease.token_floor.is_none()
-        && let Some(remaining) = records.prolong(lease).await?
+        && let Some(remaining) = backend.prolong(lease).await?
     {
         return Ok(Renewed::Renewed { remaining });
     }
-    step(records, &lease.key, Renew(lease)).await
+    step(backend, &lease.key, Renew(lease)).await
 }
 
 pub(crate) async fn release<S: Records>(
-    records: &S,
+    backend: &S,
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     if lease.mode == Mode::Exclusive
         && keep.is_none()
         && !lease.is_unused
-        && let Some(released) = records.give_back(lease).await?
+        && let Some(released) = backend.give_back(lease).await?
     {
         return Ok(released);
     }
     let unused = lease.is_unused.then(|| in_whole_units::<S>(lease));
-    step(records, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await
+    step(backend, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await
 }
 
-/// If a group keeps `leases` waiting at the key number `refused`, it lets nobody in for a while, and neither do the
-/// groups of the keys before it.
+/// If a group blocks `leases` at index `blocked`, temporarily blocks new members on that key and those of lower rank.
 ///
-/// If this fails, the next attempt repeats it: the answer to the current one is already known.
-pub(crate) async fn wait_for_turns(records: &impl Records, leases: &[Lease], refused: usize) {
-    let lease = &leases[refused];
+/// Errors are ignored: the response to this attempt is already known, and the next attempt tries again.
+pub(crate) async fn wait_for_turns(backend: &impl Records, leases: &[Lease], blocked: usize) {
+    let lease = &leases[blocked];
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return;
     }
-    if !matches!(run(records, MARK_ROUNDS, &lease.key, WaitForTurn(lease), None).await, Ok(true)) {
+    if !matches!(run(backend, MARK_ROUNDS, &lease.key, WaitForTurn(lease), None).await, Ok(true)) {
         return;
     }
-    for index in group::reserved(leases, refused) {
-        run(records, MARK_ROUNDS, &leases[index].key, WaitBeside(lease.waits), None).await.ok();
+    for index in group::reserved(leases, blocked) {
+        run(backend, MARK_ROUNDS, &leases[index].key, WaitBeside(lease.waits), None).await.ok();
     }
 }
 
-/// Takes several keys, for a `store` that cannot do it in one step.
+/// Acquires several keys on a `store` that cannot do so atomically.
 pub(crate) async fn acquire_one_by_one(
     store: &impl Store,
-    records: &impl Records,
+    backend: &impl Records,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    let answer = store::acquire_one_by_one(store, leases).await?;
-    if let AcquiredMany::Taken { index, .. } = answer {
-        wait_for_turns(records, leases, index).await;
+    let response = store::acquire_one_by_one(store, leases).await?;
+    if let AcquiredMany::Taken { index, .. } = response {
+        wait_for_turns(backend, leases, index).await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -270,13 +271,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_nobody_polls_does_not_hold_up_others() {
-        let lines = Lines::default();
-        let first = lines.turn("k").await;
-        let mut second = pin!(lines.turn("k"));
+        let stripes = Lines::default();
+        let first = stripes.turn("k").await;
+        let mut second = pin!(stripes.turn("k"));
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
-        // Now it is the second's turn.
+        // The stripe now passes to `second`, which is never polled again.
         drop(first);
-        let third = tokio::time::timeout(Duration::from_secs(60), lines.turn("k")).await;
+        let third = tokio::time::timeout(Duration::from_secs(60), stripes.turn("k")).await;
         assert!(third.is_ok(), "no turn comes");
     }
 }

@@ -1,8 +1,9 @@
 //! The waitlist of a key: the order in which waiting processes should attempt to acquire it.
 //!
-//! It is the label of a second record that is never held, so every release omits it from `list` and removes it in `collect`.
+//! It is stored in the label of a second record that is never held, so every version of lockattr omits it from `list`
+//! and removes it in `collect`.
 //!
-//! Invariant: the key's own record is only read. A lost or damaged waitlist costs order, never exclusion.
+//! Invariant: the key's own record is only read. A lost or damaged waitlist affects fairness, never mutual exclusion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +21,13 @@ use crate::store::rules::entry::Entry;
 use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
 
-/// Later waiters get a place once there is room, still in arrival order.
+/// Further waiters get an entry once there is room, still in arrival order.
 pub(crate) const MAX_PLACES: usize = 128;
-/// A place expires after this long unless its waiter refreshes it.
+/// An entry expires after this long unless its waiter refreshes it.
 pub(crate) const PLACE_TTL: Duration = Duration::from_secs(60);
-/// A key that is available for longer than this casts doubt on the waiters ahead.
+/// If a key stays available for longer than this, the waiters ahead are suspected to have crashed.
 const USUAL_GAP: Duration = Duration::from_millis(40);
-/// The least time that a doubted waiter gets.
+/// The minimum time that a suspected waiter gets to refresh its entry.
 const MIN_GRACE: Duration = Duration::from_millis(100);
 
 /// The key of the waitlist's record. Lock keys have no control characters, and the longest leaves no room for a prefix.
@@ -43,21 +44,21 @@ pub(crate) struct Place {
     is_shared: bool,
 }
 
-/// Skips whatever is not a place.
+/// Skips malformed entries.
 pub(crate) fn decode(label: &str) -> Vec<Place> {
-    let place = |text: &str| {
+    let entry = |text: &str| {
         let mut fields = text.split(':');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
         Some(Place { arrival: next()?, id: PlaceId(next()?), expires: next()?, is_shared: next()? != 0 })
     };
-    label.split(' ').filter_map(place).take(MAX_PLACES).collect()
+    label.split(' ').filter_map(entry).take(MAX_PLACES).collect()
 }
 
-pub(crate) fn encode(places: &[Place]) -> String {
-    let text = |place: &Place| {
-        format!("{:x}:{:x}:{:x}:{}", place.arrival, place.id.0, place.expires, u8::from(place.is_shared))
+pub(crate) fn encode(entries: &[Place]) -> String {
+    let text = |entry: &Place| {
+        format!("{:x}:{:x}:{:x}:{}", entry.arrival, entry.id.0, entry.expires, u8::from(entry.is_shared))
     };
-    places.iter().map(text).collect::<Vec<_>>().join(" ")
+    entries.iter().map(text).collect::<Vec<_>>().join(" ")
 }
 
 /// Applies `request` to the waitlist `list` of the key whose record is `lock`. Most polls leave it unchanged.
@@ -71,20 +72,20 @@ pub(crate) fn step(
     let after = |span| u64::try_from(at.wall.saturating_add(span).as_micros()).unwrap_or(u64::MAX);
     let now = after(Duration::ZERO);
     let since = |micros: u64| Duration::from_micros(now.saturating_sub(micros));
-    let mut places = decode(&list.holder.label);
+    let mut entries = decode(&list.holder.label);
     // A later expiry was written before the clock went back.
-    places.retain(|place| now < place.expires && place.expires <= after(PLACE_TTL * 2));
-    // A waiter removes its place after its grant, while its work is already running.
+    entries.retain(|entry| now < entry.expires && entry.expires <= after(PLACE_TTL * 2));
+    // Drop waiters that were already granted the key: they remove their own entries only later, in the background.
     let is_served =
-        |place: &Place| lock.owner.into_iter().chain(lock.last_owner).any(|owner| place.id.is_of(owner));
-    places.retain(|place| place.id == request.id || !is_served(place));
-    places.sort_unstable();
-    let before = places.clone();
-    let known = places.iter().position(|place| place.id == request.id).map(|index| places.remove(index));
-    let back = places.last().map_or(now, |place| now.max(place.arrival.saturating_add(1)));
+        |entry: &Place| lock.owner.into_iter().chain(lock.last_owner).any(|owner| entry.id.is_of(owner));
+    entries.retain(|entry| entry.id == request.id || !is_served(entry));
+    entries.sort_unstable();
+    let before = entries.clone();
+    let known = entries.iter().position(|entry| entry.id == request.id).map(|index| entries.remove(index));
+    let back = entries.last().map_or(now, |entry| now.max(entry.arrival.saturating_add(1)));
     let ttl = request.remaining.min(PLACE_TTL);
-    let own = known.filter(|place| place.expires > after(ttl / 2)).unwrap_or(Place {
-        arrival: known.map(|place| place.arrival).or(request.arrival).unwrap_or(back),
+    let own = known.filter(|entry| entry.expires > after(ttl / 2)).unwrap_or(Place {
+        arrival: known.map(|entry| entry.arrival).or(request.arrival).unwrap_or(back),
         id: request.id,
         expires: after(ttl),
         is_shared: lease.mode != Mode::Exclusive,
@@ -92,65 +93,65 @@ pub(crate) fn step(
 
     let (key, must_attempt) = dry_run(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
-    // Callers without a place check concurrently, and would all count on the same spare permits.
+    // Callers that add no entry check concurrently, and would all count on the same spare permits.
     let mut passable = 0..if ttl.is_zero() { 0 } else { passable_sharers(lock, lease, at) };
-    let (passed, mut going_first): (Vec<_>, Vec<_>) = (places.iter_mut().filter(|place| **place < own))
-        .partition(|place| place.is_shared && passable.next().is_some());
-    // Shortening a place is how a dead waiter is evicted: all releases honor the expiry, and a live waiter restores it.
-    // It is recorded in the list, so it costs the grace period once, however many callers give up in the meantime.
-    let shorten = |place: &mut Place, left: Duration| place.expires = place.expires.min(after(left));
+    let (passed, mut waiters_ahead): (Vec<_>, Vec<_>) = (entries.iter_mut().filter(|entry| **entry < own))
+        .partition(|entry| entry.is_shared && passable.next().is_some());
+    // A dead waiter is evicted by shortening its entry's expiry, which all versions honor and a live waiter restores.
+    // This is stored in the list, so the grace period is paid only once, however many callers give up in the meantime.
+    let shorten = |entry: &mut Place, left: Duration| entry.expires = entry.expires.min(after(left));
     if let Some(first) =
-        going_first.first().filter(|first| first.expires > after(GRACE) && !request.is_cleanup)
+        waiters_ahead.first().filter(|first| first.expires > after(GRACE) && !request.is_cleanup)
     {
         let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
         let suspected = request.suspect.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
         let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
-        // The nearest live waiter acts first, because each shortened place costs its waiter a write.
-        if unused >= USUAL_GAP * count(going_first.len()).min(12) {
+        // The nearest live waiter acts first, because each shortened entry costs its waiter a write.
+        if unused >= USUAL_GAP * count(waiters_ahead.len()).min(12) {
             let left = GRACE.saturating_sub(unused).max(MIN_GRACE);
-            for place in &mut going_first {
-                shorten(place, left);
+            for entry in &mut waiters_ahead {
+                shorten(entry, left);
             }
         }
-    } else if going_first.is_empty() && is_available && matches!(lease.mode, Mode::Permits(_)) {
+    } else if waiters_ahead.is_empty() && is_available && matches!(lease.mode, Mode::Permits(_)) {
         // A dead waiter would otherwise keep a permit unused.
-        for place in passed {
-            shorten(place, GRACE);
+        for entry in passed {
+            shorten(entry, GRACE);
         }
     }
-    let (ahead, first) = (count(going_first.len()), going_first.first().map(|first| **first));
+    let (ahead, first) = (count(waiters_ahead.len()), waiters_ahead.first().map(|first| **first));
     let is_next = ahead == 0 && is_available;
-    let needs_place = !ttl.is_zero() && (known.is_some() || !is_next);
+    let needs_entry = !ttl.is_zero() && (known.is_some() || !is_next);
     let status = WaitlistStatus {
-        arrival: needs_place.then_some(own.arrival),
+        arrival: needs_entry.then_some(own.arrival),
         ahead,
         first: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
-        others: count(places.len()),
-        // In a steady state, the first waiter has waited for one turn of each.
-        per_turn: places.first().map_or(Duration::ZERO, |first| since(first.arrival) / count(places.len())),
+        others: count(entries.len()),
+        // In a steady state, the first waiter has waited for one grant per entry in the list.
+        per_turn: entries.first().map_or(Duration::ZERO, |first| since(first.arrival) / count(entries.len())),
         should_attempt: must_attempt || is_next,
         token: lock.token,
         key,
     };
-    if needs_place {
-        places.push(own);
-        places.sort_unstable();
-        places.truncate(MAX_PLACES);
+    if needs_entry {
+        entries.push(own);
+        entries.sort_unstable();
+        entries.truncate(MAX_PLACES);
     }
-    if places != before {
-        (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&places))), at.wall);
+    if entries != before {
+        (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&entries))), at.wall);
     }
     status
 }
 
-fn count(places: usize) -> u32 {
-    u32::try_from(places).unwrap_or(u32::MAX)
+fn count(entries: usize) -> u32 {
+    u32::try_from(entries).unwrap_or(u32::MAX)
 }
 
 /// How many of the earlier readers and permit waiters `lease` need not wait for.
 fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
     match lease.mode {
-        // After a group it is a writer's turn, because its reservation keeps sharers out.
+        // After a group, a writer goes next, because its reservation blocks new readers and permit holders.
         Mode::Exclusive if !group::is_group(&lock.holder) => 0,
         // As many as there are free permits besides its own.
         Mode::Permits(permits) => usize::try_from(permits.get() - 1)
@@ -160,8 +161,8 @@ fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
     }
 }
 
-/// What an attempt would find, and whether it is needed out of turn: to keep new readers out, to shorten a lease after
-/// the clock went back, to report a conflicting mode, or to learn of a grant whose response was lost.
+/// What an attempt would find, and whether one is needed regardless of the waitlist: to block new readers, to shorten a
+/// lease after the clock went back, to report a conflicting mode, or to learn of a grant whose response was lost.
 fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
@@ -177,19 +178,19 @@ fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
     (KeyState::Available { idle }, conflicts || is_own)
 }
 
-/// The request's place in the dispatcher, where a cleanup follows what its owner has sent before.
+/// The request's dispatcher priority. A cleanup is ordered after its owner's earlier requests.
 pub(crate) fn priority(lease: &Lease, request: WaitlistRequest) -> Priority {
     if request.is_cleanup { Priority::Release(lease.owner) } else { Priority::Acquisition(lease.owner) }
 }
 
-/// Runs [`step`] by compare-and-swap. `seen` has the records of the key and of its waitlist, read in one request.
+/// Runs [`step`] by compare-and-swap. `snapshots` has the records of the key and of its waitlist, read in one request.
 pub(crate) async fn update<S: Records>(
-    records: &S,
+    backend: &S,
     lease: &Lease,
     mut request: WaitlistRequest,
-    seen: Vec<Seen<S::Version>>,
+    snapshots: Vec<Seen<S::Version>>,
 ) -> Result<WaitlistStatus, StoreError> {
-    let Ok([lock, mut list]) = <[_; 2]>::try_from(seen) else {
+    let Ok([lock, mut list]) = <[_; 2]>::try_from(snapshots) else {
         return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
     };
     for _ in 0..ROUNDS {
@@ -200,12 +201,12 @@ pub(crate) async fn update<S: Records>(
         if after == list.record {
             return Ok(status);
         }
-        // Losing the race for the record must not cost the place.
+        // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
         let key = key_of(&lease.key);
-        match records.replace(&key, &list, &after, None).await? {
+        match backend.replace(&key, &list, &after, None).await? {
             Replaced::Done => return Ok(status),
-            Replaced::Overtaken => list = records.read(&key).await?,
+            Replaced::Overtaken => list = backend.read(&key).await?,
             Replaced::Pinned(error) => return Err(error),
         }
     }

@@ -1,14 +1,14 @@
-//! A record as bytes: a line of words, and the holder's label below it.
+//! The byte encoding of a record: one line of space-separated fields, followed by the holder's label.
 //!
 //! ```text
 //! lockattr 1 STAMP AT OWNER LAST_OWNER TOKEN EXPIRES TTL GRANTED GRANTED_WALL WINDOW_END IDLE_SINCE PID HOST
 //! LABEL
 //! ```
 //!
-//! `1` is the number of the format. Every write has another stamp. `AT` is the record's own time when it was written, and
-//! times without a date count on it. All are in nanoseconds, and `-` stands for what is missing.
+//! `1` is the format version. `STAMP` is unique to each write. `AT` is the record's own time at that write, and
+//! monotonic times are on the same clock. All times are in nanoseconds, and `-` means none.
 //!
-//! Invariant: a record is read back as it was written. Nothing is guessed from bytes of another format.
+//! Invariant: encoding round-trips, and bytes in any other format are rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,21 +25,21 @@ use crate::time::Moment;
 const NAME: &str = "lockattr";
 const NUMBER: &str = "1";
 const MISSING: &str = "-";
-/// The words of the first line that come before the host.
+/// The number of fields before the host.
 const WORDS: usize = 14;
 
-/// A record with what a store of bytes has to know of its last write.
+/// A record, with the metadata of its last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Written {
-    /// Nil for a key that has no bytes.
+    /// Unique to each write. Nil for a missing key.
     pub(super) stamp: Uuid,
     /// The record's own time at that write.
     pub(crate) at: Moment,
     pub(crate) record: Entry,
 }
 
-pub(crate) fn write(written: &Written) -> Vec<u8> {
-    let Written { stamp, at, record } = written;
+pub(crate) fn write(stored: &Written) -> Vec<u8> {
+    let Written { stamp, at, record } = stored;
     let owner =
         |owner: Option<Owner>| owner.map_or(MISSING.to_owned(), |owner| owner.as_uuid().simple().to_string());
     let expires = record.expires.map_or(MISSING.to_owned(), |end| end.as_nanos().to_string());
@@ -60,14 +60,14 @@ pub(crate) fn write(written: &Written) -> Vec<u8> {
     .into_bytes()
 }
 
-/// No bytes are the record of a key that was never used.
+/// Empty bytes decode as the record of a key that was never used.
 pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
     if bytes.is_empty() {
         return Ok(Written { stamp: Uuid::nil(), at: Moment::default(), record: Entry::default() });
     }
     let text = std::str::from_utf8(bytes).unwrap_or_default();
-    let mut words = text.split(' ');
-    match (words.next(), words.next()) {
+    let mut fields = text.split(' ');
+    match (fields.next(), fields.next()) {
         (Some(NAME), Some(NUMBER)) => {}
         (Some(NAME), Some(number)) if number.parse::<u32>().is_ok() => {
             return Err(StoreError::refused(format!(
@@ -100,9 +100,9 @@ pub(crate) fn lease_span(bytes: &[u8]) -> Option<Duration> {
 
 fn words_of(text: &str) -> Option<Written> {
     let (line, label) = text.split_once('\n')?;
-    let words: Vec<_> = line.splitn(WORDS + 1, ' ').collect();
+    let fields: Vec<_> = line.splitn(WORDS + 1, ' ').collect();
     let [_, _, stamp, at, owner, last, token, expires, ttl, granted, wall, window, idle, pid, host] =
-        words[..]
+        fields[..]
     else {
         return None;
     };

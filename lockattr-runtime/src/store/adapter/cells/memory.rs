@@ -1,8 +1,8 @@
-//! What this process remembers of the keys of a store: for how long it has seen the same record, what it wrote last, and
-//! which of its writes may still arrive.
+//! A per-process cache of each key: how long its record has been seen unchanged, what this process wrote last, and
+//! which of its writes may still be in flight.
 //!
-//! Invariant: to forget a key costs time or a request, and never gives a lock away. Nothing here is believed without a
-//! reading or a write that confirms it.
+//! Invariant: evicting a key costs time or a request, never safety. Cached data is trusted only once a read or a write
+//! confirms it.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,10 +15,10 @@ use crate::rt::sync::Mutex;
 use crate::store::rules::entry::Entry;
 use crate::time::Moment;
 
-/// After this many new keys, those that were not used meanwhile are forgotten.
+/// After this many new keys, those that were not used meanwhile are evicted.
 const MOST: usize = 10_000;
 
-/// A record's own time: at the moment `since` of this process it was `at`, and it goes on as this process's clock does.
+/// A record's own clock. It showed `base` at the local time `since`, and advances with this process's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Clock {
     pub(super) at: Moment,
@@ -31,19 +31,19 @@ impl Clock {
     }
 }
 
-/// The record that this process has seen last.
+/// The version of a record that this process saw last.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sight {
     stamp: Uuid,
     pub(super) clock: Clock,
-    /// Its clock began before the write, and not with the first look at it. So it also says how long an owner may
-    /// believe in its lease.
+    /// Whether this process wrote it. The clock then started before the write and not at the first read, so it also
+    /// bounds how long the owner may consider its lease valid.
     pub(super) is_ours: bool,
     /// Whether this process had not seen the record before.
     pub(super) is_first: bool,
 }
 
-/// A write of this process.
+/// A write by this process that may be in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Try {
     pub(super) stamp: Uuid,
@@ -55,11 +55,11 @@ pub(super) struct Try {
 #[derive(Debug)]
 struct Known<V> {
     sight: Option<Sight>,
-    /// Writes whose end is not known.
+    /// Writes whose outcome is unknown.
     tries: Vec<Try>,
     /// What this process wrote last, and its version.
     last: Option<(Entry, V)>,
-    /// Whether somebody else has written the key after this process, the last time that it looked.
+    /// Whether, at the last read, another process had written the key after this one.
     is_contended: bool,
     timer_checked: Option<Moment>,
 }
@@ -70,7 +70,7 @@ impl<V> Default for Known<V> {
     }
 }
 
-/// Two halves: when the younger one is full, the older one goes.
+/// A two-generation cache: when `young` is full, it replaces `old`.
 #[derive(Debug)]
 struct Keys<V> {
     young: HashMap<String, Known<V>>,
@@ -89,102 +89,102 @@ impl<V: Clone> Memory<V> {
     fn with<T>(&self, key: &str, work: impl FnOnce(&mut Known<V>) -> T) -> T {
         // Each use leaves the maps consistent, so a panic elsewhere does not damage them.
         let mut keys = self.0.lock();
-        if let Some(known) = keys.young.get_mut(key) {
-            return work(known);
+        if let Some(entry) = keys.young.get_mut(key) {
+            return work(entry);
         }
-        let mut known = keys.old.remove(key).unwrap_or_default();
-        let done = work(&mut known);
+        let mut entry = keys.old.remove(key).unwrap_or_default();
+        let done = work(&mut entry);
         if keys.young.len() >= MOST {
             keys.old = std::mem::take(&mut keys.young);
         }
-        keys.young.insert(key.to_owned(), known);
+        keys.young.insert(key.to_owned(), entry);
         done
     }
 
-    /// Notes that the key had this record at `moment`, and returns since when.
-    pub(super) fn see(&self, key: &str, written: &Written, moment: Moment) -> Sight {
-        self.with(key, |known| {
-            let stamp = written.stamp;
-            let ours = known.tries.iter().find(|one| one.stamp == stamp);
+    /// Records that the key had this record at `moment`, and returns the observation with the record's clock.
+    pub(super) fn see(&self, key: &str, stored: &Written, moment: Moment) -> Sight {
+        self.with(key, |entry| {
+            let stamp = stored.stamp;
+            let ours = entry.tries.iter().find(|pending| pending.stamp == stamp);
             let first = Sight {
                 stamp,
-                clock: Clock { at: written.at, since: moment },
+                clock: Clock { at: stored.at, since: moment },
                 is_ours: false,
                 is_first: true,
             };
-            let sight = match (ours, known.sight) {
+            let observation = match (ours, entry.sight) {
                 (Some(ours), _) => Sight { clock: ours.clock, is_ours: true, is_first: false, ..first },
-                (None, Some(sight)) if sight.stamp == stamp => Sight { is_first: false, ..sight },
+                (None, Some(observation)) if observation.stamp == stamp => Sight { is_first: false, ..observation },
                 _ => first,
             };
-            if known.last.is_some() {
-                known.is_contended = known.sight.is_none_or(|before| before.stamp != stamp);
+            if entry.last.is_some() {
+                entry.is_contended = entry.sight.is_none_or(|before| before.stamp != stamp);
             }
-            if known.is_contended {
-                known.last = None;
+            if entry.is_contended {
+                entry.last = None;
             }
-            // A write arrives only while the record is there that it replaces.
-            known.tries.retain(|one| one.replaces == stamp);
-            known.sight = Some(sight);
-            sight
+            // A pending write can take effect only while the record that it replaces is current.
+            entry.tries.retain(|pending| pending.replaces == stamp);
+            entry.sight = Some(observation);
+            observation
         })
     }
 
-    /// The record's time is later than this process could know: it goes on from there.
+    /// Moves the record's clock forward, after the store showed that more time has passed than this process observed.
     pub(super) fn is_later(&self, key: &str, stamp: Uuid, clock: Clock) {
-        self.with(key, |known| {
+        self.with(key, |entry| {
             // Another thread may have seen a newer record meanwhile.
-            if let Some(sight) = known.sight.as_mut().filter(|sight| sight.stamp == stamp) {
-                sight.clock = clock;
+            if let Some(observation) = entry.sight.as_mut().filter(|observation| observation.stamp == stamp) {
+                observation.clock = clock;
             }
         });
     }
 
     /// Returns `true` at most once per `interval` for a key.
     pub(super) fn claim_timer_check(&self, key: &str, now: Moment, interval: Duration) -> bool {
-        self.with(key, |known| {
-            let is_due = known.timer_checked.is_none_or(|last| now.since(last) >= interval);
+        self.with(key, |entry| {
+            let is_due = entry.timer_checked.is_none_or(|last| now.since(last) >= interval);
             if is_due {
-                known.timer_checked = Some(now);
+                entry.timer_checked = Some(now);
             }
             is_due
         })
     }
 
-    /// To be called before the write is sent.
+    /// Call this before sending the write.
     pub(super) fn begin(&self, key: &str, write: Try) {
-        self.with(key, |known| known.tries.push(write));
+        self.with(key, |entry| entry.tries.push(write));
     }
 
     pub(super) fn done(&self, key: &str, write: Try, record: Entry, version: V) {
-        self.with(key, |known| {
-            known.tries.retain(|one| one.replaces == write.stamp);
-            known.sight =
+        self.with(key, |entry| {
+            entry.tries.retain(|pending| pending.replaces == write.stamp);
+            entry.sight =
                 Some(Sight { stamp: write.stamp, clock: write.clock, is_ours: true, is_first: false });
-            known.last = Some((record, version));
+            entry.last = Some((record, version));
         });
     }
 
-    /// The write has certainly done nothing.
+    /// Records that the write definitely had no effect.
     pub(super) fn failed(&self, key: &str, write: Try) {
-        self.with(key, |known| {
-            known.tries.retain(|one| one.stamp != write.stamp);
-            (known.last, known.is_contended) = (None, true);
+        self.with(key, |entry| {
+            entry.tries.retain(|pending| pending.stamp != write.stamp);
+            (entry.last, entry.is_contended) = (None, true);
         });
     }
 
-    /// Whether an earlier write of this process may still take the place of the record with this stamp.
+    /// Whether an earlier write by this process may still replace the record with this stamp.
     pub(super) fn may_change(&self, key: &str, stamp: Uuid) -> bool {
-        self.with(key, |known| known.tries.iter().any(|one| one.replaces == stamp))
+        self.with(key, |entry| entry.tries.iter().any(|pending| pending.replaces == stamp))
     }
 
-    /// What this process wrote last, if that is likely still there.
+    /// What this process wrote last, if it is probably unchanged.
     pub(super) fn recall(&self, key: &str) -> Option<(Entry, V, Sight)> {
-        self.with(key, |known| {
-            let (record, version) = known.last.as_ref()?;
-            // Others do not write a key that is held. A free one may be theirs by now.
-            let is_likely = !known.is_contended || record.expires.is_some();
-            is_likely.then(|| Some((record.clone(), version.clone(), known.sight?)))?
+        self.with(key, |entry| {
+            let (record, version) = entry.last.as_ref()?;
+            // Other processes do not write a held key, but may have acquired a free one.
+            let is_likely = !entry.is_contended || record.expires.is_some();
+            is_likely.then(|| Some((record.clone(), version.clone(), entry.sight?)))?
         })
     }
 }

@@ -1,7 +1,7 @@
-//! The small trait for further stores: one that only reads bytes and replaces them if they are still the same. The rules
-//! of a lock are those of `rules::ops`, as on every other store.
+//! The [`Cells`] trait, for stores that only read and compare-and-swap bytes. The lock rules are those of `rules::ops`,
+//! as on every other store.
 //!
-//! Invariant: a change that a later version makes here is a method with a default that does no harm.
+//! Invariant: later versions extend the trait only by methods with safe defaults.
 
 mod background;
 pub(crate) mod format;

@@ -1,8 +1,8 @@
-//! Bytes as records, for the steps of `rules::ops`, which see neither the bytes nor that a store has no clock.
+//! Presents cells as records to `rules::ops`, hiding the byte encoding and the store's lack of a clock.
 //!
-//! Invariant: time passes for a record only while its bytes stand unchanged, as the store or this process has measured it.
-//! So a lease ends no earlier than its owner believes, whatever the machines' times of day are. Those may end a minimum hold,
-//! and the lock delay of a lease that the server has already ended.
+//! Invariant: a record's time advances only while its bytes are unchanged, as measured by the store or by this process.
+//! A lease therefore never ends earlier than its owner expects, whatever the wall clocks show. Wall clocks can end only
+//! a minimum hold, or the lock delay of a lease that the server has already expired.
 
 use std::sync::Once;
 use std::time::Duration;
@@ -37,19 +37,19 @@ pub(super) struct Shared<C: Cells> {
     pub(super) untimed_warning: Once,
 }
 
-/// By what a record is known again.
+/// A cell's version, with the timing of the read that returned it.
 #[derive(Clone, Debug)]
 pub(super) struct Version<V> {
     of: V,
     pub(super) stamp: Uuid,
     /// The record's time at its last write.
     pub(super) written_at: Moment,
-    /// This process's time of the reading.
+    /// This process's time at the read.
     moment: Moment,
-    /// Whether the record's time began with its write. Otherwise it began when this process first saw it, which is right
-    /// for those who wait for its end, and too late for its owner.
+    /// Whether the record's clock started at its write. Otherwise it started when this process first saw the record,
+    /// which is safe for waiters but would overstate the owner's remaining time.
     pub(super) is_timed: bool,
-    /// Whether the record was read without the minimum holds that are over. What is stored still has them.
+    /// Whether expired minimum holds were removed after the read. The stored record still has them.
     is_shorter: bool,
 }
 
@@ -77,31 +77,31 @@ impl<C: Cells> Shared<C> {
         self.seen(key, cell)
     }
 
-    /// The record in `cell`, which was read before this call.
+    /// Decodes `cell`, which was read before this call, and computes the record's current time.
     pub(super) fn seen(
         &self,
         key: &str,
         cell: Cell<C::Version>,
     ) -> Result<Seen<Version<C::Version>>, StoreError> {
         let Cell { bytes, version, age, is_marked, .. } = cell;
-        let written = format::read(&bytes)?;
+        let stored = format::read(&bytes)?;
         let read = self.clock.read();
-        let sight = self.memory.see(key, &written, read.now);
-        if sight.is_first {
-            self.warn_of_future_grant(&written.record, read.wall);
+        let observation = self.memory.see(key, &stored, read.now);
+        if observation.is_first {
+            self.warn_of_future_grant(&stored.record, read.wall);
         }
-        let watched = sight.clock.read(read.now);
-        let aged = written.at + age.unwrap_or_default();
-        let ended = ended(&written, read.wall, age, is_marked, sight.is_first);
+        let watched = observation.clock.read(read.now);
+        let aged = stored.at + age.unwrap_or_default();
+        let ended = ended(&stored, read.wall, age, is_marked, observation.is_first);
         let now = watched.max(aged).max(ended.unwrap_or_default());
-        let Written { stamp, at: written_at, mut record } = written;
+        let Written { stamp, at: written_at, mut record } = stored;
         if now > watched {
             self.memory.is_later(key, stamp, Clock { at: now, since: read.now });
         }
         let at = Reading { now, wall: wall(read.wall, &record) };
-        let is_shorter = aging::end_holds(&mut record, Reading { now, ..read });
+        let has_pruned_holds = aging::end_holds(&mut record, Reading { now, ..read });
         let version =
-            Version { of: version, stamp, written_at, moment: read.now, is_timed: sight.is_ours, is_shorter };
+            Version { of: version, stamp, written_at, moment: read.now, is_timed: observation.is_ours, is_shorter: has_pruned_holds };
         Ok(Seen { record, version, at })
     }
 
@@ -118,7 +118,7 @@ impl<C: Cells> Shared<C> {
         }
     }
 
-    /// The same for one of many. What is free needs no clock, and is not remembered.
+    /// Like [`snapshot`](Self::snapshot), for a cell from a scan. A free record needs no clock, and is not cached.
     pub(super) fn found(
         &self,
         key: &str,
@@ -140,15 +140,15 @@ impl<C: Cells> Shared<C> {
         Ok(Seen { at: Reading { now: at, wall: wall(read.wall, &record) }, record, version })
     }
 
-    /// The record as this process left it, if it is likely still there.
+    /// The record as this process last wrote it, if it is probably unchanged.
     fn recall(&self, key: &str) -> Option<Seen<Version<C::Version>>> {
-        let (record, of, sight) = self.memory.recall(key)?;
+        let (record, cell_version, observation) = self.memory.recall(key)?;
         let read = self.clock.read();
-        let at = Reading { now: sight.clock.read(read.now), wall: wall(read.wall, &record) };
+        let at = Reading { now: observation.clock.read(read.now), wall: wall(read.wall, &record) };
         let version = Version {
-            of,
-            stamp: sight.stamp(),
-            written_at: sight.clock.at,
+            of: cell_version,
+            stamp: observation.stamp(),
+            written_at: observation.clock.at,
             moment: read.now,
             is_timed: true,
             is_shorter: false,
@@ -156,45 +156,45 @@ impl<C: Cells> Shared<C> {
         Some(Seen { record, version, at })
     }
 
-    /// Does what `request` asks for without reading the record first. `None` if it has not been done.
+    /// Applies `request` to the cached record, skipping the read. `None` if it had no effect.
     async fn at_once<R: Request>(&self, key: &str, request: R) -> Result<Option<R::Answer>, StoreError> {
-        let Some(seen) = self.recall(key) else { return Ok(None) };
-        let mut after = seen.record.clone();
-        let (answer, news) = ops::step(&mut after, request, seen.at)?;
-        // Only a write confirms that the record was still there.
-        if after == seen.record {
+        let Some(snapshot) = self.recall(key) else { return Ok(None) };
+        let mut after = snapshot.record.clone();
+        let (response, event) = ops::step(&mut after, request, snapshot.at)?;
+        // Only a write can confirm that the cached record is current.
+        if after == snapshot.record {
             return Ok(None);
         }
-        let replaced = self.replace(key, &seen, &after, news.as_ref()).await?;
-        Ok(matches!(replaced, Replaced::Done).then_some(answer))
+        let replaced = self.replace(key, &snapshot, &after, event.as_ref()).await?;
+        Ok(matches!(replaced, Replaced::Done).then_some(response))
     }
 
-    /// Removes a record if it is still the one that was seen.
+    /// Deletes a record if it is unchanged since `snapshot`.
     pub(super) async fn remove(
         &self,
         key: &str,
-        seen: &Seen<Version<C::Version>>,
+        snapshot: &Seen<Version<C::Version>>,
     ) -> Result<bool, StoreError> {
         let change = Change::new(&[], None, false);
-        Ok(self.cells.replace(key, &seen.version.of, change).await?.is_some())
+        Ok(self.cells.replace(key, &snapshot.version.of, change).await?.is_some())
     }
 }
 
 /// The record's time if all its leases and minimum holds are known to have ended.
 fn ended(
-    written: &Written,
+    stored: &Written,
     wall: Duration,
     age: Option<Duration>,
     is_marked: Option<bool>,
-    is_first_sight: bool,
+    is_first_read: bool,
 ) -> Option<Moment> {
-    let record = &written.record;
-    let end = record.expires?.max(written.at);
+    let record = &stored.record;
+    let end = record.expires?.max(stored.at);
     // A store's own clock is better than this machine's.
     let overdue = wall.checked_sub(record.idle_since).filter(|_| age.is_none());
     match is_marked {
-        // The server does not say when it removed the marker, and a lock delay must not restart in each new process.
-        Some(false) if is_first_sight => Some(end + overdue.unwrap_or_default().min(MAX_OVERDUE)),
+        // The server does not report when it removed the marker, and a lock delay must not restart in each new process.
+        Some(false) if is_first_read => Some(end + overdue.unwrap_or_default().min(MAX_OVERDUE)),
         Some(false) => Some(end),
         // A marker may last much too long: etcd restarts all leases at each election.
         Some(true) => (overdue? >= MARKER_GRACE && is_kept(record)).then_some(end),
@@ -202,16 +202,16 @@ fn ended(
     }
 }
 
-/// Whether nothing but minimum holds keep the key.
+/// Whether the record has no holder, so that only minimum holds can reserve the key.
 fn is_kept(record: &Entry) -> bool {
     record.owner.is_none() || group::is_kept(record)
 }
 
-/// The time of day for tokens, windows and retention. It does not go back behind the last grant, so that a window has one
-/// grant even if this machine's clock is a little slow.
-fn wall(mine: Duration, record: &Entry) -> Duration {
+/// The wall-clock time for tokens, windows and retention. It is not earlier than the last grant, so that a window has
+/// only one grant even if this machine's clock is slightly slow.
+fn wall(local: Duration, record: &Entry) -> Duration {
     let granted = record.granted_wall;
-    if granted.saturating_sub(mine) < MOST_AHEAD { mine.max(granted) } else { mine }
+    if granted.saturating_sub(local) < MOST_AHEAD { local.max(granted) } else { local }
 }
 
 impl<C: Cells> Records for Shared<C> {
@@ -222,33 +222,33 @@ impl<C: Cells> Records for Shared<C> {
     }
 
     async fn read(&self, key: &str) -> Result<Seen<Self::Version>, StoreError> {
-        let seen = self.seen(key, self.read_timed(key).await?)?;
-        Ok(self.catch_up(key, seen).await)
+        let snapshot = self.seen(key, self.read_timed(key).await?)?;
+        Ok(self.catch_up(key, snapshot).await)
     }
 
     async fn replace(
         &self,
         key: &str,
-        seen: &Seen<Self::Version>,
+        snapshot: &Seen<Self::Version>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> Result<Replaced, StoreError> {
         let mut record = after.clone();
         if record == Entry::default() {
-            // A key that was never granted: it has a record only so that a late request finds another version.
-            record.idle_since = seen.at.wall;
+            // The key was never granted. Write a record anyway, so that a late request hits a version conflict.
+            record.idle_since = snapshot.at.wall;
         }
-        let (stamp, at) = timer::stamp(seen, after);
-        let clock = Clock { at, since: seen.version.moment };
-        let write = Try { stamp, replaces: seen.version.stamp, clock };
-        let written = Written { stamp, at: clock.at, record };
-        let bytes = format::write(&written);
-        let mark = after.expires.map(|end| seen.at.now.until(end)).filter(|left| !left.is_zero());
-        let change = Change::new(&bytes, mark, matches!(news, Some(News::Freed(_))));
+        let (stamp, at) = timer::stamp(snapshot, after);
+        let clock = Clock { at, since: snapshot.version.moment };
+        let write = Try { stamp, replaces: snapshot.version.stamp, clock };
+        let stored = Written { stamp, at: clock.at, record };
+        let bytes = format::write(&stored);
+        let mark = after.expires.map(|end| snapshot.at.now.until(end)).filter(|left| !left.is_zero());
+        let change = Change::new(&bytes, mark, matches!(event, Some(News::Freed(_))));
         self.memory.begin(key, write);
-        match self.cells.replace(key, &seen.version.of, change).await {
+        match self.cells.replace(key, &snapshot.version.of, change).await {
             Ok(Some(version)) => {
-                self.memory.done(key, write, written.record, version);
+                self.memory.done(key, write, stored.record, version);
                 Ok(Replaced::Done)
             }
             Ok(None) => {
@@ -264,14 +264,15 @@ impl<C: Cells> Records for Shared<C> {
         }
     }
 
-    fn must_write(&self, key: &str, seen: &Seen<Self::Version>, relies: Relies) -> bool {
-        match relies {
-            // With its next mark the key of a dead holder is free in time. A live one goes on with what is written.
-            _ if seen.version.is_shorter => true,
+    fn must_write(&self, key: &str, snapshot: &Seen<Self::Version>, depends_on: Relies) -> bool {
+        match depends_on {
+            // The write shortens the marker, so that a crashed holder's key is freed on time. A live holder is
+            // unaffected.
+            _ if snapshot.version.is_shorter => true,
             Relies::Record => false,
             // A group's timer may have counted more time than its record shows.
-            Relies::Time => !seen.version.is_timed || aging::holders(&seen.record, seen.at.now).is_some(),
-            Relies::Silence => self.memory.may_change(key, seen.version.stamp),
+            Relies::Time => !snapshot.version.is_timed || aging::holders(&snapshot.record, snapshot.at.now).is_some(),
+            Relies::Silence => self.memory.may_change(key, snapshot.version.stamp),
         }
     }
 
@@ -290,7 +291,7 @@ impl<C: Cells> Records for Shared<C> {
     }
 
     async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        let answer = self.at_once(&lease.key, Release(lease, None)).await?;
-        Ok(answer.filter(|answer| *answer == Released::Released))
+        let response = self.at_once(&lease.key, Release(lease, None)).await?;
+        Ok(response.filter(|response| *response == Released::Released))
     }
 }

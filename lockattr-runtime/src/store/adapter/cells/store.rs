@@ -1,4 +1,4 @@
-//! A store of bytes as a [`Store`].
+//! Implements [`Store`] on top of [`Cells`].
 
 use std::error::Error as _;
 use std::fmt;
@@ -43,9 +43,9 @@ const PAGE: usize = 1000;
 /// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
     shared: Arc<Shared<C>>,
-    /// That of a built-in store.
+    /// Set only by built-in stores.
     dispatcher: Option<Dispatcher>,
-    /// Whether the cells have a watch.
+    /// Caches [`Cells::has_watch`].
     is_watched: Arc<OnceLock<bool>>,
 }
 
@@ -91,7 +91,7 @@ impl<C: Cells> CellStore<C> {
     async fn page(&self, prefix: &str, after: Option<&str>) -> Result<(Page<C::Version>, bool), StoreError> {
         let mut page = self.cells().scan(prefix, after, PAGE).await?;
         if self.cells().scans_in_order() {
-            // A server may send fewer than were asked for.
+            // A server may return fewer keys than requested, so only an empty page is the last.
             let is_last = page.is_empty();
             return Ok((page, is_last));
         }
@@ -173,20 +173,20 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let seen = self.shared.peek(key).await?;
-        // A key that was asked for and never granted has no token.
-        Ok((seen.record.token > 0).then(|| seen.record.shown(key.into(), seen.at)))
+        let snapshot = self.shared.peek(key).await?;
+        // A key that was requested but never granted has no token.
+        Ok((snapshot.record.token > 0).then(|| snapshot.record.shown(key.into(), snapshot.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let is_whole = after.is_none();
+        let is_first_page = after.is_none();
         let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
         while found.len() < limit {
             let (page, is_last) = self.page(prefix, after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 match self.shared.found(&key, cell) {
-                    Ok(seen) => found.push(seen.record.shown(key.into(), seen.at)),
+                    Ok(snapshot) => found.push(snapshot.record.shown(key.into(), snapshot.at)),
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);
                         tracing::warn!(store = self.name(), why, "skipping a key with an unreadable record");
@@ -201,8 +201,8 @@ impl<C: Cells> Store for CellStore<C> {
         }
         found.truncate(limit);
         match unreadable {
-            // An empty list would say that nothing is locked.
-            Some(error) if is_whole && found.is_empty() => Err(error),
+            // An empty list would wrongly suggest that nothing is locked.
+            Some(error) if is_first_page && found.is_empty() => Err(error),
             _ => Ok(found),
         }
     }
@@ -221,15 +221,15 @@ impl<C: Cells> Store for CellStore<C> {
             let (page, is_last) = self.page("", after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
-                // A key without bytes is removed already, as far as this store can.
+                // An empty value is as deleted as this store allows.
                 if cell.bytes.is_empty() {
                     continue;
                 }
-                // Others may keep something else in the same store.
-                let Ok(seen) = self.shared.found(&key, cell) else { continue };
+                // Skip unrelated data that other applications keep in the same store.
+                let Ok(snapshot) = self.shared.found(&key, cell) else { continue };
                 if removed < limit
-                    && seen.record.is_idle(retention, seen.at)
-                    && self.shared.remove(&key, &seen).await?
+                    && snapshot.record.is_idle(retention, snapshot.at)
+                    && self.shared.remove(&key, &snapshot).await?
                 {
                     removed += 1;
                 }

@@ -4,9 +4,9 @@
 //! the key's timer, is left alone for one TTL. Its own age or marker then proves that this time has passed for every
 //! holder that has not renewed since the timer started. To all other code a timer is the record of an unused key.
 //!
-//! Invariant: while the record's stamps keep their [`series`], each promise of time to a holder shows in the record as a
-//! renewal later than all before. Any other write, such as one by a version without timers, starts a new series and so
-//! voids the timer.
+//! Invariant: while the record's stamps stay in one [`series`], every lease granted or confirmed appears in the record
+//! as a renewal later than all earlier ones. Any other write, such as one by a version without timers, starts a new
+//! series and so invalidates the timer.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -45,15 +45,15 @@ fn next_in_series(stamp: Uuid) -> Uuid {
     Uuid::from_u64_pair(series(stamp), Uuid::new_v4().as_u64_pair().1)
 }
 
-/// The stamp and the record's time for the write that replaces `seen` with `after`.
-pub(super) fn stamp<V>(seen: &Seen<Version<V>>, after: &Entry) -> (Uuid, Moment) {
-    let now = seen.at.now;
+/// The stamp and the record's time for the write that replaces `snapshot` with `after`.
+pub(super) fn stamp<V>(snapshot: &Seen<Version<V>>, after: &Entry) -> (Uuid, Moment) {
+    let now = snapshot.at.now;
     if aging::holders(after, now).is_none() {
         return (Uuid::new_v4(), now);
     }
     // A write that leaves the group as it is may confirm a lease without showing whose.
-    let continues = !seen.version.stamp.is_nil() && after.holder != seen.record.holder;
-    let stamp = if continues { next_in_series(seen.version.stamp) } else { Uuid::new_v4() };
+    let continues = !snapshot.version.stamp.is_nil() && after.holder != snapshot.record.holder;
+    let stamp = if continues { next_in_series(snapshot.version.stamp) } else { Uuid::new_v4() };
     // The tick orders the renewals in this write before all later ones.
     (stamp, now + Duration::from_nanos(1))
 }
@@ -65,35 +65,35 @@ fn timer_key(key: &str) -> String {
 
 struct Timer<V> {
     version: V,
-    /// In the series of the record that it times.
+    /// Belongs to the same series as the stamp of the timed record.
     stamp: Uuid,
     /// The record's time when the timer started.
     start: Moment,
     span: Duration,
-    /// A lower bound.
+    /// A lower bound on the time since the timer started.
     elapsed: Duration,
 }
 
 impl<V> Timer<V> {
     /// The record's holders, if one of them has not renewed since this timer started.
-    fn covers(&self, seen: &Seen<Version<V>>) -> Option<Holders> {
+    fn covers(&self, snapshot: &Seen<Version<V>>) -> Option<Holders> {
         let is_valid =
-            series(self.stamp) == series(seen.version.stamp) && self.start <= seen.version.written_at;
-        aging::holders(&seen.record, seen.at.now)
+            series(self.stamp) == series(snapshot.version.stamp) && self.start <= snapshot.version.written_at;
+        aging::holders(&snapshot.record, snapshot.at.now)
             .filter(|holders| is_valid && holders.oldest_renewal < self.start)
     }
 }
 
 impl<C: Cells> Shared<C> {
     /// Applies or starts the key's timer if that is due, and returns the record as it is afterwards.
-    pub(super) async fn catch_up(&self, key: &str, mut seen: Snapshot<C>) -> Snapshot<C> {
+    pub(super) async fn catch_up(&self, key: &str, mut snapshot: Snapshot<C>) -> Snapshot<C> {
         // No time is lost between two writes by this process.
-        let is_due = !seen.version.is_timed
-            && aging::holders(&seen.record, seen.at.now).is_some_and(|holders| {
+        let is_due = !snapshot.version.is_timed
+            && aging::holders(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
                 self.memory.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
             });
         // A failure only delays an expiry, so it must not fail a renewal or a release.
-        if is_due && let Err(error) = Box::pin(self.check_timer(key, &mut seen)).await {
+        if is_due && let Err(error) = Box::pin(self.check_timer(key, &mut snapshot)).await {
             let why = error.source().map(tracing::field::display);
             tracing::warn!(
                 store = self.cells.name(),
@@ -101,58 +101,58 @@ impl<C: Cells> Shared<C> {
                 "a shared key's timer failed; crashed holders may expire late"
             );
         }
-        seen
+        snapshot
     }
 
-    async fn check_timer(&self, key: &str, seen: &mut Snapshot<C>) -> Result<(), StoreError> {
+    async fn check_timer(&self, key: &str, snapshot: &mut Snapshot<C>) -> Result<(), StoreError> {
         let name = timer_key(key);
         let timer = self.read_timer(&name).await?;
-        let restarts = match timer.covers(seen) {
+        let restarts = match timer.covers(snapshot) {
             None => true,
             Some(holders) if timer.elapsed < timer.span => holders.shortest_ttl < timer.span,
             // A store may read the marker just after the bytes. The second read shows that both belong to one write.
             Some(_) => {
-                self.read_timer(&name).await?.stamp == timer.stamp && self.apply(key, &timer, seen).await?
+                self.read_timer(&name).await?.stamp == timer.stamp && self.apply(key, &timer, snapshot).await?
             }
         };
-        if restarts { self.start_timer(&name, &timer.version, seen).await } else { Ok(()) }
+        if restarts { self.start_timer(&name, &timer.version, snapshot).await } else { Ok(()) }
     }
 
     async fn read_timer(&self, name: &str) -> Result<Timer<C::Version>, StoreError> {
         let Cell { bytes, version, age, is_marked, .. } = self.read_timed(name).await?;
-        let written = format::read(&bytes)?;
-        if written.record.token > 0 {
+        let stored = format::read(&bytes)?;
+        if stored.record.token > 0 {
             return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock")
                 .not_retryable());
         }
-        let (now, span) = (self.clock.read().now, written.record.ttl);
-        let watched = self.memory.see(name, &written, now).clock.read(now).since(written.at);
+        let (now, span) = (self.clock.read().now, stored.record.ttl);
+        let watched = self.memory.see(name, &stored, now).clock.read(now).since(stored.at);
         let marked = if is_marked == Some(false) { span } else { Duration::ZERO };
         let elapsed = watched.max(marked).max(age.unwrap_or_default());
-        Ok(Timer { version, stamp: written.stamp, start: written.at, span, elapsed })
+        Ok(Timer { version, stamp: stored.stamp, start: stored.at, span, elapsed })
     }
 
-    /// Adds the time that `timer` has measured to the record. Returns whether the record has it now.
+    /// Advances the record by the time that `timer` measured. Returns `false` if every try hit a write conflict.
     async fn apply(
         &self,
         key: &str,
         timer: &Timer<C::Version>,
-        seen: &mut Snapshot<C>,
+        snapshot: &mut Snapshot<C>,
     ) -> Result<bool, StoreError> {
         let now = timer.start + timer.elapsed;
         for _ in 0..ATTEMPTS {
-            if now <= seen.at.now || timer.covers(seen).is_none() {
+            if now <= snapshot.at.now || timer.covers(snapshot).is_none() {
                 return Ok(true);
             }
             let later = Seen {
-                at: Reading { now, ..seen.at },
-                version: seen.version.read_at(self.clock.read().now),
-                record: seen.record.clone(),
+                at: Reading { now, ..snapshot.at },
+                version: snapshot.version.read_at(self.clock.read().now),
+                record: snapshot.record.clone(),
             };
-            let mut after = seen.record.clone();
-            aging::advance(&mut after, seen.at.now, later.at, timer.start);
+            let mut after = snapshot.record.clone();
+            aging::advance(&mut after, snapshot.at.now, later.at, timer.start);
             let replaced = self.replace(key, &later, &after, Some(&News::Freed(key.into()))).await?;
-            *seen = self.peek(key).await?;
+            *snapshot = self.peek(key).await?;
             if matches!(replaced, Replaced::Done) {
                 return Ok(true);
             }
@@ -164,14 +164,14 @@ impl<C: Cells> Shared<C> {
         &self,
         name: &str,
         version: &C::Version,
-        seen: &Snapshot<C>,
+        snapshot: &Snapshot<C>,
     ) -> Result<(), StoreError> {
-        let at = seen.version.written_at;
-        let holders = aging::holders(&seen.record, seen.at.now).filter(|holders| holders.oldest_renewal < at);
+        let at = snapshot.version.written_at;
+        let holders = aging::holders(&snapshot.record, snapshot.at.now).filter(|holders| holders.oldest_renewal < at);
         let Some(Holders { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
         let holder = Arc::new(Holder::new("", 0, "timer of a shared key"));
-        let record = Entry { ttl, idle_since: seen.at.wall.saturating_add(ttl), holder, ..Entry::default() };
-        let bytes = format::write(&Written { stamp: next_in_series(seen.version.stamp), at, record });
+        let record = Entry { ttl, idle_since: snapshot.at.wall.saturating_add(ttl), holder, ..Entry::default() };
+        let bytes = format::write(&Written { stamp: next_in_series(snapshot.version.stamp), at, record });
         // If another process was first, its timer serves as well.
         self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)
     }

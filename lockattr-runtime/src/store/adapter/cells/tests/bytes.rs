@@ -1,4 +1,4 @@
-//! The format of the bytes.
+//! Tests of the record encoding.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn written() -> Written {
     Written { stamp: Uuid::from_u128(1), at: Moment::from_nanos(10), record }
 }
 
-/// Stored records must stay readable: a change of this text needs another number.
+/// Stored records must stay readable: changing this string requires a new format version.
 #[test]
 fn the_first_format_stays_as_it_is() {
     let (stamp, last) = (format!("{:032x}", 1), format!("{:032x}", 7));

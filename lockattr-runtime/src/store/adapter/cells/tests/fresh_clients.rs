@@ -1,4 +1,4 @@
-//! Time passes between short-lived processes, and never faster than a holder was promised.
+//! Leases expire even if every process is short-lived, and never earlier than their holders expect.
 
 use uuid::Uuid;
 
@@ -26,21 +26,21 @@ async fn is_granted(store: &CellStore<Shelf>, lease: &Lease) -> bool {
 
 #[tokio::test]
 async fn a_lock_delay_ends_for_the_first_process_that_comes_after_it() {
-    for (time, shelf) in servers() {
+    for (time, cells) in servers() {
         let next = Lease { lock_delay: SECOND * 15, ..lease() };
-        take(&time.process(&shelf, 5, 0), &lease()).await;
+        take(&time.process(&cells, 5, 0), &lease()).await;
         time.pass(24);
-        remaining(&time.process(&shelf, 5, 0), &next).await;
+        remaining(&time.process(&cells, 5, 0), &next).await;
         time.pass(3);
-        take(&time.process(&shelf, 5, 0), &next).await;
+        take(&time.process(&cells, 5, 0), &next).await;
     }
 }
 
 #[tokio::test]
 async fn a_fast_wall_clock_shortens_neither_a_lease_nor_a_witnessed_delay() {
-    for (time, shelf) in servers() {
-        let (waiter, next) = (time.process(&shelf, 5, DAY), Lease { lock_delay: SECOND * 15, ..lease() });
-        take(&time.process(&shelf, 5, 0), &lease()).await;
+    for (time, cells) in servers() {
+        let (waiter, next) = (time.process(&cells, 5, DAY), Lease { lock_delay: SECOND * 15, ..lease() });
+        take(&time.process(&cells, 5, 0), &lease()).await;
         assert_eq!(remaining(&waiter, &lease()).await, TTL);
         time.pass(10);
         assert_eq!(remaining(&waiter, &next).await, SECOND * 15);
@@ -50,8 +50,8 @@ async fn a_fast_wall_clock_shortens_neither_a_lease_nor_a_witnessed_delay() {
 #[tokio::test]
 async fn a_crashed_permit_returns_beside_a_holder_that_renews() {
     for (delay, expected) in [(0, 10..=13), (15, 25..=37)] {
-        for (time, shelf) in servers() {
-            let (fresh, live) = (|| time.process(&shelf, 5, 0), permit(2));
+        for (time, cells) in servers() {
+            let (fresh, live) = (|| time.process(&cells, 5, 0), permit(2));
             take(&fresh(), &permit(2)).await;
             take(&fresh(), &live).await;
             let mut waited = 0;
@@ -73,10 +73,10 @@ async fn a_crashed_permit_returns_beside_a_holder_that_renews() {
 #[tokio::test]
 async fn a_rate_limit_admits_exactly_the_calls_below_it() {
     for (interval, expected) in [(2, 30), (1, 18)] {
-        for (time, shelf) in servers() {
+        for (time, cells) in servers() {
             let mut admitted = 0;
             for _ in 0..30 {
-                let (store, call) = (time.process(&shelf, 5, 0), permit(3));
+                let (store, call) = (time.process(&cells, 5, 0), permit(3));
                 if is_granted(&store, &call).await {
                     admitted += 1;
                     store.release(&call, Some(SECOND * 5)).await.unwrap();
@@ -91,17 +91,17 @@ async fn a_rate_limit_admits_exactly_the_calls_below_it() {
 /// Such a renewal may change nothing but the stamp.
 #[tokio::test]
 async fn a_renewal_by_a_version_without_timers_voids_the_timer() {
-    for (time, shelf) in servers() {
-        take(&time.process(&shelf, 5, 0), &permit(1)).await;
+    for (time, cells) in servers() {
+        take(&time.process(&cells, 5, 0), &permit(1)).await;
         for _ in 0..10 {
-            remaining(&time.process(&shelf, 5, 0), &permit(1)).await;
+            remaining(&time.process(&cells, 5, 0), &permit(1)).await;
             time.pass(4);
-            let cell = shelf.read("k").await.unwrap();
+            let cell = cells.read("k").await.unwrap();
             let bytes = format::write(&format::Written {
                 stamp: Uuid::new_v4(),
                 ..format::read(&cell.bytes).unwrap()
             });
-            shelf.replace("k", &cell.version, Change::new(&bytes, Some(TTL), false)).await.unwrap();
+            cells.replace("k", &cell.version, Change::new(&bytes, Some(TTL), false)).await.unwrap();
         }
     }
 }
@@ -110,19 +110,19 @@ async fn a_renewal_by_a_version_without_timers_voids_the_timer() {
 #[tokio::test]
 async fn no_more_holders_are_promised_time_than_there_are_permits() {
     for seed in 0..100_u64 {
-        for (time, shelf) in servers() {
+        for (time, cells) in servers() {
             let mut state = seed;
             let mut random = |below: u64| {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 (state >> 33) % below
             };
-            let resident = time.process(&shelf, 9, 0);
+            let resident = time.process(&cells, 9, 0);
             let mut callers = [(); 4].map(|()| (permit(2), Duration::ZERO));
             for _ in 0..300 {
                 time.pass(random(2));
                 let now = Duration::from_secs(time.0.load(Ordering::Relaxed));
                 let store =
-                    if random(3) == 0 { resident.clone() } else { time.process(&shelf, 5, random(3) * DAY) };
+                    if random(3) == 0 { resident.clone() } else { time.process(&cells, 5, random(3) * DAY) };
                 let (lease, until) = &mut callers[usize::try_from(random(4)).unwrap()];
                 lease.ttl = Duration::from_secs(4 + random(2) * 6);
                 if *until <= now {

@@ -1,4 +1,4 @@
-//! Locks on bytes, with processes whose clocks have nothing in common.
+//! Tests of `CellStore` with processes whose clocks are unrelated.
 
 mod bytes;
 mod fresh_clients;
@@ -19,7 +19,7 @@ use crate::time::Moment;
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(10);
 
-/// Real time, in seconds.
+/// The simulated true time, in seconds.
 #[derive(Clone, Debug, Default)]
 struct Time(Arc<AtomicU64>);
 
@@ -28,7 +28,7 @@ impl Time {
         self.0.fetch_add(seconds, Ordering::Relaxed);
     }
 
-    /// A process on a machine that was started `booted` seconds before, and whose time of day is `wall` seconds off.
+    /// A process on a machine that booted `booted` seconds ago, and whose wall clock is `wall` seconds ahead.
     fn process(&self, cells: &Shelf, booted: u64, wall: u64) -> CellStore<Shelf> {
         let time = Arc::clone(&self.0);
         let read = move || {
@@ -62,47 +62,47 @@ async fn remaining(store: &CellStore<Shelf>, lease: &Lease) -> Duration {
 
 #[tokio::test]
 async fn a_free_key_takes_few_requests() {
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let (one, other) = (time.process(&shelf, 5, 0), time.process(&shelf, 9_000, 3));
+    let (time, cells) = (Time::default(), Shelf::default());
+    let (one, other) = (time.process(&cells, 5, 0), time.process(&cells, 9_000, 3));
     let cycle = async |store: &CellStore<Shelf>| {
-        let (lease, before) = (lease(), shelf.requests());
+        let (lease, before) = (lease(), cells.requests());
         take(store, &lease).await;
         assert_eq!(store.release(&lease, None).await.unwrap(), Released::Released);
-        shelf.requests() - before
+        cells.requests() - before
     };
-    // The first time the record is read. Then each verb is one request, while no other process comes between.
+    // The first cycle reads the record. After that each operation takes one request, unless another process intervenes.
     assert_eq!((cycle(&one).await, cycle(&one).await), (3, 2));
     assert_eq!(cycle(&other).await, 3);
-    // After one vain attempt it reads the record first, until it finds its own there again.
+    // After one conflict it reads the record first, until it finds its own write there again.
     assert_eq!((cycle(&one).await, cycle(&one).await, cycle(&one).await), (4, 3, 2));
     let held = lease();
     take(&one, &held).await;
     time.pass(1);
-    let before = shelf.requests();
+    let before = cells.requests();
     assert_eq!(one.renew(&held).await.unwrap(), Renewed::Renewed { remaining: TTL });
-    assert_eq!(shelf.requests() - before, 1);
+    assert_eq!(cells.requests() - before, 1);
 }
 
 #[tokio::test]
 async fn a_dead_holder_is_waited_for_by_the_waiters_own_clock() {
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let (dead, waiter) = (time.process(&shelf, 7_000_000, 0), time.process(&shelf, 0, 400));
+    let (time, cells) = (Time::default(), Shelf::default());
+    let (dead, waiter) = (time.process(&cells, 7_000_000, 0), time.process(&cells, 0, 400));
     take(&dead, &lease()).await;
     time.pass(60);
-    // Nobody has looked at it, so all of its time is left.
+    // The waiter has not seen the record before, so the whole TTL remains.
     assert_eq!(remaining(&waiter, &lease()).await, TTL);
     time.pass(9);
     assert_eq!(remaining(&waiter, &lease()).await, SECOND);
-    let careful = Lease { lock_delay: SECOND * 5, ..lease() };
+    let with_delay = Lease { lock_delay: SECOND * 5, ..lease() };
     time.pass(1);
-    assert_eq!(remaining(&waiter, &careful).await, SECOND * 5);
+    assert_eq!(remaining(&waiter, &with_delay).await, SECOND * 5);
     take(&waiter, &lease()).await;
 }
 
 #[tokio::test]
 async fn a_renewal_starts_the_waiters_clocks_anew() {
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let (holder, waiter) = (time.process(&shelf, 100, 0), time.process(&shelf, 5, 0));
+    let (time, cells) = (Time::default(), Shelf::default());
+    let (holder, waiter) = (time.process(&cells, 100, 0), time.process(&cells, 5, 0));
     let held = lease();
     take(&holder, &held).await;
     for _ in 0..5 {
@@ -110,63 +110,63 @@ async fn a_renewal_starts_the_waiters_clocks_anew() {
         time.pass(4);
         assert_eq!(holder.renew(&held).await.unwrap(), Renewed::Renewed { remaining: TTL });
     }
-    // Its own clock says that it came too late, even if nobody else has looked.
+    // The holder's own clock shows that the renewal is too late, even if no other process has read the record.
     time.pass(10);
     assert_eq!(holder.renew(&held).await.unwrap(), Renewed::Lost);
 }
 
 #[tokio::test]
 async fn an_owner_is_told_a_time_only_if_others_wait_that_long() {
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let (waiter, held) = (time.process(&shelf, 5, 0), lease());
-    take(&time.process(&shelf, 100, 0), &held).await;
+    let (time, cells) = (Time::default(), Shelf::default());
+    let (waiter, held) = (time.process(&cells, 5, 0), lease());
+    take(&time.process(&cells, 100, 0), &held).await;
     remaining(&waiter, &lease()).await;
     time.pass(8);
     // A handle that has not seen the grant cannot know how old it is.
-    let again = time.process(&shelf, 100, 0);
-    let Acquired::Granted { remaining: told, .. } = again.acquire(&held).await.unwrap() else {
+    let again = time.process(&cells, 100, 0);
+    let Acquired::Granted { remaining: reported, .. } = again.acquire(&held).await.unwrap() else {
         panic!("it is held")
     };
-    assert!(remaining(&waiter, &lease()).await >= told, "{told:?}");
+    assert!(remaining(&waiter, &lease()).await >= reported, "{reported:?}");
     time.pass(9);
     remaining(&waiter, &lease()).await;
 }
 
 #[tokio::test]
 async fn an_age_that_is_too_short_prolongs_no_lease_for_its_owner() {
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let (waiter, held) = (time.process(&shelf, 5, 0), lease());
-    take(&time.process(&shelf, 100, 0), &held).await;
-    shelf.say_age(Duration::ZERO);
+    let (time, cells) = (Time::default(), Shelf::default());
+    let (waiter, held) = (time.process(&cells, 5, 0), lease());
+    take(&time.process(&cells, 100, 0), &held).await;
+    cells.say_age(Duration::ZERO);
     remaining(&waiter, &lease()).await;
     time.pass(8);
-    shelf.say_age(SECOND * 7);
-    let again = time.process(&shelf, 100, 0);
-    let Acquired::Granted { remaining: told, .. } = again.acquire(&held).await.unwrap() else {
+    cells.say_age(SECOND * 7);
+    let again = time.process(&cells, 100, 0);
+    let Acquired::Granted { remaining: reported, .. } = again.acquire(&held).await.unwrap() else {
         panic!("it is held")
     };
-    shelf.say_age(Duration::ZERO);
-    assert!(remaining(&waiter, &lease()).await >= told, "{told:?}");
+    cells.say_age(Duration::ZERO);
+    assert!(remaining(&waiter, &lease()).await >= reported, "{reported:?}");
 }
 
 #[tokio::test]
 async fn a_request_that_is_late_comes_to_nothing_after_the_release() {
-    let (time, shelf) = (Time::default(), Shelf::default());
+    let (time, cells) = (Time::default(), Shelf::default());
     for was_used in [false, true] {
-        let (store, late) = (time.process(&shelf, 5, 0), lease());
-        shelf.delay_next();
+        let (store, late) = (time.process(&cells, 5, 0), lease());
+        cells.delay_next();
         assert!(store.acquire(&late).await.is_err_and(|error| error.is_unknown()), "{was_used}");
         assert_eq!(store.release(&late, None).await.unwrap(), Released::NotHeld);
-        assert!(!shelf.deliver(), "the late request has taken the key");
+        assert!(!cells.deliver(), "the late request has taken the key");
         let next = lease();
         take(&store, &next).await;
         store.release(&next, None).await.unwrap();
     }
-    // A lost answer to a grant is found again, and counts from the request.
-    let (store, lost) = (time.process(&shelf, 5, 0), lease());
-    shelf.delay_next();
+    // A retry finds a grant whose response was lost, and times it from the original request.
+    let (store, lost) = (time.process(&cells, 5, 0), lease());
+    cells.delay_next();
     store.acquire(&lost).await.unwrap_err();
-    assert!(shelf.deliver());
+    assert!(cells.deliver());
     time.pass(4);
     let again = store.acquire(&lost).await.unwrap();
     assert!(matches!(again, Acquired::Granted { remaining, .. } if remaining == SECOND * 6), "{again:?}");
@@ -175,78 +175,78 @@ async fn a_request_that_is_late_comes_to_nothing_after_the_release() {
 #[tokio::test]
 async fn a_store_with_marks_or_a_clock_frees_a_dead_holders_key_for_everybody() {
     for has_clock in [false, true] {
-        let (time, shelf) = (Time::default(), Shelf::default());
-        take(&time.process(&shelf, 100, 0), &lease()).await;
-        assert!(shelf.mark().is_some_and(|mark| mark == TTL));
-        let fresh = || time.process(&shelf, 5, 0);
+        let (time, cells) = (Time::default(), Shelf::default());
+        take(&time.process(&cells, 100, 0), &lease()).await;
+        assert!(cells.mark().is_some_and(|mark| mark == TTL));
+        let fresh = || time.process(&cells, 5, 0);
         if has_clock {
-            shelf.say_age(SECOND * 4);
+            cells.say_age(SECOND * 4);
         } else {
-            shelf.say_marked(true);
+            cells.say_marked(true);
         }
         assert_eq!(remaining(&fresh(), &lease()).await, if has_clock { SECOND * 6 } else { TTL });
         if has_clock {
-            shelf.say_age(TTL);
+            cells.say_age(TTL);
         } else {
-            shelf.say_marked(false);
+            cells.say_marked(false);
         }
         let store = fresh();
         assert_eq!(store.inspect("k").await.unwrap().unwrap().state, RecordState::Free);
-        let careful = Lease { lock_delay: SECOND * 5, ..lease() };
-        assert_eq!(remaining(&store, &careful).await, SECOND * 5);
+        let with_delay = Lease { lock_delay: SECOND * 5, ..lease() };
+        assert_eq!(remaining(&store, &with_delay).await, SECOND * 5);
         time.pass(5);
-        take(&store, &careful).await;
+        take(&store, &with_delay).await;
     }
 }
 
-/// A process that has never seen the key has nothing but the time of day.
+/// A process that has never seen the key can rely only on the wall clock.
 #[tokio::test]
 async fn a_minimum_hold_ends_for_everybody() {
     let permits = Mode::Permits(NonZeroU32::new(2).unwrap());
     for mode in [Mode::Exclusive, Mode::Shared, permits] {
-        let (time, shelf) = (Time::default(), Shelf::default());
-        let (store, held) = (time.process(&shelf, 100, 0), Lease { mode, ..lease() });
+        let (time, cells) = (Time::default(), Shelf::default());
+        let (store, held) = (time.process(&cells, 100, 0), Lease { mode, ..lease() });
         take(&store, &held).await;
         assert_eq!(store.release(&held, Some(SECOND * 60)).await.unwrap(), Released::Released);
         time.pass(59);
-        remaining(&time.process(&shelf, 5, 0), &lease()).await;
+        remaining(&time.process(&cells, 5, 0), &lease()).await;
         time.pass(1);
-        take(&time.process(&shelf, 5, 0), &lease()).await;
+        take(&time.process(&cells, 5, 0), &lease()).await;
     }
-    // A holder beside it may still believe in its lease.
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let store = time.process(&shelf, 100, 0);
+    // Another member of the group may still consider its lease valid.
+    let (time, cells) = (Time::default(), Shelf::default());
+    let store = time.process(&cells, 100, 0);
     let permit = || Lease { mode: permits, ..lease() };
     let (left, held) = (permit(), permit());
     take(&store, &left).await;
     take(&store, &held).await;
     assert_eq!(store.release(&left, Some(SECOND * 60)).await.unwrap(), Released::Released);
-    // This machine's time of day is 100 seconds ahead.
+    // This machine's wall clock is 100 seconds ahead.
     let is_whole_ttl = |left: Duration| left.abs_diff(TTL) < Duration::from_micros(1);
-    assert!(is_whole_ttl(remaining(&time.process(&shelf, 5, 100), &lease()).await));
-    // From now on the mark is there for the holder alone.
-    assert!(shelf.mark().is_some_and(is_whole_ttl));
+    assert!(is_whole_ttl(remaining(&time.process(&cells, 5, 100), &lease()).await));
+    // The marker now covers only the remaining holder.
+    assert!(cells.mark().is_some_and(is_whole_ttl));
     time.pass(9);
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Renewed { remaining: TTL });
     time.pass(100);
-    let before = shelf.get("k");
-    assert!(is_whole_ttl(remaining(&time.process(&shelf, 5, 0), &lease()).await));
-    assert_eq!(shelf.get("k"), before);
-    take(&time.process(&shelf, 5, 0), &permit()).await;
+    let before = cells.get("k");
+    assert!(is_whole_ttl(remaining(&time.process(&cells, 5, 0), &lease()).await));
+    assert_eq!(cells.get("k"), before);
+    take(&time.process(&cells, 5, 0), &permit()).await;
 }
 
 #[tokio::test]
 async fn a_window_has_one_grant_though_the_clocks_differ() {
-    let (time, shelf) = (Time::default(), Shelf::default());
+    let (time, cells) = (Time::default(), Shelf::default());
     let minutely = || Lease { once_per: Some(SECOND * 60), ..lease() };
     // 1,700,000,000 seconds after 1970 are 20 seconds into a minute.
-    let (ahead, behind) = (time.process(&shelf, 5, 41), time.process(&shelf, 5, 0));
+    let (ahead, behind) = (time.process(&cells, 5, 41), time.process(&cells, 5, 0));
     for store in [&behind, &ahead] {
         let one = minutely();
         take(store, &one).await;
         store.release(&one, None).await.unwrap();
     }
-    // Its own minute had another grant, and the next one has, too.
+    // Both the current minute and the next already had a grant.
     assert!(!remaining(&behind, &minutely()).await.is_zero());
     time.pass(40);
     assert!(!remaining(&behind, &minutely()).await.is_zero());
@@ -257,24 +257,24 @@ async fn a_window_has_one_grant_though_the_clocks_differ() {
 #[tokio::test]
 async fn what_nobody_uses_is_collected() {
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-    let (time, shelf) = (Time::default(), Shelf::default());
-    take(&time.process(&shelf, 100, 0), &lease()).await;
-    let keeper = time.process(&shelf, 5, 0);
+    let (time, cells) = (Time::default(), Shelf::default());
+    take(&time.process(&cells, 100, 0), &lease()).await;
+    let collector = time.process(&cells, 5, 0);
     time.pass(2 * 24 * 60 * 60);
     // It may be held: this process sees it for the first time.
-    assert_eq!(keeper.collect(DAY, 10).await.unwrap(), 0);
+    assert_eq!(collector.collect(DAY, 10).await.unwrap(), 0);
     time.pass(11);
-    assert_eq!(keeper.collect(DAY, 10).await.unwrap(), 1);
-    assert_eq!(keeper.inspect("k").await.unwrap(), None);
-    shelf.put("foreign", b"something else");
-    assert_eq!(keeper.collect(Duration::ZERO, 10).await.unwrap(), 0);
+    assert_eq!(collector.collect(DAY, 10).await.unwrap(), 1);
+    assert_eq!(collector.inspect("k").await.unwrap(), None);
+    cells.put("foreign", b"something else");
+    assert_eq!(collector.collect(Duration::ZERO, 10).await.unwrap(), 0);
 }
 
 #[tokio::test]
 async fn what_cannot_be_read_hides_no_other_key() {
-    let (time, shelf) = (Time::default(), Shelf::default());
-    let store = time.process(&shelf, 100, 0);
-    shelf.put("foreign", b"something else");
+    let (time, cells) = (Time::default(), Shelf::default());
+    let store = time.process(&cells, 100, 0);
+    cells.put("foreign", b"something else");
     take(&store, &lease()).await;
     let listed = store.list("", None, 10).await.unwrap();
     assert!(matches!(&listed[..], [record] if &*record.key == "k"), "{listed:?}");

@@ -1,4 +1,4 @@
-//! Bytes in memory, whose answers can get lost.
+//! An in-memory `Cells` that can delay writes and lose their responses.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -26,7 +26,7 @@ struct State {
     /// When each key was written, and how long its marker lasts.
     writes: BTreeMap<String, (u64, Option<Duration>)>,
     cells: BTreeMap<String, (u64, Vec<u8>)>,
-    /// The last version given out.
+    /// The last version issued.
     version: u64,
     requests: usize,
     delays_next: bool,
@@ -80,12 +80,12 @@ impl Shelf {
         self.state().requests
     }
 
-    /// The next change arrives only when it is [delivered](Self::deliver), and has no answer.
+    /// The next write loses its response, and is applied only when [delivered](Self::deliver).
     pub(super) fn delay_next(&self) {
         self.state().delays_next = true;
     }
 
-    /// Returns whether the late change was made.
+    /// Applies the delayed write, and returns whether it succeeded.
     pub(super) fn deliver(&self) -> bool {
         let mut state = self.state();
         let (key, seen, bytes) = state.late.take().expect("a change is late");
@@ -100,7 +100,7 @@ impl Shelf {
         self.state().is_marked = Some(is_there);
     }
 
-    /// How long the last change wants its mark to be kept.
+    /// The marker lifetime that the last write requested.
     pub(super) fn mark(&self) -> Option<Duration> {
         self.state().mark
     }
