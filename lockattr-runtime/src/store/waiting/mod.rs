@@ -1,10 +1,11 @@
-//! The one way to wait on any store: [`StoreQueue::join`] acquires the keys or keeps the caller's place, and may suggest
-//! when to call it again.
+//! The waiting protocol for all stores: [`WaitClient::join`] acquires the keys or keeps the caller queued, and may
+//! suggest when to call it again.
 //!
-//! Most stores need only [`Store::join`](super::Store::join). On a store with a waitlist, `place` polls that, and attempts
-//! once the caller is first.
+//! Most stores need only [`Store::join`](super::Store::join). On a store with a waitlist, a [`WaitlistHandle`] polls
+//! the list, and the caller attempts once it is first.
 //!
-//! Invariant: a waitlist only delays attempts, and never one that keeps no place. Its errors fail no call.
+//! Invariant: a waitlist only delays attempts, and never those of a caller that will not stay queued. Its errors never
+//! fail a call.
 
 mod pacing;
 mod place;
@@ -23,10 +24,10 @@ use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// The most waitlist places of a locker. Further callers retry without one.
+/// The maximum number of waitlist entries per locker. Further callers retry without one.
 const MAX_PLACES: u16 = 256;
 
-/// A locker's view of the waiters in its store.
+/// A locker's client for the store's queue or waitlist.
 pub(crate) struct StoreQueue {
     store: Arc<dyn ErasedStore>,
     env: Env,
@@ -37,11 +38,11 @@ pub(crate) struct StoreQueue {
 /// The parameters of an attempt by a caller that waits.
 #[derive(Clone, Copy)]
 pub(crate) struct Join {
-    /// `stays` is zero for the last attempt, and for one that gives up its place.
+    /// `stays` is zero for the last attempt, and for one that leaves the queue.
     pub(crate) waiting: Waiting,
     pub(crate) started: Moment,
     pub(crate) deadline: Moment,
-    /// Whether the caller waits on behalf of its process. Others take no place.
+    /// Whether the caller is at the front of its process's local queue. Other callers get no entry in the store.
     pub(crate) is_front: bool,
 }
 
@@ -55,11 +56,11 @@ pub(crate) struct Response {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NextPoll {
     pub(crate) after: Duration,
-    /// Far back in a waitlist, a release changes nothing.
+    /// `false` far back in a waitlist, where a release changes nothing.
     pub(crate) wakes_on_release: bool,
 }
 
-/// One caller's places in the store. Dropping it gives them up.
+/// One caller's waitlist entries. Dropping it removes them.
 #[derive(Default)]
 pub(crate) struct Position(Option<Box<State>>);
 
@@ -69,29 +70,30 @@ struct State {
     places: Vec<Place>,
     /// The same in all waitlists, so that callers with several keys never wait for each other in a cycle.
     arrival: Option<u64>,
-    /// An earlier key was busy when a later one had become free. Until then, nothing suggests that a reservation is needed.
+    /// Whether an earlier key was found held after the caller had waited at a later one. Only then does it keep its
+    /// entries at earlier keys.
     was_sent_back: bool,
 }
 
 impl Position {
-    /// Gives up all places. The caller regains its position if it joins again.
+    /// Removes all entries. The caller regains its position if it joins again.
     pub(crate) fn leave(&mut self) {
         self.0.iter_mut().for_each(|state| state.places.clear());
     }
 
-    /// Keeps the place at which the caller waits, and those whose key's index `is_reserved`.
+    /// Keeps the entry at which the caller waits, and those whose key's index `is_reserved`.
     pub(crate) fn retain_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
         if let Some(State { places, .. }) = self.0.as_deref_mut() {
-            let awaited = places.last().map(|place| place.index);
-            places.retain(|place| Some(place.index) == awaited || is_reserved(place.index));
+            let awaited = places.last().map(|handle| handle.index);
+            places.retain(|handle| Some(handle.index) == awaited || is_reserved(handle.index));
         }
     }
 }
 
 impl StoreQueue {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
-        let places = Arc::new(Semaphore::new(MAX_PLACES.into()));
-        Arc::new(Self { store, env, pacing: Mutex::default(), places })
+        let entry_permits = Arc::new(Semaphore::new(MAX_PLACES.into()));
+        Arc::new(Self { store, env, pacing: Mutex::default(), places: entry_permits })
     }
 
     /// Makes one attempt, regardless of other waiters.
@@ -112,28 +114,28 @@ impl StoreQueue {
         Ok(Response { acquired: acquired.into(), is_queued, next_poll: None })
     }
 
-    /// Acquires all of `leases`, or takes or keeps a place at the key that is in the way.
+    /// Acquires all of `leases`, or queues at the key that blocks them.
     pub(crate) async fn join(
         self: &Arc<Self>,
-        position: &mut Position,
+        entries: &mut Position,
         leases: &[Lease],
-        join: Join,
+        params: Join,
     ) -> Result<Response, StoreError> {
-        let is_last = join.waiting.stays.is_zero();
+        let is_last = params.waiting.stays.is_zero();
         if is_last || !self.store.has_waitlist() {
-            return self.attempt(leases, Some(join.waiting).filter(|_| is_last || join.is_front)).await;
+            return self.attempt(leases, Some(params.waiting).filter(|_| is_last || params.is_front)).await;
         }
         // Boxed, so that other stores do not pay for its size.
-        let mut response = Box::pin(self.join_waitlist(position, leases, join)).await?;
+        let mut response = Box::pin(self.join_waitlist(entries, leases, params)).await?;
         if let Some(poll) = &mut response.next_poll
-            && position.0.as_ref().is_some_and(|state| state.places.len() > 1)
+            && entries.0.as_ref().is_some_and(|state| state.places.len() > 1)
         {
             poll.after = poll.after.min(RESERVE_INTERVAL);
         }
         Ok(response)
     }
 
-    /// A lock of this process has ended.
+    /// Records that this process released `leases`.
     pub(crate) fn released(&self, leases: &[Lease], held_for: Duration) {
         if self.store.has_waitlist() {
             let (mut pacing, now) = (self.pacing.lock(), self.env.now());
@@ -143,20 +145,20 @@ impl StoreQueue {
         }
     }
 
-    /// Waits until all places have been given up.
+    /// Waits until all waitlist entries have been removed.
     pub(crate) async fn drained(&self) {
         drop(self.places.acquire_many(MAX_PLACES.into()).await);
     }
 
     async fn join_waitlist(
         self: &Arc<Self>,
-        position: &mut Position,
+        entries: &mut Position,
         leases: &[Lease],
-        join: Join,
+        params: Join,
     ) -> Result<Response, StoreError> {
-        let (sent, mut probe) = (join.waiting.asked, None);
+        let (sent, mut probe) = (params.waiting.asked, None);
         // A waiting writer keeps readers out, so they need not check for one.
-        if position.0.as_ref().is_none_or(|state| state.places.is_empty()) && leases[0].mode != Mode::Shared {
+        if entries.0.as_ref().is_none_or(|state| state.places.is_empty()) && leases[0].mode != Mode::Shared {
             let mut pacing = self.pacing.lock();
             let contended = leases.iter().position(|lease| pacing.is_contended(&lease.key, sent));
             let mut start = contended.map(|index| (index, true));
@@ -167,11 +169,11 @@ impl StoreQueue {
                 start = probe.map(|(index, _)| (index, false));
             }
             if let Some((index, is_contended)) = start {
-                position.0.get_or_insert_default().wait_at(self, leases, join, index, is_contended);
+                entries.0.get_or_insert_default().wait_at(self, leases, params, index, is_contended);
             }
         }
-        if let Some(state) = &mut position.0 {
-            let response = state.poll(leases, join).await;
+        if let Some(state) = &mut entries.0 {
+            let response = state.poll(leases, params).await;
             if let Some((_, class)) = probe {
                 self.pacing.lock().probed(class, sent, self.env.now());
             }
@@ -179,15 +181,15 @@ impl StoreQueue {
                 return Ok(response);
             }
         }
-        let mut response = self.attempt(leases, Some(join.waiting)).await?;
+        let mut response = self.attempt(leases, Some(params.waiting)).await?;
         match response.acquired {
             AcquiredMany::Taken { index, remaining, .. }
-                if join.is_front && !leases[index].is_window_used() =>
+                if params.is_front && !leases[index].is_window_used() =>
             {
-                let place = position.0.get_or_insert_default().wait_at(self, leases, join, index, true);
-                response.next_poll = place.map(|place| place.rejected(remaining, sent));
+                let handle = entries.0.get_or_insert_default().wait_at(self, leases, params, index, true);
+                response.next_poll = handle.map(|handle| handle.rejected(remaining, sent));
             }
-            AcquiredMany::Taken { .. } => position.leave(),
+            AcquiredMany::Taken { .. } => entries.leave(),
             _ => {}
         }
         Ok(response)
@@ -195,34 +197,34 @@ impl StoreQueue {
 }
 
 impl State {
-    /// Makes the key at `index` the one to wait at. `None` if the locker has no place left.
+    /// Waits at the key at `index` from now on. `None` if the locker has reached its limit of entries.
     fn wait_at(
         &mut self,
-        queue: &Arc<StoreQueue>,
+        client: &Arc<StoreQueue>,
         leases: &[Lease],
-        join: Join,
+        params: Join,
         index: usize,
         is_contended: bool,
     ) -> Option<&mut Place> {
-        self.was_sent_back |= self.places.last().is_some_and(|place| index < place.index);
-        self.places.retain(|place| place.index == index || self.was_sent_back);
-        self.places.sort_by_key(|place| place.index == index);
-        if self.places.last().is_none_or(|place| place.index != index) {
-            let Some(place) = Place::new(queue, leases, join, index, is_contended) else {
+        self.was_sent_back |= self.places.last().is_some_and(|handle| index < handle.index);
+        self.places.retain(|handle| handle.index == index || self.was_sent_back);
+        self.places.sort_by_key(|handle| handle.index == index);
+        if self.places.last().is_none_or(|handle| handle.index != index) {
+            let Some(handle) = Place::new(client, leases, params, index, is_contended) else {
                 self.places.clear();
                 return None;
             };
-            self.places.push(place);
+            self.places.push(handle);
         }
         self.places.last_mut()
     }
 
     /// Returns `None` if the caller should attempt now.
-    async fn poll(&mut self, leases: &[Lease], join: Join) -> Option<Response> {
-        let (place, earlier) = self.places.split_last_mut()?;
-        for place in earlier {
-            place.reserve(leases, join, &mut self.arrival).await;
+    async fn poll(&mut self, leases: &[Lease], params: Join) -> Option<Response> {
+        let (handle, earlier) = self.places.split_last_mut()?;
+        for reserved in earlier {
+            reserved.reserve(leases, params, &mut self.arrival).await;
         }
-        place.poll(leases, join, &mut self.arrival).await
+        handle.poll(leases, params, &mut self.arrival).await
     }
 }

@@ -11,7 +11,7 @@ pub(super) const MS: Duration = Duration::from_millis(1);
 const SPACING: Duration = Duration::from_millis(2);
 /// For this long after a key was seen to be contended, a call checks for waiters before it attempts.
 const CONTENTION_TTL: Duration = Duration::from_millis(1_500);
-/// Checks for waiters on keys without known contention take one part in this many of a locker's time.
+/// Probes (checks for waiters on keys without known contention) take at most 1/N of a locker's time.
 const PROBE_SHARE: u32 = 40;
 const CACHED_KEYS: usize = 256;
 
@@ -20,7 +20,7 @@ pub(super) fn backoff(waited: Duration) -> Duration {
     (waited.saturating_sub(Duration::from_secs(3)) / 100).min(MAX_POLL_INTERVAL)
 }
 
-/// The pause after so many attempts in vain. The longest is within the time for which a writer keeps readers out.
+/// The backoff after `count` rejected attempts. Its maximum is shorter than a writer's reservation against readers.
 pub(super) fn after_rejections(count: u32, waited: Duration) -> Duration {
     (MS * 5 * (1 << count.min(7))).max(backoff(waited) * 4)
 }
@@ -62,7 +62,7 @@ impl Pacing {
 
     pub(super) fn observe(&mut self, key: &str, status: &WaitlistStatus, is_first_read: bool, now: Moment) {
         let is_contended = status.others > 0 || matches!(status.key, KeyState::Held { .. });
-        // Whoever has waited for a key finds it available in the end, which says nothing about the next call.
+        // A waiter always finds the key available eventually, which predicts nothing about the next call.
         if is_contended || is_first_read {
             self.entry(key).contended_until = if is_contended { now + CONTENTION_TTL } else { now };
         }

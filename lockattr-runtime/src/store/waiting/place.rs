@@ -1,6 +1,6 @@
-//! One caller's place in the waitlist of one key.
+//! One caller's entry in the waitlist of one key.
 //!
-//! The first waiter polls by attempting. The others read the list, less often the further back they are.
+//! The first waiter polls by attempting to acquire. The others read the list, less often the further back they are.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::store::contract::waitlist::{
 };
 use crate::time::Moment;
 
-/// A waiter reads the list at least this often, to restore a place that others have taken for dead.
+/// A waiter reads the list at least this often, to restore its entry if others suspect it to have crashed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
-/// How often a waiter refreshes a place that reserves a key. The list only extends it in the second half of [`GRACE`].
+/// How often a waiter refreshes an entry that reserves a key. The list only extends it in the second half of [`GRACE`].
 pub(super) const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Dropping it removes the place in the background.
+/// A handle to a waitlist entry. Dropping it removes the entry in the background.
 pub(super) struct Place {
     /// The index of its key among the caller's.
     pub(super) index: usize,
@@ -47,22 +47,22 @@ pub(super) struct Place {
 
 impl Place {
     pub(super) fn new(
-        queue: &Arc<StoreQueue>,
+        client: &Arc<StoreQueue>,
         leases: &[Lease],
-        join: Join,
+        params: Join,
         index: usize,
         is_contended: bool,
     ) -> Option<Self> {
-        let permit = Arc::clone(&queue.places).try_acquire_owned().ok()?;
-        // Others ignore the place of an owner that has had the key, as one with several keys may have for a moment.
-        let owner = if leases.len() == 1 { leases[0].owner } else { queue.env.owner() };
+        let permit = Arc::clone(&client.places).try_acquire_owned().ok()?;
+        // Others ignore the entry of an owner that has held the key, which a multi-key attempt may do briefly.
+        let owner = if leases.len() == 1 { leases[0].owner } else { client.env.owner() };
         Some(Self {
             index,
-            queue: Arc::clone(queue),
+            queue: Arc::clone(client),
             permit: Some(permit),
             id: PlaceId::new(owner),
             lease: leases[index].clone(),
-            started: join.started,
+            started: params.started,
             is_contended,
             may_exist: false,
             is_unanswered: false,
@@ -76,7 +76,7 @@ impl Place {
     pub(super) async fn poll(
         &mut self,
         leases: &[Lease],
-        join: Join,
+        params: Join,
         arrival: &mut Option<u64>,
     ) -> Option<Response> {
         let is_first =
@@ -86,7 +86,7 @@ impl Place {
         if std::mem::take(&mut self.is_unanswered) || is_first && is_cheap && !self.needs_refresh() {
             return None;
         }
-        let status = self.read(leases, join, arrival).await?;
+        let status = self.read(leases, params, arrival).await?;
         if status.should_attempt {
             self.rejections += 1;
             return None;
@@ -96,48 +96,48 @@ impl Place {
             KeyState::Held { remaining, holder, .. } => (remaining, holder),
             KeyState::Available { .. } => (Duration::ZERO, None),
         };
-        let next_poll = join.is_front.then(|| self.next_poll(remaining, join.waiting.asked));
+        let next_poll = params.is_front.then(|| self.next_poll(remaining, params.waiting.asked));
         let acquired = AcquiredMany::Taken { index: self.index, remaining, holder };
         Some(Response { acquired, is_queued: false, next_poll })
     }
 
-    /// Takes or refreshes the place. `None` if the waitlist is unavailable.
+    /// Adds or refreshes the entry. `None` if the waitlist is unavailable.
     pub(super) async fn read(
         &mut self,
         leases: &[Lease],
-        join: Join,
+        params: Join,
         arrival: &mut Option<u64>,
     ) -> Option<WaitlistStatus> {
-        let (queue, sent) = (Arc::clone(&self.queue), self.queue.env.now());
+        let (client, sent) = (Arc::clone(&self.queue), self.queue.env.now());
         // Only an attempt reports a used window.
         self.lease = Lease { once_per: None, ..leases[self.index].clone() };
-        let remaining = if join.is_front { sent.until(join.deadline) } else { Duration::ZERO };
+        let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         let request = WaitlistRequest {
             arrival: *arrival,
             suspect: self.suspect.map(|(id, since)| (id, sent.since(since))),
-            is_contended: join.is_front && self.is_contended && self.status.is_none(),
+            is_contended: params.is_front && self.is_contended && self.status.is_none(),
             ..WaitlistRequest::new(self.id, remaining)
         };
         let existed = self.may_exist;
-        (self.may_exist, self.is_unanswered) = (existed || join.is_front, true);
-        let status = queue.store.waitlist(&self.lease, request).await;
+        (self.may_exist, self.is_unanswered) = (existed || params.is_front, true);
+        let status = client.store.waitlist(&self.lease, request).await;
         let status =
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
         (self.may_exist, self.is_unanswered) = (existed || status.arrival.is_some(), false);
         *arrival = status.arrival.or(*arrival);
-        let now = queue.env.now();
-        queue.pacing.lock().observe(&self.lease.key, &status, self.status.is_none(), now);
+        let now = client.env.now();
+        client.pacing.lock().observe(&self.lease.key, &status, self.status.is_none(), now);
         self.update_suspect(&status, now);
         self.status = Some((status.clone(), now));
         Some(status)
     }
 
-    /// Keeps the place while the caller waits at another key. Others take a first waiter that leaves its key unused for
-    /// dead, unless its place expires within the grace period anyway.
-    pub(super) async fn reserve(&mut self, leases: &[Lease], join: Join, arrival: &mut Option<u64>) {
+    /// Keeps the entry while the caller waits at another key. Others evict a first waiter that leaves its key unused as
+    /// dead, unless its entry expires within the grace period anyway.
+    pub(super) async fn reserve(&mut self, leases: &[Lease], params: Join, arrival: &mut Option<u64>) {
         let now = self.queue.env.now();
         if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVE_INTERVAL) {
-            self.read(leases, Join { deadline: join.deadline.min(now + GRACE), ..join }, arrival).await;
+            self.read(leases, Join { deadline: params.deadline.min(now + GRACE), ..params }, arrival).await;
         }
     }
 
@@ -166,7 +166,8 @@ impl Place {
         self.status.as_ref().is_none_or(|(_, at)| self.queue.env.now().since(*at) >= REFRESH_INTERVAL)
     }
 
-    /// A grant to a caller without a place counts too, or such callers could hide a dead waiter indefinitely.
+    /// Suspects the first waiter if the key is available, or was granted to a caller without an entry. Otherwise such
+    /// callers could hide a dead waiter indefinitely.
     fn update_suspect(&mut self, status: &WaitlistStatus, now: Moment) {
         let first = status.first.map(|(id, _)| id);
         let before = self.status.as_ref().filter(|(before, _)| before.first.map(|(id, _)| id) == first);
@@ -184,7 +185,8 @@ impl Place {
         let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
         let waited = now.since(self.started);
         let interval = pacing::interval(status, now.since(*at));
-        // The interval includes the round trip. Far back, it also grows with that, so that polls relieve a slow store.
+        // The interval includes the round trip. Far back in the list it also grows with latency, to relieve a slow
+        // store.
         let latency = now.since(sent);
         let relief = (latency * status.ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
         let mut after = interval.saturating_sub(latency).max(relief).max(pacing::backoff(waited));
@@ -207,19 +209,19 @@ impl Drop for Place {
     fn drop(&mut self) {
         let permit = self.permit.take();
         if self.queue.env.is_forked() {
-            // A thread that had locked the semaphore is not there to unlock it.
+            // The thread that may have locked the semaphore does not exist in the forked child.
             std::mem::forget(permit);
             return;
         }
         if !self.may_exist {
             return;
         }
-        let (queue, lease) = (Arc::clone(&self.queue), self.lease.clone());
+        let (client, lease) = (Arc::clone(&self.queue), self.lease.clone());
         let request = WaitlistRequest { is_cleanup: true, ..WaitlistRequest::new(self.id, Duration::ZERO) };
         self.queue.env.spawn(Box::pin(async move {
-            let timeout = queue.env.sleep_until(queue.env.now() + CLEANUP_TIMEOUT);
-            // If this fails, the place expires.
-            until(timeout, pin!(queue.store.waitlist(&lease, request))).await;
+            let timeout = client.env.sleep_until(client.env.now() + CLEANUP_TIMEOUT);
+            // If this fails, the entry expires.
+            until(timeout, pin!(client.store.waitlist(&lease, request))).await;
             drop(permit);
         }));
     }
