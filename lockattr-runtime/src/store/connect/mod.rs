@@ -19,11 +19,11 @@ use crate::rt::future::Boxed;
 ///
 /// * `etcd:` and `etcds:` are as in `EtcdStore::connect`.
 /// * `kubernetes:` is as in `KubernetesStore::connect`.
-/// * `memory:` is a new store in this process alone.
+/// * `memory:` is a new store that is local to this process.
 /// * `mongodb:` is as in `MongoDbStore::connect`.
 /// * `mysql:` and `mariadb:` are as in `MySqlStore::connect`.
 /// * `postgres:` and `postgresql:` are as in `PostgresStore::connect`.
-/// * `quorum:` is followed by the URLs of an odd number of stores, at least three, separated by blanks, as in
+/// * `quorum:` is followed by the URLs of an odd number of stores, at least three, separated by spaces, as in
 ///   `Quorum::connect`.
 /// * `redis:`, `rediss:`, `redis+unix:`, `redis+sentinel:` and `redis+cluster:` are as in `RedisStore::connect`. Each may say
 ///   `valkey` instead of `redis`, and `unix:` is short for `redis+unix:`.
@@ -34,7 +34,7 @@ use crate::rt::future::Boxed;
 ///
 /// * `zookeeper:` is as in `ZooKeeperStore::connect`.
 ///
-/// White space around the URL does not count.
+/// Whitespace around the URL is ignored.
 pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
     let url = url.trim();
     match url.split_once(':') {
@@ -45,8 +45,8 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError
     }
 }
 
-/// Opens a store for a quorum. If possible it connects only with its first request, so that a server that is down does
-/// not keep the quorum from using the others.
+/// Opens a member of a quorum. It connects lazily if possible, so that one unavailable server does not prevent the
+/// quorum from using the others.
 pub(crate) async fn node(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
     #[cfg(feature = "redis")]
     if let Some(store) = super::backend::redis::RedisOptions::open_url(url)? {
@@ -135,14 +135,14 @@ mod tests {
             .collect();
         assert!(rows.len() > 20, "{rows:?}");
         for row in rows {
-            let [_, url, answer] = row[..] else { panic!("{row:?}") };
+            let [_, url, expected] = row[..] else { panic!("{row:?}") };
             match parse(url.trim_matches('`')) {
-                Ok(()) => assert!(answer.starts_with("works"), "{url} is read"),
+                Ok(()) => assert!(expected.starts_with("works"), "{url} is read"),
                 Err(error) => {
                     let text = error.to_string();
-                    assert!(!answer.starts_with("works"), "{url}: {text}");
-                    let said = answer.split('`').skip(1).step_by(2).all(|words| text.contains(words));
-                    assert!(said && answer.contains('`') && !text.contains("secret"), "{url}: {text}");
+                    assert!(!expected.starts_with("works"), "{url}: {text}");
+                    let has_phrases = expected.split('`').skip(1).step_by(2).all(|words| text.contains(words));
+                    assert!(has_phrases && expected.contains('`') && !text.contains("secret"), "{url}: {text}");
                 }
             }
         }

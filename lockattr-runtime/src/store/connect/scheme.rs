@@ -1,4 +1,4 @@
-//! The schemes of URLs, and what to write instead of what others give out.
+//! Parses URL schemes, and suggests corrections for URLs in the formats of other tools.
 
 use super::stores::{Driver, STORES, StoreEntry, setup};
 use crate::error::LockError;
@@ -7,7 +7,7 @@ use crate::store::support::scheme::normalize;
 const EXAMPLES: &str =
     "use a URL such as `postgres://USER:PASSWORD@HOST/DB`, `redis://HOST:6379` or `sqlite:locks.db`";
 
-/// The schemes by the port that their servers usually have.
+/// Maps default server ports to URL schemes.
 const PORTS: [(&str, &str); 6] = [
     ("2181", "zookeeper"),
     ("2379", "etcd"),
@@ -28,7 +28,7 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
         return Err(no_scheme());
     };
     let scheme = scheme.to_ascii_lowercase();
-    // Some write `redis-sentinel:`.
+    // Also accept hyphens, as in `redis-sentinel:`.
     for scheme in [&scheme, &scheme.replace('-', "+")] {
         if find(scheme).is_some() {
             return Ok((scheme.clone(), rest));
@@ -70,7 +70,7 @@ fn find(scheme: &str) -> Option<&'static StoreEntry> {
     STORES.iter().find(|store| store.schemes.contains(&scheme))
 }
 
-/// What to write instead, if that can be told. Repeats no more of the URL than its scheme, or host and port.
+/// Suggests a corrected URL, if possible. Echoes only the URL's scheme, or its host and port.
 fn instead(scheme: &str, rest: &str) -> Option<String> {
     let port = rest.split(['/', ',']).next().unwrap_or_default();
     if let Some((port, missing)) = PORTS.iter().find(|(known, _)| *known == port)

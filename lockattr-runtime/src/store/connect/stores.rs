@@ -35,7 +35,7 @@ macro_rules! driver {
     };
 }
 
-/// A row is: the feature that users name, `if` the one that compiles the code, the schemes, and the driver.
+/// Each row has the user-facing Cargo feature, `if` the feature that compiles the code, the schemes, and the driver.
 macro_rules! stores {
     ($($feature:literal if $compiled:literal: [$($scheme:literal),+] => $driver:expr;)+) => {
         pub(super) const STORES: &[StoreEntry] = &[
@@ -108,7 +108,7 @@ pub(super) fn setup(reason: impl Into<String>) -> LockError {
     LockError::Setup { reason: reason.into() }
 }
 
-/// A quorum gets here only as a member of another one.
+/// Opens a `memory:` URL. A `quorum:` URL reaches this only when nested in another quorum, which is an error.
 fn memory(url: &str, rest: &str) -> Result<backend::memory::MemoryStore, LockError> {
     if url.starts_with(['q', 'Q']) {
         return Err(setup("quorums cannot be nested; list the stores in one quorum"));
