@@ -1,6 +1,6 @@
-//! A store that fails on demand, as networks and servers do.
+//! A store wrapper that injects network and server failures.
 //!
-//! Invariant: it forwards every method of the contract, so it changes only what the script says.
+//! Invariant: it forwards every `Store` method, so only the configured faults change its behavior.
 
 mod script;
 
@@ -70,7 +70,7 @@ impl<S: Store> FaultStore<S> {
         &self.inner
     }
 
-    /// Sends one request, with the fault that the script has for it.
+    /// Sends one request, injecting the next fault configured for it.
     async fn send<T, W>(
         &self,
         verb: Verb,
@@ -87,22 +87,22 @@ impl<S: Store> FaultStore<S> {
                 None => request(inner).await,
                 Some(Fault::LateRequest(delay)) => {
                     tokio::time::sleep(delay).await;
-                    let answer = request(inner).await;
+                    let response = request(inner).await;
                     faults.arrive();
-                    answer
+                    response
                 }
                 Some(Fault::LateAnswer(delay)) => {
-                    let answer = request(inner).await;
+                    let response = request(inner).await;
                     tokio::time::sleep(delay).await;
-                    answer
+                    response
                 }
                 Some(Fault::Repeat(delay)) => {
-                    let answer = request(Arc::clone(&inner)).await;
+                    let response = request(Arc::clone(&inner)).await;
                     tokio::spawn(async move {
                         tokio::time::sleep(delay).await;
                         request(inner).await
                     });
-                    answer
+                    response
                 }
                 Some(Fault::LoseAnswer) => {
                     request(inner).await?;
@@ -136,7 +136,7 @@ impl<S: Store> Store for FaultStore<S> {
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        // A store without a queue still learns of the waiters.
+        // Bypass `join` only to hide a real queue. A store without a queue uses it to learn of waiters.
         if self.inner.supports(Feature::Queue) && !self.supports(Feature::Queue) {
             return self.acquire(lease).await;
         }

@@ -1,4 +1,4 @@
-//! The script: what goes wrong, when, and how often.
+//! The fault configuration: which requests fail, how, and how often.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, MutexGuard};
@@ -115,7 +115,7 @@ impl Faults {
         self.script().calls.get(&verb).copied().unwrap_or_default()
     }
 
-    /// How many [late requests](Fault::LateRequest) the store has answered.
+    /// How many [late requests](Fault::LateRequest) the store has completed.
     pub(crate) fn arrived(&self) -> usize {
         self.script().arrived
     }

@@ -48,10 +48,10 @@ async fn a_late_answer_follows_an_effect_at_once() {
     store.faults().once(Verb::Acquire, Fault::LateAnswer(LONG));
     let started = tokio::time::Instant::now();
     let lease = lease("a");
-    let mut asking = Box::pin(store.acquire(&lease));
-    assert!(tokio::time::timeout(LONG / 2, &mut asking).await.is_err());
+    let mut request = Box::pin(store.acquire(&lease));
+    assert!(tokio::time::timeout(LONG / 2, &mut request).await.is_err());
     assert!(is_held(&store, "a").await);
-    assert!(matches!(asking.await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(request.await, Ok(Acquired::Granted { .. })));
     assert_eq!(started.elapsed(), LONG);
 }
 
