@@ -42,22 +42,22 @@ pub fn cluster_password(url: &str) -> Option<String> {
 
 /// A `Cells` record has a stable round trip, and is still readable after any request.
 pub fn cells_record(bytes: &[u8]) {
-    let Ok(mut written) = format::read(bytes) else { return };
-    let canonical = format::write(&written);
+    let Ok(mut stored) = format::read(bytes) else { return };
+    let canonical = format::write(&stored);
     let reread = format::read(&canonical).expect("a written record is readable");
     assert_eq!(format::write(&reread), canonical);
     // Writing replaces control characters in the host.
-    assert!(reread == written || written.record.holder.host.contains(char::is_control));
-    for record in successors(&reread.record, Reading { now: written.at, ..AT }) {
-        written.record = record;
-        format::read(&format::write(&written)).expect("a changed record is readable");
+    assert!(reread == stored || stored.record.holder.host.contains(char::is_control));
+    for record in successors(&reread.record, Reading { now: stored.at, ..AT }) {
+        stored.record = record;
+        format::read(&format::write(&stored)).expect("a changed record is readable");
     }
 }
 
 /// A group label has a stable round trip, and is still readable after any request.
 pub fn group_label(label: &str) {
-    let places = waitlist::decode(label);
-    assert_eq!(waitlist::decode(&waitlist::encode(&places)), places);
+    let entries = waitlist::decode(label);
+    assert_eq!(waitlist::decode(&waitlist::encode(&entries)), entries);
     let Some(group) = text::read(label) else { return };
     let canonical = text::write(&group);
     let reread = text::read(&canonical).expect("a written label is readable");

@@ -5,7 +5,7 @@
 //!
 //! Waiting, retries, renewal, loss detection and release on drop are the locker's job, not the store's.
 
-// Each store uses a part of the shared code, so only a build with all of them can tell what is unused.
+// Each store uses only part of the shared code, so dead code can be detected only in a build with all of them.
 #![cfg_attr(not(feature = "_all-stores"), allow(dead_code, unreachable_pub, unused_imports))]
 
 mod adapter;

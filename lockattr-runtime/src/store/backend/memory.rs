@@ -75,9 +75,9 @@ impl MemoryStore {
 
     fn step<R: Request>(&self, key: &Arc<str>, request: R) -> Result<R::Answer, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
-        let (answer, news) = change(&mut records, key, request, at)?;
-        self.tell(&mut records, news, at);
-        Ok(answer)
+        let (response, event) = change(&mut records, key, request, at)?;
+        self.tell(&mut records, event, at);
+        Ok(response)
     }
 
     /// Runs a step on the records of several keys.
@@ -89,30 +89,30 @@ impl MemoryStore {
         let (mut records, at) = (self.records(), self.clock.read());
         let known = |lease: &Lease| records.get(&lease.key).cloned().unwrap_or_default();
         let mut changed: Vec<_> = leases.iter().map(known).collect();
-        let (answer, news) = step(&mut changed, at)?;
+        let (response, events) = step(&mut changed, at)?;
         for (lease, record) in leases.iter().zip(changed) {
             if record != Entry::default() {
                 records.insert(Arc::clone(&lease.key), record);
             }
         }
-        for news in news {
-            self.tell(&mut records, Some(news), at);
+        for event in events {
+            self.tell(&mut records, Some(event), at);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    fn tell(&self, records: &mut Records, mut news: Option<News>, at: Reading) {
-        while let Some(one) = news.take() {
-            match one {
+    fn tell(&self, records: &mut Records, mut event: Option<News>, at: Reading) {
+        while let Some(current) = event.take() {
+            match current {
                 News::Freed(key) => self.hints.send(&key),
                 News::Wanted(key, watch) => self.hints.tell_others(watch, &Wake::Wanted(key)),
                 News::Granted(watch, turn) => {
-                    // The lease of a watch that is gone goes to the next waiter.
+                    // If the watch is closed, release its lease, which passes to the next waiter.
                     if let Err(Wake::Granted(turn)) = self.hints.tell(watch, Wake::Granted(turn)) {
                         let lease = turn.into_lease();
-                        news = change(records, &lease.key, Release(&lease, None), at)
+                        event = change(records, &lease.key, Release(&lease, None), at)
                             .ok()
-                            .and_then(|(_, news)| news);
+                            .and_then(|(_, event)| event);
                     }
                 }
             }
@@ -159,7 +159,7 @@ impl Store for MemoryStore {
         true
     }
 
-    /// No request comes later than this within a process, and its memory is to follow the keys in use.
+    /// Short, because no in-process request is delayed this long, and memory use should follow the keys in use.
     fn retention(&self) -> Duration {
         Duration::from_secs(3600)
     }
@@ -189,13 +189,13 @@ impl Store for MemoryStore {
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let answer = self.step_many(leases, |records, at| ops::acquire_many(records, leases, at))?;
-        if let AcquiredMany::Taken { index, .. } = answer
+        let response = self.step_many(leases, |records, at| ops::acquire_many(records, leases, at))?;
+        if let AcquiredMany::Taken { index, .. } = response
             && !leases[index].waits.is_zero()
         {
             self.step(&leases[index].key, Open(&leases[index].key))?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn release_many(
