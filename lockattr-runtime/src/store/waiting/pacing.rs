@@ -83,7 +83,7 @@ impl Pacing {
     }
 
     /// A process that keeps reacquiring a key may never find it held, so it has to check for waiters now and then. If a
-    /// check is due, returns the class to pass to [`probed`](Self::probed).
+    /// check is due, returns the class to pass to [`record_probe`](Self::record_probe).
     pub(super) fn reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.released?;
         let next = &mut self.next_probe[class];

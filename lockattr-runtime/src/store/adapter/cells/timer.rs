@@ -4,7 +4,7 @@
 //! the key's timer, is left alone for one TTL. Its own age or marker then proves that this time has passed for every
 //! holder that has not renewed since the timer started. To all other code a timer is the record of an unused key.
 //!
-//! Invariant: while the record's stamps stay in one [`series`], every lease granted or confirmed appears in the record
+//! Invariant: while the record's stamps stay in one [`stamp_series`], every lease granted or confirmed appears in the record
 //! as a renewal later than all earlier ones. Any other write, such as one by a version without timers, starts a new
 //! series and so invalidates the timer.
 
