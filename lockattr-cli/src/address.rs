@@ -1,4 +1,4 @@
-//! URLs of stores, which may have a password anywhere: they leave the command line, and are shown without it.
+//! Store URLs, which may contain a password anywhere: removing them from the command line, and redacting them.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -15,44 +15,44 @@ use crate::args::{Arguments, Command};
 use crate::exit::Failure;
 use crate::text::shown;
 
-/// Where the URL of the store may stand, and where commands find it that run under a lock.
+/// The environment variable for the store's URL. It is also set for commands that run under a lock.
 pub(crate) const VARIABLE: &str = "LOCKATTR_URL";
 
-/// What ends a path in a URL, or a URL in those of a quorum.
+/// The characters that would end a URL's path, or one URL in a quorum's list.
 const IN_PATH: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
 
-/// If the store's URL is on the command line, where every user of the machine can read it, starts this program again,
-/// as the same process, with the URL in its environment.
-pub(crate) fn hide(given: &[OsString], arguments: &Arguments) -> Result<(), Failure> {
-    let of_command = match &arguments.command {
+/// If the store's URL is on the command line, where every local user can read it, re-executes this program with the URL
+/// in its environment instead.
+pub(crate) fn hide(args: &[OsString], arguments: &Arguments) -> Result<(), Failure> {
+    let child_args = match &arguments.command {
         Command::Run(options) => options.command.len(),
         _ => 0,
     };
-    let (own, of_command) = given.split_at(given.len() - of_command);
+    let (own, child_args) = args.split_at(args.len() - child_args);
     let Some((rest, url)) = taken_out(own) else { return Ok(()) };
-    let mut again = process::Command::new(this_program()?);
-    if let Some(name) = given.first() {
-        again.arg0(name);
+    let mut reexec = process::Command::new(this_program()?);
+    if let Some(name) = args.first() {
+        reexec.arg0(name);
     }
-    let error = again.args(rest.iter().skip(1)).args(of_command).env(VARIABLE, url).exec();
+    let error = reexec.args(rest.iter().skip(1)).args(child_args).env(VARIABLE, url).exec();
     Err(Failure::broken(format!(
         "failed to hide `--url` from the process list: {error}; set {VARIABLE} instead"
     )))
 }
 
-/// The arguments without `--url`, and its value.
-fn taken_out(given: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
-    let at = given
+/// Returns the arguments without `--url`, and that option's value.
+fn taken_out(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
+    let at = args
         .iter()
         .position(|argument| argument == "--url" || argument.as_bytes().starts_with(b"--url="))?;
-    let (url, next) = match given[at].as_bytes().strip_prefix(b"--url=") {
+    let (url, next) = match args[at].as_bytes().strip_prefix(b"--url=") {
         Some(url) => (OsStr::from_bytes(url), at + 1),
-        None => (given.get(at + 1)?.as_os_str(), at + 2),
+        None => (args.get(at + 1)?.as_os_str(), at + 2),
     };
-    Some((given[..at].iter().chain(&given[next..]).collect(), url))
+    Some((args[..at].iter().chain(&args[next..]).collect(), url))
 }
 
-/// The file of this program. If another version has replaced it meanwhile, the kernel still has the one that runs.
+/// The path of this executable. If an upgrade has replaced the file, `/proc` still has the running version.
 pub(crate) fn this_program() -> Result<PathBuf, Failure> {
     let running = PathBuf::from("/proc/self/exe");
     match std::env::current_exe() {
@@ -63,7 +63,7 @@ pub(crate) fn this_program() -> Result<PathBuf, Failure> {
     }
 }
 
-/// Where the store is, without user, password and options.
+/// The store's location: its URL without user, password and options.
 pub(crate) fn place(url: &str) -> String {
     let normalized = normalize_url(url);
     let url = normalized.as_deref().unwrap_or(url);
@@ -74,7 +74,7 @@ pub(crate) fn place(url: &str) -> String {
     let hidden = format!("{scheme}:…");
     let Ok(url) = Url::parse(url) else { return hidden };
     if url[Position::BeforePath..].contains('@') && !scheme.eq_ignore_ascii_case("sqlite") {
-        // The URL has a mistake in front of its host, and this is the password.
+        // The URL is malformed before its host, so this part contains the password.
         return hidden;
     }
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
@@ -84,7 +84,7 @@ pub(crate) fn place(url: &str) -> String {
     }
 }
 
-/// The URL for a command that may change its directory: the files of SQLite have their whole paths.
+/// Makes the URL's SQLite paths absolute, for a child process that may change its working directory.
 pub(crate) fn for_command(url: &str) -> String {
     let (quorum, stores) = stores(url);
     let stores = stores.into_iter().map(|url| {
@@ -95,7 +95,7 @@ pub(crate) fn for_command(url: &str) -> String {
     format!("{quorum}{}", stores.collect::<Vec<_>>().join(" "))
 }
 
-/// The scheme of a quorum, if it is one, and the URL of each store.
+/// Returns the `quorum:` prefix, or an empty string, and the URL of each store.
 pub(crate) fn stores(url: &str) -> (&str, Vec<&str>) {
     let url = url.trim();
     match url.split_once(':') {
@@ -106,7 +106,7 @@ pub(crate) fn stores(url: &str) -> (&str, Vec<&str>) {
     }
 }
 
-/// The whole path of the file that a `sqlite:` URL names.
+/// The absolute path of the file that a `sqlite:` URL names.
 pub(crate) fn file(url: &str) -> Option<PathBuf> {
     let url = normalize_url(url).ok()?;
     let path = url.strip_prefix("sqlite:")?.split('?').next()?;
@@ -114,23 +114,23 @@ pub(crate) fn file(url: &str) -> Option<PathBuf> {
     std::path::absolute(&*path).ok()
 }
 
-/// The key as somebody typed it, who may have taken it for the place of the URL.
+/// Formats a key for display, redacting it if the user passed a URL with a password by mistake.
 pub(crate) fn typed(key: &str) -> Cow<'_, str> {
     let user = key.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
     let is_url = user.is_some_and(|(user, _)| user.contains(':'));
     if is_url { without_urls(key).into() } else { shown(key) }
 }
 
-/// Cuts every URL in `text` after its scheme.
+/// Removes everything after the scheme of each URL in `text`.
 pub(crate) fn without_urls(text: &str) -> String {
     let mut parts = text.split("://");
-    let mut short = parts.next().unwrap_or_default().to_owned();
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let end = part.find(|c: char| c.is_whitespace() || c == '\u{1b}').unwrap_or(part.len());
-        short.push_str("://…");
-        short.push_str(&part[end..]);
+        redacted.push_str("://…");
+        redacted.push_str(&part[end..]);
     }
-    short
+    redacted
 }
 
 #[cfg(test)]
@@ -139,18 +139,18 @@ mod tests {
 
     #[test]
     fn the_url_is_taken_out_and_nothing_else() {
-        let given = |words: &str| words.split(' ').map(OsString::from).collect::<Vec<_>>();
+        let args = |words: &str| words.split(' ').map(OsString::from).collect::<Vec<_>>();
         for words in ["lockattr --url redis://:a@h list x", "lockattr list --url=redis://:a@h x"] {
-            let given = given(words);
-            let (rest, url) = taken_out(&given).unwrap();
+            let args = args(words);
+            let (rest, url) = taken_out(&args).unwrap();
             assert_eq!((rest.len(), url), (3, OsStr::new("redis://:a@h")), "{rest:?}");
         }
-        assert!(taken_out(&given("lockattr list x")).is_none());
+        assert!(taken_out(&args("lockattr list x")).is_none());
     }
 
     #[test]
     fn a_place_has_no_secrets() {
-        for (url, shown) in [
+        for (url, expected) in [
             ("redis://ann:hunter2@host:6379/0", "redis://host:6379/0"),
             ("postgres://host/app?password=hunter2", "postgres://host/app"),
             ("mongodb://ann:hunter2@a:1,b:2/locks", "mongodb:…"),
@@ -162,7 +162,7 @@ mod tests {
             ("sqlite:/var/lib/locks.db", "sqlite:/var/lib/locks.db"),
             ("quorum:redis://:hunter2@a redis://b redis://c", "quorum of redis://a, redis://b, redis://c"),
         ] {
-            assert_eq!(place(url), shown);
+            assert_eq!(place(url), expected);
         }
         assert_eq!(typed("ssh://git@host/app"), "ssh://git@host/app");
         assert_eq!(typed("redis://:hunter2@host"), "redis://…");

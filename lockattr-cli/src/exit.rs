@@ -1,7 +1,7 @@
-//! How the command ends: exit codes, and where its texts go.
+//! Exit codes, and printing to stdout and stderr.
 //!
-//! Invariant: busy, lost, wrong use and a store that fails have codes of their own. A reader that has gone ends
-//! nothing: no text is worth a panic.
+//! Invariant: a busy lock, a lost lock, a usage error and a store failure have distinct codes. A closed pipe never
+//! causes a panic or an early exit.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -11,13 +11,13 @@ use lockattr::LockError;
 
 use crate::address::without_urls;
 
-/// Others have the lock.
+/// Another holder has the lock.
 pub(crate) const BUSY: u8 = 1;
-/// Wrong options, a wrong key, a wrong URL: `EX_USAGE` of sysexits(3).
+/// Invalid options, key or URL: `EX_USAGE` in sysexits(3).
 pub(crate) const USAGE: u8 = 64;
-/// The store cannot be reached, or fails: `EX_UNAVAILABLE`.
+/// The store is unreachable or failed: `EX_UNAVAILABLE`.
 pub(crate) const UNAVAILABLE: u8 = 69;
-/// `EX_SOFTWARE`: this program or its machine.
+/// An internal or operating system error: `EX_SOFTWARE`.
 pub(crate) const BROKEN: u8 = 70;
 /// The lock was lost: `EX_TEMPFAIL`.
 pub(crate) const LOST: u8 = 75;
@@ -25,10 +25,10 @@ pub(crate) const LOST: u8 = 75;
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The same code as in shells.
 pub(crate) const NOT_FOUND: u8 = 127;
-/// Shells add this to the number of the signal that ended a process.
+/// Shells add this to the number of the signal that terminated a process.
 pub(crate) const BY_SIGNAL: u8 = 128;
 
-/// An error, as a sentence and an exit code.
+/// An error message and its exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
@@ -83,7 +83,7 @@ impl From<LockError> for Failure {
     }
 }
 
-/// The result of a command: its text for standard output, and its exit code.
+/// The result of a subcommand: its text for stdout, and its exit code.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) text: String,
@@ -105,7 +105,7 @@ impl Answer {
     }
 }
 
-/// Writes to standard output, with colours only on a terminal that wants them.
+/// Writes to stdout, with colours only on a terminal that has them enabled.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     if text.is_empty() {
         return Ok(());
@@ -119,12 +119,12 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Writes a line to standard error, after the name of this program.
+/// Writes a line to stderr, prefixed with the program's name.
 pub(crate) fn complain(text: &str) {
     let _ = writeln!(anstream::stderr(), "lockattr: {text}");
 }
 
-/// Shows the answer of the arguments' parser: help, the version, or an error.
+/// Prints what clap returned instead of arguments: help, the version, or an error.
 pub(crate) fn of_arguments(error: &clap::Error) -> ExitCode {
     let text = error.render().ansi().to_string();
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
@@ -132,7 +132,7 @@ pub(crate) fn of_arguments(error: &clap::Error) -> ExitCode {
     }
     let text = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => text,
-        // A URL in the wrong place is still a secret.
+        // A misplaced URL may still contain a password.
         _ => without_urls(&text),
     };
     let _ = write!(anstream::stderr(), "{text}");

@@ -1,6 +1,7 @@
-//! The command `lockattr`: the locks of the library for cron jobs, deploy scripts and operators.
+//! The `lockattr` CLI: distributed locks for cron jobs, deploy scripts and operators.
 //!
-//! Invariant: a URL leaves the command line before anything else is done, and is never printed with its password.
+//! Invariant: a URL is removed from the command line before anything else happens, and is never printed with its
+//! password.
 #![forbid(unsafe_code)]
 
 #[cfg(not(unix))]
@@ -25,17 +26,17 @@ use crate::args::{Arguments, Command, Inner};
 use crate::exit::Failure;
 
 fn main() -> ExitCode {
-    let given: Vec<OsString> = std::env::args_os().collect();
-    match Inner::try_parse_from(&given) {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    match Inner::try_parse_from(&args) {
         Ok(Inner::Child(child)) => return run::exec::become_command(&child),
         Ok(Inner::Watchdog) => return run::watchdog::watch(),
         Err(_) => {}
     }
-    let arguments = match Arguments::read(&given) {
+    let arguments = match Arguments::read(&args) {
         Ok(arguments) => arguments,
         Err(error) => return exit::of_arguments(&error),
     };
-    if let Err(failure) = address::hide(&given, &arguments) {
+    if let Err(failure) = address::hide(&args, &arguments) {
         return failure.tell();
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
         Err(error) => return Failure::broken(format!("failed to start the async runtime: {error}")).tell(),
     };
     let code = runtime.block_on(serve(arguments));
-    // Dropping the runtime would wait for the look-up of a host name, even after a signal.
+    // Dropping the runtime would wait for a pending DNS lookup, even after a signal.
     runtime.shutdown_background();
     code
 }
@@ -54,7 +55,7 @@ async fn serve(arguments: Arguments) -> ExitCode {
     for warning in warnings {
         exit::complain(&format!("warning: {warning}"));
     }
-    let answer = match command {
+    let output = match command {
         Command::Run(options) => return run::run(&options, &store, json).await,
         Command::Acquire(options) => return run::ticket::acquire(&options.into(), &store, json).await,
         Command::Renew(arguments) => run::ticket::renew(&arguments, &store, json).await,
@@ -69,8 +70,8 @@ async fn serve(arguments: Arguments) -> ExitCode {
         Command::Completions { shell } => Ok(pages::completions(shell).into()),
         Command::Man { command } => pages::manual(command.as_deref()).map(Into::into),
     };
-    match answer {
-        Ok(answer) => answer.tell(),
+    match output {
+        Ok(output) => output.tell(),
         Err(failure) => failure.tell(),
     }
 }

@@ -1,4 +1,4 @@
-//! Completions and manual pages, made from the description of the options.
+//! Generates shell completions and man pages from the argument definitions.
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
@@ -13,21 +13,21 @@ pub(crate) fn completions(shell: Shell) -> String {
     String::from_utf8_lossy(&script).into_owned()
 }
 
-/// The page of `lockattr` as a whole, or of one of its commands.
-pub(crate) fn manual(of: Option<&str>) -> Result<String, Failure> {
-    let mut whole = Arguments::command();
-    // Gives the commands their full names, and the options that all have.
-    whole.build();
-    let mut page = match of {
-        None => whole,
+/// The man page of `lockattr` itself, or of one subcommand.
+pub(crate) fn manual(subcommand: Option<&str>) -> Result<String, Failure> {
+    let mut root = Arguments::command();
+    // Gives the subcommands their full names and the global options.
+    root.build();
+    let mut page = match subcommand {
+        None => root,
         Some(name) => {
-            let command = whole.find_subcommand(name).cloned();
+            let command = root.find_subcommand(name).cloned();
             command.ok_or_else(|| {
                 Failure::usage(format!("unrecognized subcommand `{name}`; see `lockattr --help`"))
             })?
         }
     };
-    // The synopsis that `Man` makes itself has options without their values.
+    // The synopsis that `Man` generates by default omits the options' values.
     let usage = page.render_usage().to_string();
     let page = page.override_usage(usage.trim_start_matches("Usage: ").to_owned());
     let mut text = Vec::new();

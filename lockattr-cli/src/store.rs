@@ -1,4 +1,4 @@
-//! From the arguments to a locker: the store that they name, or the file of this user on this machine.
+//! Creates the locker for the store that the arguments name, or for the user's default SQLite file.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -12,7 +12,7 @@ use crate::address::{file, place, stores};
 use crate::args::StoreArguments;
 use crate::exit::{Failure, complain};
 
-/// A backstop for a driver that waits on a silent server. It leaves time for a distant quorum.
+/// A backstop for a driver that hangs on an unresponsive server. It leaves time for a distant quorum.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const NO_WAIT: Wait = Wait::AtMost(Duration::ZERO);
@@ -32,7 +32,7 @@ pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<L
     let locker = if let Some(url) = &store.url {
         connect(url, wait).await?
     } else {
-        // Nobody has named this file, so a failure is no wrong use.
+        // The user did not choose this file, so a failure is not a usage error.
         let store = SqliteStore::open(own_file()?).await;
         Locker::new(store.map_err(|error| Failure::unavailable(error.to_string()))?)
     };
@@ -42,8 +42,8 @@ pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<L
     }
 }
 
-/// Opens the store for a command that takes no lock, and makes no file that a URL names: one that is mistyped would look
-/// like a store without locks.
+/// Opens the store for a subcommand that acquires no lock. Does not create a SQLite file that the URL names, because a
+/// mistyped path would look like a store without locks.
 pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Failure> {
     check_exists(store)?;
     open(store, NO_WAIT).await
@@ -90,7 +90,7 @@ pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
     }
 }
 
-/// The URL of each store, as the library spells it.
+/// The normalized URL of each store.
 pub(crate) fn normalized(url: &str) -> Result<Vec<String>, Failure> {
     let urls = stores(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
     if urls.iter().any(|url| url.starts_with("memory:")) {
@@ -101,21 +101,21 @@ pub(crate) fn normalized(url: &str) -> Result<Vec<String>, Failure> {
     Ok(urls)
 }
 
-/// Where the locks are if no store is named: a file in a folder that is this user's alone.
+/// The database that is used without a URL, in a directory that only this user can access.
 pub(crate) fn own_file() -> Result<PathBuf, Failure> {
-    // Relative paths are to be ignored (XDG Base Directory Specification).
+    // The XDG Base Directory Specification requires ignoring relative paths.
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = || std::env::home_dir().filter(|home| home.is_absolute());
     let state = state.or_else(|| Some(home()?.join(".local/state"))).ok_or_else(|| {
         Failure::usage("no home directory for the default lock database; specify a store with `--url`")
     })?;
-    let folder = state.join("lockattr");
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-    made.map_err(|error| {
+    let directory = state.join("lockattr");
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+    created.map_err(|error| {
         Failure::unavailable(format!(
             "failed to create {}: {error}; specify a store with `--url`",
-            folder.display()
+            directory.display()
         ))
     })?;
-    Ok(folder.join("locks.db"))
+    Ok(directory.join("locks.db"))
 }

@@ -1,4 +1,4 @@
-//! How locks, times and people are written, for people and for programs.
+//! Formats locks, durations and holders, as text and as JSON.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -10,12 +10,11 @@ use serde_json::{Value, json};
 pub(crate) const BOLD: Style = Style::new().bold();
 pub(crate) const DIM: Style = Style::new().dimmed();
 
-/// The text in this style.
 pub(crate) fn styled(style: Style, text: impl std::fmt::Display) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// A time as people say it: its two largest units, and nothing below a second but where there is no more.
+/// Formats the two largest units of a duration, with milliseconds only if it is below a second.
 pub(crate) fn time(time: Duration) -> String {
     let exact = match time.as_secs() {
         0 => Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or_default()),
@@ -25,22 +24,22 @@ pub(crate) fn time(time: Duration) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-/// A time that somebody chose, as it can be given to an option.
+/// Formats a duration without rounding, in the syntax that options accept.
 pub(crate) fn limit(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace("days", "d").replace("day", "d")
 }
 
-/// For programs: milliseconds, with as many digits as were measured.
+/// A duration as JSON milliseconds, with microsecond precision.
 pub(crate) fn milliseconds(time: Duration) -> Value {
     json!((time.as_secs_f64() * 1e6).round() / 1e3)
 }
 
-/// A text of another user, with its control characters escaped: a terminal would obey them.
+/// Escapes control characters in untrusted text, which a terminal would otherwise interpret.
 pub(crate) fn shown(text: &str) -> Cow<'_, str> {
     if text.chars().any(char::is_control) { text.escape_debug().to_string().into() } else { text.into() }
 }
 
-/// The holder, with its label unless that is the key itself.
+/// Describes a holder, including its label unless that equals the key.
 pub(crate) fn holder(holder: &Holder, key: &str) -> String {
     let label = if holder.label == key || holder.label.is_empty() {
         String::new()
@@ -50,7 +49,7 @@ pub(crate) fn holder(holder: &Holder, key: &str) -> String {
     format!("process {} on {}{label}", holder.pid, shown(&holder.host))
 }
 
-/// The state of a taken key, in a few words that follow its name; `None` if it is free.
+/// Describes a key's state, in a phrase that follows its name. `None` if it is free.
 pub(crate) fn taken(record: &Record, key: &str) -> Option<String> {
     match &record.state {
         RecordState::Held { age, holder: by, .. } => {
@@ -73,7 +72,7 @@ pub(crate) fn taken(record: &Record, key: &str) -> Option<String> {
     }
 }
 
-/// All holders of the key; none if it is free or kept.
+/// All holders of the key. Empty if it is free or only reserved by a minimum hold.
 pub(crate) fn holders(state: &RecordState) -> Vec<&Holder> {
     match state {
         RecordState::Held { holder, .. } => vec![holder],
@@ -82,7 +81,7 @@ pub(crate) fn holders(state: &RecordState) -> Vec<&Holder> {
     }
 }
 
-/// How long the key stays taken if nothing is renewed.
+/// How long until the key is free if nothing is renewed.
 pub(crate) fn left(state: &RecordState) -> Option<Duration> {
     match state {
         RecordState::Held { remaining, .. }
@@ -92,7 +91,7 @@ pub(crate) fn left(state: &RecordState) -> Option<Duration> {
     }
 }
 
-/// How long ago it was taken, where that is known.
+/// How long ago the key was acquired, if known.
 pub(crate) fn age(state: &RecordState) -> Option<Duration> {
     match state {
         RecordState::Held { age, .. } => Some(*age),
@@ -100,7 +99,7 @@ pub(crate) fn age(state: &RecordState) -> Option<Duration> {
     }
 }
 
-/// How many may have the key at once, if that is a number above one.
+/// The number of permits, if the key is a semaphore.
 pub(crate) fn permits(state: &RecordState) -> Option<u32> {
     match state {
         RecordState::Shared { mode: Mode::Permits(permits), .. } => Some(permits.get()),
@@ -108,7 +107,6 @@ pub(crate) fn permits(state: &RecordState) -> Option<u32> {
     }
 }
 
-/// A record for programs.
 pub(crate) fn record(record: &Record) -> Value {
     let state = match &record.state {
         RecordState::Free => "free",
@@ -128,12 +126,11 @@ pub(crate) fn record(record: &Record) -> Value {
     })
 }
 
-/// A holder for programs.
 pub(crate) fn person(holder: &Holder) -> Value {
     json!({ "host": holder.host, "pid": holder.pid, "label": holder.label })
 }
 
-/// The text as one word of a shell's command line.
+/// Quotes `text` as one shell word, if necessary.
 pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+=,".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

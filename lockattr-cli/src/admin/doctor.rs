@@ -1,4 +1,4 @@
-//! The check of a store: its answers, its speed, and the promises that it keeps.
+//! `lockattr doctor`: checks a store's behaviour, latency and guarantees.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use crate::exit::{Answer, BUSY, Failure, UNAVAILABLE};
 use crate::store::{NO_WAIT, open_quietly, own_file, place_of};
 use crate::text::milliseconds;
 
-/// The number of measurements.
+/// The number of latency samples.
 const TRIES: usize = 15;
-/// A distant store gets only three, once they have taken this long.
+/// Sampling stops after this long, once there are at least three samples.
 const MEASURE_FOR: Duration = Duration::from_secs(2);
-/// A key of the doctor alone, to try whether locking works.
+/// A dedicated key for the latency measurements.
 const KEY: &str = "lockattr doctor";
 
 const PROMISES: [(Level, &str); 2] = [
     (Level::P1, "P1 exclusive grant: one holder at a time, by the store's clock"),
     (Level::P2, "P2 mutual exclusion: no two processes consider the lock valid at once"),
 ];
-/// This one is up to the receiver of the writes, not to the store.
+/// This guarantee depends on the protected resource, not on the store.
 const FENCING: &str = "P3 fencing: stale writes are rejected if the resource checks LOCKATTR_TOKEN";
 
 pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer, Failure> {
@@ -49,14 +49,14 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         audit.level = Level::None;
         Vec::new()
     };
-    let (scheme, place) = match &store.url {
+    let (scheme, location) = match &store.url {
         Some(url) => (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), place(url)),
         None => ("sqlite".to_owned(), own_file()?.display().to_string()),
     };
-    // Scripts rely on the released form, so it is replaced only where it omits the hosts or the database.
-    let is_partial = place.ends_with('…')
-        || scheme.starts_with("mongodb") && place.split('/').nth(3).is_none_or(str::is_empty);
-    let place = locker.location().filter(|_| is_partial).unwrap_or(place);
+    // Scripts rely on the format of earlier releases, so it is replaced only if it omits the hosts or the database.
+    let is_partial = location.ends_with('…')
+        || scheme.starts_with("mongodb") && location.split('/').nth(3).is_none_or(str::is_empty);
+    let location = locker.location().filter(|_| is_partial).unwrap_or(location);
     let code = if audit.level >= Level::P1 {
         0
     } else if is_incomplete(&report) {
@@ -71,7 +71,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
             .map(|finding| json!({ "level": format!("{:?}", finding.level), "text": finding.text }));
         json!({
             "store": scheme,
-            "place": place,
+            "place": location,
             "location": locker.location(),
             "prefix": locker.key_prefix(),
             "connect_ms": milliseconds(connected),
@@ -83,14 +83,14 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         })
         .to_string()
     } else {
-        let place = place_of(&locker);
-        let place = if store.url.is_some() { place } else { format!("{place} (default; no URL is set)") };
-        page(&place, connected, &round_trips, &cycles, &report, &audit)
+        let location = place_of(&locker);
+        let location = if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") };
+        page(&location, connected, &round_trips, &cycles, &report, &audit)
     };
     Ok(Answer { text, code })
 }
 
-/// Whether the test neither passed nor found a fault.
+/// Whether the self-test neither passed nor failed.
 fn is_incomplete(report: &SelfTest) -> bool {
     !report.passed() && report.failures().next().is_none()
 }
@@ -105,7 +105,7 @@ fn check_json(check: &Check) -> Value {
 }
 
 fn checks(report: &SelfTest) -> String {
-    let row = |sign: &str, colour: Color, text: String| [Cell::new(sign).fg(colour), Cell::new(text)];
+    let row = |symbol: &str, colour: Color, text: String| [Cell::new(symbol).fg(colour), Cell::new(text)];
     if let [Check { outcome: CheckOutcome::NotRun(reason), .. }, rest @ ..] = &report.checks[..]
         && rest.iter().all(|check| matches!(check.outcome, CheckOutcome::NotRun(_)))
     {
@@ -122,7 +122,7 @@ fn checks(report: &SelfTest) -> String {
     }))
 }
 
-/// How long `step` took each time, in order.
+/// Runs `step` repeatedly and returns its latencies, sorted.
 async fn measure(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Duration>, Failure> {
     let mut times = Vec::with_capacity(TRIES);
     while times.len() < 3 || times.len() < TRIES && times.iter().sum::<Duration>() < MEASURE_FOR {
@@ -134,13 +134,13 @@ async fn measure(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Dura
     Ok(times)
 }
 
-/// Asks for one record.
+/// Makes one read request.
 async fn look(locker: &Locker) -> Result<(), Failure> {
     locker.inspect(KEY).await?;
     Ok(())
 }
 
-/// Takes a lock and gives it back, or sees that another doctor has it.
+/// Acquires and releases a lock, unless another `lockattr doctor` holds it.
 async fn cycle(locker: &Locker) -> Result<(), Failure> {
     match locker.lock(KEY).expires(Duration::from_secs(30)).try_acquire().await? {
         Some(guard) => Ok(guard.release().await?),
@@ -153,47 +153,46 @@ fn median(sorted: &[Duration]) -> Duration {
 }
 
 fn page(
-    place: &str,
+    location: &str,
     connected: Duration,
     round_trips: &[Duration],
     cycles: &[Duration],
     report: &SelfTest,
     audit: &Audit,
 ) -> String {
-    let fast = |times: &[Duration]| {
+    let summarize = |times: &[Duration]| {
         format!("median {}, max {}", short(median(times)), short(times.last().copied().unwrap_or_default()))
     };
     let facts = [
-        ("store", place.to_owned()),
+        ("store", location.to_owned()),
         ("connected", format!("in {}", short(connected))),
-        ("round trip", fast(round_trips)),
-        ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { fast(cycles) }),
+        ("round trip", summarize(round_trips)),
+        ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { summarize(cycles) }),
     ];
     let facts = facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]);
-    let promises = PROMISES.map(|(level, promise)| {
-        let (sign, colour) = if audit.level >= level {
+    let guarantees = PROMISES.map(|(level, guarantee)| {
+        let (symbol, colour) = if audit.level >= level {
             ("✓", Color::Green)
         } else if is_incomplete(report) {
             ("?", Color::Yellow)
         } else {
             ("✗", Color::Red)
         };
-        [Cell::new(sign).fg(colour), Cell::new(promise)]
+        [Cell::new(symbol).fg(colour), Cell::new(guarantee)]
     });
     let fencing = [Cell::new("·").add_attribute(Attribute::Dim), Cell::new(FENCING)];
     let findings = audit.findings.iter().map(|finding| {
-        let sign = match finding.level {
+        let symbol = match finding.level {
             Level::P2 if !finding.is_urgent => Cell::new("·").add_attribute(Attribute::Dim),
             Level::P1 | Level::P2 => Cell::new("!").fg(Color::Yellow),
             _ => Cell::new("✗").fg(Color::Red),
         };
-        [sign, Cell::new(&finding.text)]
+        [symbol, Cell::new(&finding.text)]
     });
-    [beside(facts), checks(report), beside(promises.into_iter().chain([fencing])), beside(findings)]
+    [beside(facts), checks(report), beside(guarantees.into_iter().chain([fencing])), beside(findings)]
         .join("\n\n")
 }
 
-/// A time that may be far below a second.
 fn short(time: Duration) -> String {
     format!("{:.1} ms", time.as_secs_f64() * 1e3)
 }

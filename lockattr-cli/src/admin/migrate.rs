@@ -1,11 +1,11 @@
-//! The table that a store on an SQL server needs.
+//! `lockattr migrate`: creates the lock table of an SQL store.
 
 use crate::address::place;
 use crate::args::StoreArguments;
 use crate::exit::{Answer, Failure};
 use crate::store::{NO_WAIT, connect, normalized, warn};
 
-/// Makes the table of the store, or of each store of a quorum.
+/// Creates the table of the store, or of each store in a quorum.
 pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answer, Failure> {
     let Some(url) = store.url.as_deref() else {
         return Ok("The default SQLite store needs no migration.".to_owned().into());
@@ -29,7 +29,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answe
     Ok(lines.join("\n").into())
 }
 
-/// The statement that makes the table; `None` for a store without one.
+/// The statement that creates the table, or `None` if the store needs no table.
 #[allow(clippy::unnecessary_wraps, reason = "only the SQL stores can fail")]
 fn statement(url: &str) -> Result<Option<String>, Failure> {
     let (scheme, _) = url.split_once(':').unwrap_or_default();
@@ -48,7 +48,7 @@ fn statement(url: &str) -> Result<Option<String>, Failure> {
     })
 }
 
-/// The table's name, if the URL has one, as the store reads it.
+/// The URL's `lockattr_table` parameter, parsed the same way as by the store.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 fn table(url: &str) -> Option<&str> {
     let (_, parameters) = url.split_once('?')?;

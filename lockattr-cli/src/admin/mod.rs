@@ -1,4 +1,4 @@
-//! The commands for operators: see the holders of locks, end their leases, and reopen windows.
+//! The operator commands: inspect locks, force-release them, and reopen windows.
 
 mod doctor;
 mod migrate;
@@ -24,7 +24,7 @@ use crate::text::{
     BOLD, DIM, holder, holders, left, milliseconds, person, quoted, record, shown, styled, time,
 };
 
-/// The number of records in one request.
+/// The number of records to read per request.
 const PAGE: usize = 1000;
 
 pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
@@ -36,8 +36,8 @@ pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Re
     Ok(listed(&locker, prefix, &records, json).into())
 }
 
-/// Under sudo or cron the URL is easily lost, and the default file then looks like a store without locks. A script that
-/// reads JSON is not told, because it may have merged the streams.
+/// The URL is easily lost under sudo or cron, and the default file then looks like a store without locks. The notice is
+/// omitted when a script reads JSON, because it may have merged stdout and stderr.
 fn mention_fallback(store: &StoreArguments, locker: &Locker, json: bool) {
     if store.url.is_none() && (!json || std::io::stderr().is_terminal()) {
         complain(&format!("neither --url nor LOCKATTR_URL is set; using {}", place_of(locker)));
@@ -56,7 +56,7 @@ fn listed(locker: &Locker, prefix: &str, records: &[Record], json: bool) -> Stri
     }
 }
 
-/// Every record that is taken and whose key begins with `prefix`.
+/// Lists every record that is not free and whose key starts with `prefix`.
 async fn all(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
     let mut records: Vec<Record> = Vec::new();
     loop {
@@ -140,7 +140,7 @@ fn details(found: &Record) -> String {
     text
 }
 
-/// Ends the lease of `key` that has `token`.
+/// Force-releases `key` if its fencing token is `token`.
 pub(crate) async fn end(
     store: &StoreArguments,
     key: &str,
@@ -148,20 +148,20 @@ pub(crate) async fn end(
     json: bool,
 ) -> Result<Answer, Failure> {
     let locker = open_existing(store).await?;
-    // The answer names the holder. This record has it if its token is the one that ends.
+    // Read first, so that the output can name the holder of the lease with this token.
     let before = locker.inspect(key).await?.filter(|record| record.token == token);
-    let is_ended = locker.force_release(key, token).await? == Forced::Released;
-    if !is_ended {
+    let is_released = locker.force_release(key, token).await? == Forced::Released;
+    if !is_released {
         mention_fallback(store, &locker, json);
     }
     let state = before.map_or(RecordState::Free, |record| record.state);
     let (by, left) = (holders(&state), left(&state).unwrap_or(Duration::ZERO));
-    let code = if is_ended { 0 } else { BUSY };
+    let code = if is_released { 0 } else { BUSY };
     let text = if json {
-        let (people, may_run) = if is_ended { (by, left) } else { (Vec::new(), Duration::ZERO) };
-        let people: Vec<_> = people.into_iter().map(person).collect();
-        json!({ "ended": is_ended, "holders": people, "may_run_ms": milliseconds(may_run) }).to_string()
-    } else if !is_ended {
+        let (holder_list, may_run) = if is_released { (by, left) } else { (Vec::new(), Duration::ZERO) };
+        let holder_list: Vec<_> = holder_list.into_iter().map(person).collect();
+        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": milliseconds(may_run) }).to_string()
+    } else if !is_released {
         format!(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \
              token.",
@@ -172,12 +172,12 @@ pub(crate) async fn end(
     } else if by.is_empty() {
         format!("{} is free.", styled(BOLD, key))
     } else {
-        let people: Vec<_> = by.into_iter().map(|by| holder(by, key)).collect();
+        let holder_list: Vec<_> = by.into_iter().map(|by| holder(by, key)).collect();
         format!(
             "{} is free. It was held by {}.\nThe holder will detect the loss within {}, but may keep running. Stop \
              that process first if the work must not overlap.",
             styled(BOLD, key),
-            people.join(" and "),
+            holder_list.join(" and "),
             time(left)
         )
     };

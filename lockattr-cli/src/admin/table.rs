@@ -8,19 +8,19 @@ use crate::text::{age, holders, left, shown, time};
 
 const COLUMNS: [&str; 6] = ["KEY", "HOST", "PID", "HELD", "EXPIRES", "TOKEN"];
 
-/// A row for each record; several holders of one are below each other.
+/// Formats one row per record, with one line per holder.
 pub(super) fn of(records: &[Record]) -> String {
     let mut table = empty();
     table.set_header(COLUMNS.map(|name| Cell::new(name).add_attribute(Attribute::Dim)));
     table.add_rows(records.iter().map(row));
-    // Numbers and times; the columns before them are names.
+    // Right-align the numbers and durations. The first two columns are names.
     for column in table.column_iter_mut().skip(2) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     text(table)
 }
 
-/// Two columns: a short name or sign, and a text that is wrapped beside it.
+/// Formats two columns: a short name or symbol, and wrapped text.
 pub(super) fn beside(rows: impl IntoIterator<Item = [Cell; 2]>) -> String {
     let mut table = empty();
     table.add_rows(rows);
@@ -29,11 +29,11 @@ pub(super) fn beside(rows: impl IntoIterator<Item = [Cell; 2]>) -> String {
 
 fn empty() -> Table {
     let mut table = Table::new();
-    // A serial console does not know how wide it is.
+    // A serial console reports a width of zero.
     let has_width = table.width().is_some_and(|width| width > 0);
     let arrangement = if has_width { ContentArrangement::Dynamic } else { ContentArrangement::Disabled };
     table.load_style(NOTHING).set_content_arrangement(arrangement);
-    // The output stream takes the styles out again where they are not wanted.
+    // The output stream strips the styles if colours are disabled.
     table.enforce_styling();
     table
 }
@@ -48,12 +48,12 @@ fn text(mut table: Table) -> String {
 
 fn row(record: &Record) -> [Cell; 6] {
     let state = &record.state;
-    let people = holders(state);
+    let current_holders = holders(state);
     let hosts: Vec<_> = match state {
         RecordState::Kept { .. } => vec!["(kept)".into()],
-        _ => people.iter().map(|holder| shown(&holder.host)).collect(),
+        _ => current_holders.iter().map(|holder| shown(&holder.host)).collect(),
     };
-    let pids: Vec<_> = people.iter().map(|holder| holder.pid.to_string()).collect();
+    let pids: Vec<_> = current_holders.iter().map(|holder| holder.pid.to_string()).collect();
     [
         Cell::new(&record.key).add_attribute(Attribute::Bold),
         Cell::new(hosts.join("\n")),

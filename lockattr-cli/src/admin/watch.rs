@@ -1,4 +1,4 @@
-//! The locks as they change: a view that stays in place on a terminal, otherwise a list after each change.
+//! `lockattr watch`: a full-screen view of the locks on a terminal, otherwise a new list after each change.
 
 use std::fmt::Display;
 use std::io::{IsTerminal as _, Write as _, stdout};
@@ -27,10 +27,11 @@ use crate::text::{DIM, holders, styled};
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Shows the locks until a signal comes.
+/// Shows the locks until a signal arrives.
 pub(crate) async fn watch(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
     let has_screen = !json && stdout().is_terminal();
-    // Ctrl-Z has to wait until the first screen is back. It is blocked before other threads begin, which inherit that.
+    // Ctrl-Z must wait until the main screen is restored. Block it before other threads start, so that they inherit the
+    // mask.
     let suspend = SigSet::from(Signal::SIGTSTP);
     if has_screen {
         suspend.thread_block().map_err(unusable)?;
@@ -41,53 +42,53 @@ pub(crate) async fn watch(store: &StoreArguments, prefix: &str, json: bool) -> R
         mention_fallback(store, &locker, json);
     }
     let mut signals = Signals::listen()?;
-    let shown = async {
+    let display = async {
         if !has_screen {
             return follow(&locker, prefix, json).await;
         }
         loop {
             let screen = Screen::enter()?;
             tokio::select! {
-                ended = screen.show(&locker, prefix) => return ended,
+                result = screen.show(&locker, prefix) => return result,
                 _ = spawn_blocking(move || suspend.wait()) => {}
             }
             drop(screen);
-            // The kernel decides whether it stops this: not where no shell could resume it.
+            // The kernel ignores this signal if no shell could resume the process.
             let suspended = raise(Signal::SIGTSTP).and_then(|()| suspend.thread_unblock());
             suspended.and_then(|()| suspend.thread_block()).map_err(unusable)?;
-            // After `bg` the terminal is the shell's.
+            // After `bg`, the shell owns the terminal.
             while Terminal::find().is_some_and(|terminal| !terminal.is_ours()) {
                 tokio::time::sleep(EVERY).await;
             }
         }
     };
-    let ended = tokio::select! {
-        ended = shown => ended,
-        // A signal is the normal end of this command.
+    let result = tokio::select! {
+        result = display => result,
+        // A signal is the normal way to exit this command.
         _ = signals.next() => Ok(()),
     };
-    ended.map(|()| String::new().into())
+    result.map(|()| String::new().into())
 }
 
-/// Writes all locks whenever one was taken or given back, until nobody reads any more.
+/// Prints all locks whenever one is acquired or released, until the reader closes stdout.
 async fn follow(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure> {
     let mut before = None;
-    let mut is_away = false;
+    let mut is_unreachable = false;
     while has_reader() {
         let records = match all(locker, prefix).await {
             Ok(records) => records,
-            // A store that is away for a while may come back.
+            // The outage may be temporary.
             Err(failure) if before.is_some() => {
-                if !is_away {
+                if !is_unreachable {
                     complain(&failure.text);
                 }
-                is_away = true;
+                is_unreachable = true;
                 tokio::time::sleep(EVERY).await;
                 continue;
             }
             Err(failure) => return Err(failure),
         };
-        is_away = false;
+        is_unreachable = false;
         let locks: Vec<_> = records.iter().map(lasting).collect();
         if before.as_ref() != Some(&locks) {
             print(&listed(locker, prefix, &records, json))?;
@@ -106,14 +107,14 @@ fn has_reader() -> bool {
         || !polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// What stays the same while a lock is only renewed. One of several holders leaves without a new token, and so does the
-/// last one where a minimum hold keeps the lock.
+/// The parts of a record that a renewal does not change. The token is not enough: it stays the same when one of several
+/// holders releases, and when a minimum hold begins.
 fn lasting(record: &Record) -> impl PartialEq + use<> {
     let holders: Vec<_> = holders(&record.state).into_iter().cloned().collect();
     (record.key.clone(), record.token, discriminant(&record.state), holders)
 }
 
-/// The terminal's second screen; the first comes back when it is dropped.
+/// The terminal's alternate screen. Dropping it restores the main screen.
 struct Screen;
 
 impl Screen {
@@ -126,7 +127,7 @@ impl Screen {
         loop {
             let text = match all(locker, prefix).await {
                 Ok(records) => listed(locker, prefix, &records, false),
-                // A store that is away for a while may come back.
+                // The outage may be temporary.
                 Err(failure) => failure.text,
             };
             draw(&text).map_err(unusable)?;
@@ -141,17 +142,17 @@ impl Drop for Screen {
     }
 }
 
-/// Puts the text in the place of the one before, as much of it as there is room for.
+/// Replaces the screen's contents with as much of `text` as fits.
 fn draw(text: &str) -> std::io::Result<()> {
-    // A serial console does not know how high it is.
+    // A serial console reports a height of zero.
     let height = if let (_, rows @ 1..) = size()? { rows } else { 24 };
-    let room = usize::from(height).saturating_sub(2);
+    let max_lines = usize::from(height).saturating_sub(2);
     execute!(stdout(), BeginSynchronizedUpdate, MoveTo(0, 0), Clear(ClearType::All))?;
     let mut screen = anstream::stdout();
-    for line in text.lines().take(room) {
+    for line in text.lines().take(max_lines) {
         writeln!(screen, "{line}")?;
     }
-    let hidden = text.lines().count().saturating_sub(room);
+    let hidden = text.lines().count().saturating_sub(max_lines);
     let more = if hidden > 0 { format!("{hidden} more lines · ") } else { String::new() };
     write!(screen, "\n{}", styled(DIM, format!("{more}Press Ctrl-C to quit")))?;
     screen.flush()?;

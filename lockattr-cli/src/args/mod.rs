@@ -1,4 +1,4 @@
-//! The options of the command. Their texts are those of `--help` and of the manual pages.
+//! The command-line options. Their doc comments are the text of `--help` and of the man pages.
 #![allow(clippy::doc_markdown, reason = "these texts are read on a terminal")]
 
 mod once_per;
@@ -27,7 +27,7 @@ processes on this host. To lock across hosts, use a shared store:
   lockattr run --key nightly-report -- ./report.sh
   lockattr list";
 
-/// Where the prefix of the keys may stand, and where commands find it that run under a lock.
+/// The environment variable for the key prefix. It is also set for commands that run under a lock.
 pub(crate) const PREFIX: &str = "LOCKATTR_PREFIX";
 
 const AFTER_RUN: &str = "\
@@ -67,13 +67,14 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// Reads the command line, and the variables for what that does not say.
-    pub(crate) fn read(given: &[OsString]) -> Result<Self, clap::Error> {
-        let matches = Self::command().try_get_matches_from(given)?;
-        let read = Self::from_arg_matches(&matches);
-        let mut arguments = read.map_err(|error| error.format(&mut Self::command()))?;
-        // Where the store has a prefix of its own, an empty one makes other locks. A variable may be empty by chance. An
-        // empty URL is refused instead: the locks of this machine alone would be a worse surprise.
+    /// Parses the command line, falling back to environment variables.
+    pub(crate) fn read(args: &[OsString]) -> Result<Self, clap::Error> {
+        let matches = Self::command().try_get_matches_from(args)?;
+        let parsed = Self::from_arg_matches(&matches);
+        let mut arguments = parsed.map_err(|error| error.format(&mut Self::command()))?;
+        // An empty prefix would override the store's default prefix and select different locks, and a variable may be
+        // empty by accident, so it is ignored. An empty URL is rejected instead, because falling back to host-local
+        // locks would be worse.
         if matches.value_source("prefix") == Some(ValueSource::EnvVariable) {
             arguments.store.prefix = arguments.store.prefix.filter(|prefix| !prefix.is_empty());
         }
@@ -264,7 +265,7 @@ pub(crate) struct Run {
     pub(crate) shell: Option<OsString>,
 
     /// Command to run, and its arguments
-    // Only behind `--`. Otherwise the rest of a mistyped option, as in `--wait 5 minutes`, would be run.
+    // Only accepted after `--`. Otherwise the rest of a mistyped option, as in `--wait 5 minutes`, would be run.
     #[arg(last = true, required_unless_present = "shell")]
     pub(crate) command: Vec<OsString>,
 }
@@ -309,11 +310,11 @@ fn months(options: &ArgMatches) -> Vec<String> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    let read = match text.parse() {
+    let parsed = match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
         Err(_) => humantime::parse_duration(text).ok(),
     };
-    read.ok_or_else(|| {
+    parsed.ok_or_else(|| {
         "expected a number of seconds, or a duration such as `500ms`, `90s` or `1h 30m`".to_owned()
     })
 }

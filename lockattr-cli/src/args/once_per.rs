@@ -6,13 +6,13 @@ use lockattr::{Schedule, Wait};
 
 use super::{Run, duration};
 
-/// What `1month` means in a duration.
+/// The length of `1month` in a duration.
 const AVERAGE_MONTH_SECONDS: u64 = 2_630_016;
 
 #[derive(Clone, Debug)]
 pub(crate) enum OncePer {
     Window(Duration),
-    /// Until [`resolve`] has combined it with `--time-zone`.
+    /// An unparsed schedule, until [`resolve_schedule`] combines it with `--time-zone`.
     Expression(String),
     Schedule(Schedule),
 }

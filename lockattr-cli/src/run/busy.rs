@@ -33,7 +33,7 @@ pub(super) fn used_window(key: &str, used: &UsedWindow, is_scheduled: bool) -> S
     )
 }
 
-/// Completes "KEY is …". A busy error names only a holder, so this reads the rest from the record.
+/// Returns the text that follows `KEY is`. A busy error only names a holder, so this reads the details from the record.
 pub(super) async fn reason(locker: &Locker, key: &str, blocker: Option<&Holder>, delay: Duration) -> String {
     let by = by(blocker, key);
     let detail = match tokio::time::timeout(INSPECT_TIMEOUT, locker.inspect(key)).await {

@@ -1,4 +1,4 @@
-//! The command as a process, and the group of processes that it leads.
+//! The child process and its process group.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -13,12 +13,12 @@ use rustix::process::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// The command and all that it has started, unless they made groups of their own.
+/// A process group, identified by its leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Group(pub(crate) Pid);
 
 impl Group {
-    /// Sends the signal to all of them. An error says that it reached none, though there are some.
+    /// Signals the whole group. Fails if the group has members but none could be signalled.
     pub(crate) fn send(self, signal: Signal) -> io::Result<()> {
         match kill_process_group(self.0, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
@@ -26,7 +26,7 @@ impl Group {
         }
     }
 
-    /// Whether the command itself is stopped at this moment. `true` where that cannot be seen.
+    /// Whether the group's leader is currently stopped. `true` on systems without `/proc`.
     pub(crate) fn is_stopped(self) -> bool {
         match fs::read_to_string(format!("/proc/{}/stat", self.0.as_raw_pid())) {
             Ok(status) => status.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['T', 't'])),
@@ -34,18 +34,18 @@ impl Group {
         }
     }
 
-    /// Whether all have ended, and nothing is left of them.
+    /// Whether all members have exited and been reaped.
     pub(crate) fn is_collected(self) -> bool {
-        // The first process of a container inherits those whose parents have gone, and has to collect them.
+        // PID 1 of a container inherits orphans and must reap them.
         while let Ok(Some(_)) = waitpgid(self.0, WaitOptions::NOHANG) {}
         test_kill_process_group(self.0) == Err(Errno::SRCH)
     }
 }
 
-/// A change in the state of the command itself.
+/// A state change of the child process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
-    /// It was stopped, as by Ctrl-Z, and may go on.
+    /// Stopped by this signal, for example after Ctrl-Z. It may be resumed.
     Stopped(i32),
     Ended(WaitStatus),
 }
@@ -58,35 +58,35 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Starts `command` as the leader of a group of its own.
+    /// Starts `command` as the leader of a new process group.
     ///
-    /// The kernel takes the end of the thread that starts a process for the death of its parent, so that thread goes on
-    /// until the process has ended.
+    /// The kernel sends the parent-death signal when the spawning thread exits, so that thread lives as long as the
+    /// process.
     pub(crate) async fn start(mut command: Command) -> io::Result<Self> {
-        let (tell_start, started) = oneshot::channel();
-        let (tell, events) = mpsc::unbounded_channel();
+        let (start_sender, started) = oneshot::channel();
+        let (event_sender, events) = mpsc::unbounded_channel();
         thread::Builder::new().name("command".to_owned()).spawn(move || {
             let pid = match command.process_group(0).spawn() {
                 Ok(child) => Pid::from_child(&child),
-                Err(error) => return drop(tell_start.send(Err(error))),
+                Err(error) => return drop(start_sender.send(Err(error))),
             };
-            let _ = tell_start.send(Ok(pid));
-            // The first process of a container gets all whose parents have gone, and has to collect them.
-            let is_first = std::process::id() == 1;
+            let _ = start_sender.send(Ok(pid));
+            // PID 1 of a container inherits orphans and must reap them.
+            let is_init = std::process::id() == 1;
             loop {
-                let changed = if is_first {
+                let changed = if is_init {
                     wait(WaitOptions::UNTRACED)
                 } else {
                     waitpid(Some(pid), WaitOptions::UNTRACED)
                 };
                 let status = match changed {
-                    Ok(Some((of, status))) if of == pid => status,
+                    Ok(Some((changed_pid, status))) if changed_pid == pid => status,
                     Err(Errno::CHILD) => return,
                     _ => continue,
                 };
                 let event = status.stopping_signal().map_or(Event::Ended(status), Event::Stopped);
-                // The receiver may be gone. This thread has to stay all the same.
-                let _ = tell.send(event);
+                // This thread must keep running even if the receiver was dropped.
+                let _ = event_sender.send(event);
                 if matches!(event, Event::Ended(_)) {
                     return;
                 }
@@ -96,7 +96,7 @@ impl Child {
         Ok(Self { group: Group(pid), events })
     }
 
-    /// The next thing that happens to it; for ever pending once it has ended.
+    /// Waits for the next state change. Never completes once the process has exited.
     pub(crate) async fn next(&mut self) -> Event {
         match self.events.recv().await {
             Some(event) => event,
@@ -105,7 +105,6 @@ impl Child {
     }
 }
 
-/// How long until `at`.
 pub(crate) fn until(at: Moment) -> Duration {
     Moment::now().until(at)
 }

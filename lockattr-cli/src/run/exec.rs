@@ -1,6 +1,7 @@
-//! The last steps before the command: this program, started by `lockattr run` as its child, becomes it.
+//! The hidden `child` subcommand: `lockattr run` spawns it, and it execs the user's command.
 //!
-//! Invariant: on Linux the kernel kills the command when `lockattr run` dies, also if that happened before this process asked for it.
+//! Invariant: on Linux the command is killed when `lockattr run` dies, even if that happens before the parent-death
+//! signal is set.
 
 use std::env;
 use std::ffi::OsStr;
@@ -26,7 +27,7 @@ pub(crate) fn become_command(child: &ChildArguments) -> ExitCode {
         complain(&format!("the command was not started: failed to set its parent-death signal: {error}"));
         return ExitCode::from(NOT_EXECUTABLE);
     }
-    // That signal does not come for a parent that is dead already.
+    // The signal is not sent if the parent has already died.
     if getppid().map(Pid::as_raw_pid) != Some(child.parent) {
         return ExitCode::from(NOT_EXECUTABLE);
     }
@@ -41,18 +42,18 @@ pub(crate) fn become_command(child: &ChildArguments) -> ExitCode {
     ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }
 
-/// Refuses a program that is not there, before the lock is taken.
+/// Fails if the program is missing or not executable. Called before the lock is acquired.
 pub(super) fn refuse_missing(program: &OsStr) -> Result<(), Failure> {
-    let places: Vec<PathBuf> = if program.as_bytes().contains(&b'/') {
+    let candidates: Vec<PathBuf> = if program.as_bytes().contains(&b'/') {
         vec![program.into()]
     } else {
         let Some(path) = env::var_os("PATH") else { return Ok(()) };
         env::split_paths(&path).map(|directory| directory.join(program)).collect()
     };
-    let runs = |place: &Path| place.is_file() && access(place, Access::EXEC_OK).is_ok();
-    let (code, error) = if places.iter().any(|place| runs(place)) {
+    let is_executable = |candidate: &Path| candidate.is_file() && access(candidate, Access::EXEC_OK).is_ok();
+    let (code, error) = if candidates.iter().any(|candidate| is_executable(candidate)) {
         return Ok(());
-    } else if places.iter().any(|place| place.exists()) {
+    } else if candidates.iter().any(|candidate| candidate.exists()) {
         (NOT_EXECUTABLE, Errno::ACCESS)
     } else {
         (NOT_FOUND, Errno::NOENT)

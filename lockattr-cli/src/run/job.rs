@@ -32,7 +32,7 @@ impl Job {
 
     /// Signals every group of the job.
     pub(super) fn send(&mut self, signal: Signal) -> io::Result<()> {
-        // A scan takes time, which a lease that is running out does not have.
+        // Kill the main group first: a scan takes time, and the lease is about to expire.
         if signal == Signal::KILL {
             let _ = self.group.send(signal);
         }
@@ -66,7 +66,7 @@ impl Job {
         })
     }
 
-    /// Updates the members, by reading a file for each process of the machine. `None` if `/proc` cannot tell.
+    /// Updates the members by reading a file for every process on the machine. `None` if `/proc` is unusable.
     fn scan(&mut self) -> Option<()> {
         let (mut members, mut others): (Vec<_>, Vec<_>) = session()?.partition(|process| {
             process.group == self.group.0.as_raw_pid()
@@ -93,7 +93,7 @@ impl Job {
 
 /// The live processes of this session, other than those of this process's group.
 fn session() -> Option<impl Iterator<Item = Process>> {
-    // A `/proc` of another PID namespace has ids that mean nothing here.
+    // The IDs in the `/proc` of another PID namespace are meaningless here.
     let this = Process::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
     let all =
         fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| Process::read(entry.file_name().to_str()?));

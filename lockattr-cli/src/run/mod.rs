@@ -1,6 +1,6 @@
-//! `lockattr run`: takes the lock, runs the command, gives the lock back.
+//! `lockattr run`: acquires the lock, runs the command, and releases the lock.
 //!
-//! Invariant: the lock is given back after all processes of the job have ended, on every way out.
+//! Invariant: on every path, the lock is released only after all of the job's processes have exited.
 
 mod busy;
 mod child;
@@ -38,73 +38,74 @@ use crate::text::{quoted, time};
 const RELEASE_RETRY: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
-    let say = Say { json, verbose: options.verbose };
-    let mut facts = Facts::default();
-    let ending = match attempt(options, store, say, &mut facts).await {
-        Ok(ending) | Err(ending) => ending,
+    let output = Say { json, verbose: options.verbose };
+    let mut stats = Facts::default();
+    let report = match attempt(options, store, output, &mut stats).await {
+        Ok(report) | Err(report) => report,
     };
     if json {
-        let _ = writeln!(std::io::stderr(), "{}", object(&ending, &facts, &options.keys));
+        let _ = writeln!(std::io::stderr(), "{}", object(&report, &stats, &options.keys));
     }
-    finish(&ending, say)
+    finish(&report, output)
 }
 
-fn finish(ending: &Ending, say: Say) -> ExitCode {
-    if let Some(message) = &ending.message
-        && !ending.is_told
-        // A run that may be skipped is skipped without a word.
-        && (ending.outcome != Outcome::Busy || ending.code != 0 || say.verbose)
+fn finish(report: &Ending, output: Say) -> ExitCode {
+    if let Some(message) = &report.message
+        && !report.is_told
+        // With `-E 0`, a busy lock skips the run silently.
+        && (report.outcome != Outcome::Busy || report.code != 0 || output.verbose)
     {
-        say.line(message);
+        output.line(message);
     }
     let interrupt = Signal::INT.as_raw();
-    // The first process of a container has no shell around it, and the kernel does not let it die of a signal of its own.
+    // PID 1 of a container has no parent shell, and the kernel does not let it kill itself with a signal.
     let may_die = std::process::id() != 1;
-    if may_die && ending.signal == Some(interrupt) && Terminal::is_in_front() {
-        // A shell ends its script after Ctrl-C only if it sees that its command died of that.
+    if may_die && report.signal == Some(interrupt) && Terminal::is_in_front() {
+        // A shell aborts its script after Ctrl-C only if the command was killed by SIGINT.
         let _ = signal_hook::low_level::emulate_default_handler(interrupt);
     }
-    ExitCode::from(ending.code)
+    ExitCode::from(report.code)
 }
 
-/// All steps in their order. An error means that the command was not started.
+/// Acquires the lock, runs the command and releases the lock. An error means that the command was not started.
 async fn attempt(
     options: &Run,
     store: &StoreArguments,
-    say: Say,
-    facts: &mut Facts,
+    output: Say,
+    stats: &mut Facts,
 ) -> Result<Ending, Ending> {
-    // Others may make the program while this run waits. But where the key stays taken after a run, there has to be one.
-    let stays = options.min_hold.is_some() || options.once_per.is_some();
-    if let Some(program) = options.command.first().filter(|_| stays) {
+    // The program may be created while this run waits, so it is only checked early if a failed start would leave the
+    // key reserved.
+    let stays_reserved = options.min_hold.is_some() || options.once_per.is_some();
+    if let Some(program) = options.command.first().filter(|_| stays_reserved) {
         refuse_missing(program)?;
     }
     nested::refuse_long(&options.keys)?;
     let mut signals = Signals::listen()?;
-    let (locker, guard) = lock(options, store, &mut signals, say, facts).await?;
-    let (held, taken) = (guard.held(), Moment::now());
-    let ended = hold(&held, options, store, &mut signals, say).await;
-    if ended.as_ref().is_ok_and(Ended::is_success) {
+    let (locker, guard) = lock(options, store, &mut signals, output, stats).await?;
+    let (held, acquired_at) = (guard.held(), Moment::now());
+    let exit = hold(&held, options, store, &mut signals, output).await;
+    if exit.as_ref().is_ok_and(Ended::is_success) {
         guard.mark_success();
     }
-    let lost = give_back(&locker, guard, options, &mut signals, say).await;
-    facts.held = Some(Moment::now().since(taken));
-    let Ended { status, lost: known, is_stopped, .. } = ended.map_err(|error| {
+    let lost = give_back(&locker, guard, options, &mut signals, output).await;
+    stats.held = Some(Moment::now().since(acquired_at));
+    let Ended { status, lost: earlier_loss, is_stopped, .. } = exit.map_err(|error| {
         Ending::from(Failure { code: NOT_EXECUTABLE, text: format!("failed to start the command: {error}") })
     })?;
-    let mut ending = Ending::of_command(status);
-    ending.is_told = known.is_some();
-    if let Some(why) = known.or(lost) {
-        ending.outcome = Outcome::Lost;
-        ending.message = Some(format!(
+    let mut report = Ending::of_command(status);
+    report.is_told = earlier_loss.is_some();
+    if let Some(why) = earlier_loss.or(lost) {
+        report.outcome = Outcome::Lost;
+        report.message = Some(format!(
             "lost the lock on {}: {why}; another holder may have run concurrently",
             names(options)
         ));
-        if is_stopped || ending.code == 0 {
-            ending.code = LOST;
+        if is_stopped || report.code == 0 {
+            report.code = LOST;
         }
     }
-    Ok(ending)
+    Ok(report)
 }
 
 /// Connects and acquires the lock, both within `--wait`.
@@ -112,44 +113,44 @@ async fn lock(
     options: &Run,
     store: &StoreArguments,
     signals: &mut Signals,
-    say: Say,
-    facts: &mut Facts,
+    output: Say,
+    stats: &mut Facts,
 ) -> Result<(Locker, Guard), Ending> {
-    let asked = Moment::now();
-    let connected = signals.or(connect(store, options, say)).await;
-    facts.waited = Moment::now().since(asked);
+    let started = Moment::now();
+    let connected = signals.or(connect(store, options, output)).await;
+    stats.waited = Moment::now().since(started);
     let locker = connected.map_err(Ending::interrupted)??.lock_delay(options.lock_delay);
     signals.or(nested::refuse(&locker, &options.keys)).await.map_err(Ending::interrupted)??;
 
-    let acquired = acquire(&locker, options, asked, signals, say).await;
-    facts.waited = Moment::now().since(asked);
+    let acquired = acquire(&locker, options, started, signals, output).await;
+    stats.waited = Moment::now().since(started);
     let guard = match acquired {
         Ok(guard) => guard,
-        Err(unlocked) => return Err(not_locked(unlocked, &locker, options, facts, say).await),
+        Err(failure) => return Err(not_locked(failure, &locker, options, stats, output).await),
     };
     let held = guard.held();
-    facts.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
-    let place = place_of(&locker);
-    say.detail(&format!(
-        "acquired {} in {place} after {}, token {}",
+    stats.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
+    let location = place_of(&locker);
+    output.detail(&format!(
+        "acquired {} in {location} after {}, token {}",
         names(options),
-        time(facts.waited),
+        time(stats.waited),
         held.token()
     ));
     Ok((locker, guard))
 }
 
-/// Gives the lock back. The answer is why it was lost, if that shows only now.
+/// Releases the lock. If the release reveals that the lock was lost, returns the reason.
 async fn give_back(
     locker: &Locker,
     guard: Guard,
     options: &Run,
     signals: &mut Signals,
-    say: Say,
+    output: Say,
 ) -> Option<String> {
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     match guard.release().await {
-        Ok(()) => say.detail(&format!("released {}", names(options))),
+        Ok(()) => output.detail(&format!("released {}", names(options))),
         Err(LockError::Lost { cause, .. }) => {
             if options.rerun_failed {
                 // The release in the background records the outcome, unless another host has taken over.
@@ -160,10 +161,10 @@ async fn give_back(
         Err(error) => {
             let limit =
                 Moment::now().until(expiry).min(if error.is_retryable() { RELEASE_RETRY } else { UNDO });
-            say.detail(&format!("{error}; retrying for up to {}", time(limit)));
+            output.detail(&format!("{error}; retrying for up to {}", time(limit)));
             // The library retries for as long as this process lives.
             if signals.or(is_settled(locker, limit)).await != Ok(true) {
-                say.line(&format!(
+                output.line(&format!(
                     "{error}\nIf the release did not reach the store, the lock expires within {}.",
                     time(Moment::now().until(expiry) + options.expires / 10)
                 ));
@@ -173,20 +174,20 @@ async fn give_back(
     None
 }
 
-async fn not_locked(unlocked: Unlocked, locker: &Locker, options: &Run, facts: &Facts, say: Say) -> Ending {
-    match unlocked {
+async fn not_locked(failure: Unlocked, locker: &Locker, options: &Run, stats: &Facts, output: Say) -> Ending {
+    match failure {
         Unlocked::Signal(signal) => Ending::interrupted(signal),
         Unlocked::Error(LockError::Busy { locked, holder: by, used_window, .. }) => {
             let key = locked.key();
             let text = if let Some(used) = used_window {
                 let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
                 if !is_scheduled && busy::is_near_boundary(&used) {
-                    say.line(busy::NEAR_BOUNDARY);
+                    output.line(busy::NEAR_BOUNDARY);
                 }
                 busy::used_window(key, &used, is_scheduled)
             } else {
                 let reason = busy::reason(locker, key, by.as_deref(), options.lock_delay).await;
-                format!("{} is {reason}; waited {}", quoted(key), time(facts.waited))
+                format!("{} is {reason}; waited {}", quoted(key), time(stats.waited))
             };
             Ending { holder: by, ..Ending::new(Outcome::Busy, options.conflict_exit_code, Some(text)) }
         }

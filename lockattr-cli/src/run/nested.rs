@@ -1,4 +1,4 @@
-//! The variables in the command's environment. From them a `lockattr run` inside of it knows the locks around it.
+//! The command's environment variables, from which a nested `lockattr run` learns about the enclosing locks.
 
 use std::process::Command;
 
@@ -11,22 +11,22 @@ use crate::text::{holders, quoted};
 
 const KEY: &str = "LOCKATTR_KEY";
 const TOKEN: &str = "LOCKATTR_TOKEN";
-/// All locks around the command: a line for each, with the process that holds it and the key.
+/// All enclosing locks, one per line: the holder's process ID and the key.
 const HELD: &str = "LOCKATTR_HELD";
 
-/// What one variable may have, with its name.
+/// The maximum size of one environment variable, including its name.
 const LONGEST: usize = 128 * 1024;
 
-/// Names the command's locks to it. Several keys are a line each, and so are their tokens.
+/// Passes the keys and their tokens to the command, one per line.
 ///
-/// It also finds the store, from every directory.
+/// Also passes the store's URL, in a form that works from any directory.
 pub(super) fn tell(command: &mut Command, keys: &[String], store: &StoreArguments, held: &Held) {
     let tokens: Vec<_> =
         keys.iter().filter_map(|key| held.token_of(key)).map(|token| token.to_string()).collect();
     let pid = std::process::id();
-    let around = std::env::var(HELD).unwrap_or_default();
+    let outer = std::env::var(HELD).unwrap_or_default();
     let all: Vec<_> =
-        around.lines().map(str::to_owned).chain(keys.iter().map(|key| format!("{pid} {key}"))).collect();
+        outer.lines().map(str::to_owned).chain(keys.iter().map(|key| format!("{pid} {key}"))).collect();
     command.env(KEY, keys.join("\n")).env(TOKEN, tokens.join("\n")).env(HELD, all.join("\n"));
     if let Some(url) = &store.url {
         command.env(VARIABLE, for_command(url));
@@ -36,10 +36,10 @@ pub(super) fn tell(command: &mut Command, keys: &[String], store: &StoreArgument
     }
 }
 
-/// Refuses keys that the command could not be told of. Linux starts no program with a longer variable.
+/// Rejects keys that would not fit in an environment variable, because Linux would fail to start the command.
 pub(super) fn refuse_long(keys: &[String]) -> Result<(), Failure> {
-    let around = std::env::var(HELD).unwrap_or_default().len();
-    let length = keys.iter().fold(around, |length, key| length + key.len() + "4194304 \n".len());
+    let outer = std::env::var(HELD).unwrap_or_default().len();
+    let length = keys.iter().fold(outer, |length, key| length + key.len() + "4194304 \n".len());
     if length + HELD.len() + 1 < LONGEST {
         return Ok(());
     }
@@ -50,13 +50,13 @@ pub(super) fn refuse_long(keys: &[String]) -> Result<(), Failure> {
     )))
 }
 
-/// Refuses a key that the `lockattr run` around this one holds: waiting for it could never end.
+/// Rejects a key that an enclosing `lockattr run` holds, because waiting for it would deadlock.
 ///
-/// The record decides, since the same key may be locked in another store, and a lock may have been lost meanwhile.
+/// The record is checked too, since the enclosing run may use another store or may have lost its lock.
 pub(super) async fn refuse(locker: &Locker, keys: &[String]) -> Result<(), Failure> {
-    let around = std::env::var(HELD).unwrap_or_default();
+    let outer = std::env::var(HELD).unwrap_or_default();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    for (pid, key) in around.lines().filter_map(|line| line.split_once(' ')) {
+    for (pid, key) in outer.lines().filter_map(|line| line.split_once(' ')) {
         if !keys.iter().any(|wanted| wanted == key) {
             continue;
         }

@@ -1,4 +1,4 @@
-//! The output of `run`: lines for people while it goes on, or one object for programs at its end.
+//! The output of `run`: human-readable lines while it runs, or one JSON object at the end.
 
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::exit::{BY_SIGNAL, Failure, complain};
 use crate::text::{milliseconds, person};
 
-/// How long a line may take.
+/// How long to wait for a write to the terminal.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The kind of output.
+/// Prints messages according to `--json` and `--verbose`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Say {
     pub(super) json: bool,
@@ -22,12 +22,12 @@ pub(super) struct Say {
 }
 
 impl Say {
-    /// Whether lines for people are wanted.
+    /// Whether human-readable messages are printed.
     pub(super) fn is_plain(self) -> bool {
         !self.json
     }
 
-    /// Writes a line.
+    /// Prints a line to stderr, except with `--json`.
     pub(super) fn line(self, text: &str) {
         if !self.is_plain() {
             return;
@@ -36,7 +36,7 @@ impl Say {
         patiently(move || complain(&line));
     }
 
-    /// A line for `--verbose` alone.
+    /// Prints a line only with `--verbose`.
     pub(super) fn detail(self, text: &str) {
         if self.verbose {
             self.line(text);
@@ -44,46 +44,46 @@ impl Say {
     }
 }
 
-/// Writes something, but does not wait for long: after Ctrl-S a terminal takes no text, and the lock must not stay taken for
-/// that.
+/// Runs `write` on another thread and waits briefly for it. After Ctrl-S a terminal blocks writes, which must not delay
+/// the release.
 pub(super) fn patiently(write: impl Fn() + Clone + Send + 'static) {
     let (done, is_done) = mpsc::channel::<()>();
-    let here = write.clone();
-    let written = thread::Builder::new().spawn(move || {
+    let write_inline = write.clone();
+    let spawned = thread::Builder::new().spawn(move || {
         write();
         drop(done);
     });
-    match written {
+    match spawned {
         Ok(_) => drop(is_done.recv_timeout(PATIENCE)),
-        // There is no room for another thread.
-        Err(_) => here(),
+        // No thread could be spawned.
+        Err(_) => write_inline(),
     }
 }
 
-/// How a run came out.
+/// The result of a run.
 #[derive(Debug)]
 pub(super) struct Ending {
     pub(super) outcome: Outcome,
     pub(super) code: u8,
     pub(super) signal: Option<i32>,
-    /// The holder that kept the lock from this run.
+    /// The holder that blocked this run.
     pub(super) holder: Option<Arc<Holder>>,
     pub(super) message: Option<String>,
-    /// Whether people have been told already.
+    /// Whether the message has already been printed.
     pub(super) is_told: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The command ended, and had the lock all the time.
+    /// The command exited, and the lock was held throughout.
     Ended,
-    /// Others have the lock; the command was not started.
+    /// Another holder has the lock; the command was not started.
     Busy,
     /// The lock was lost while the command ran.
     Lost,
-    /// A signal ended the wait; the command was not started.
+    /// A signal interrupted the wait; the command was not started.
     Interrupted,
-    /// Something else kept the command from being started.
+    /// Another error prevented the command from starting.
     Failed,
 }
 
@@ -104,7 +104,6 @@ impl Ending {
         Self { outcome, code, signal: None, holder: None, message, is_told: false }
     }
 
-    /// The command ended like this.
     pub(super) fn of_command(status: WaitStatus) -> Self {
         let signal = status.terminating_signal();
         let code = signal
@@ -124,7 +123,7 @@ impl From<Failure> for Ending {
     }
 }
 
-/// The facts about the lock, for every outcome.
+/// The lock's tokens and timings, reported for every outcome.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     pub(super) tokens: Vec<u64>,
@@ -132,18 +131,18 @@ pub(super) struct Facts {
     pub(super) held: Option<Duration>,
 }
 
-/// The object for programs.
-pub(super) fn object(ending: &Ending, facts: &Facts, keys: &[String]) -> String {
+/// The JSON object that `--json` prints.
+pub(super) fn object(report: &Ending, stats: &Facts, keys: &[String]) -> String {
     json!({
-        "outcome": ending.outcome.name(),
-        "code": ending.code,
-        "signal": ending.signal,
+        "outcome": report.outcome.name(),
+        "code": report.code,
+        "signal": report.signal,
         "keys": keys,
-        "tokens": facts.tokens,
-        "waited_ms": milliseconds(facts.waited),
-        "held_ms": facts.held.map(milliseconds),
-        "holder": ending.holder.as_deref().map(person),
-        "message": ending.message,
+        "tokens": stats.tokens,
+        "waited_ms": milliseconds(stats.waited),
+        "held_ms": stats.held.map(milliseconds),
+        "holder": report.holder.as_deref().map(person),
+        "message": report.message,
     })
     .to_string()
 }

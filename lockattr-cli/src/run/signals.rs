@@ -1,7 +1,7 @@
-//! The signals that end a wait, and that the command gets.
+//! The signals that interrupt a wait or are forwarded to the command.
 //!
-//! Invariant: on Linux a signal that was ignored when this program started stays ignored, also by the command: `nohup` and
-//! background jobs of a shell rest on that. Not SIGPIPE, which Rust's standard library changes before `main`.
+//! Invariant: on Linux a signal that was ignored at startup stays ignored, in the command too; `nohup` and background
+//! jobs rely on that. The exception is SIGPIPE, which Rust's standard library changes before `main`.
 
 use std::future::poll_fn;
 use std::io;
@@ -14,11 +14,11 @@ use crate::exit::Failure;
 
 const HEARD: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
-/// The signals that this process gets from here on, none of which ends it by itself.
+/// Receives the handled signals, which then no longer terminate this process.
 #[derive(Debug)]
 pub(crate) struct Signals {
     heard: Vec<(Signal, unix::Signal)>,
-    /// Some parents leave this one ignored, and then the kernel forgets how a child has ended.
+    /// Some parents leave SIGCHLD ignored, which makes the kernel discard a child's exit status.
     _of_children: unix::Signal,
 }
 
@@ -30,23 +30,23 @@ impl Signals {
 
     fn listen_to_all() -> io::Result<Self> {
         let ignored = ignored();
-        let heard = HEARD.into_iter().filter(|heard| ignored & (1 << (heard.as_raw() - 1)) == 0);
-        let heard = heard.map(|heard| Ok((heard, signal(SignalKind::from_raw(heard.as_raw()))?)));
-        Ok(Self { heard: heard.collect::<io::Result<_>>()?, _of_children: signal(SignalKind::child())? })
+        let handled = HEARD.into_iter().filter(|handled| ignored & (1 << (handled.as_raw() - 1)) == 0);
+        let handled = handled.map(|handled| Ok((handled, signal(SignalKind::from_raw(handled.as_raw()))?)));
+        Ok(Self { heard: handled.collect::<io::Result<_>>()?, _of_children: signal(SignalKind::child())? })
     }
 
-    /// The next signal. One that comes while nobody waits for it is kept.
+    /// Waits for the next signal. One that arrived earlier is returned immediately.
     pub(crate) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
-            let mut came = self.heard.iter_mut().filter_map(|(signal, stream)| {
+            let mut received = self.heard.iter_mut().filter_map(|(signal, stream)| {
                 (stream.poll_recv(cx) == Poll::Ready(Some(()))).then_some(*signal)
             });
-            came.next().map_or(Poll::Pending, Poll::Ready)
+            received.next().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
-    /// Waits for `work`, unless a signal is first.
+    /// Waits for `work`, unless a signal arrives first.
     pub(crate) async fn or<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Signal> {
         tokio::select! {
             biased;
@@ -56,7 +56,7 @@ impl Signals {
     }
 }
 
-/// A bit for each signal, the lowest for signal 1 (`proc_pid_status(5)`). Elsewhere than on Linux none is known.
+/// The mask of ignored signals, with bit 0 for signal 1 (`proc_pid_status(5)`). Zero on systems other than Linux.
 fn ignored() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

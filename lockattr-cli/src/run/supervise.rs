@@ -1,6 +1,6 @@
-//! The time the command runs: signals and the terminal for it, and its end when the lock is lost.
+//! Supervises the running command: forwards signals, hands over the terminal, and terminates it if the lock is lost.
 //!
-//! Invariant: with `--on-lost kill` nothing of the job runs when the lease has run out.
+//! Invariant: with `--on-lost kill`, no process of the job outlives the lease.
 
 use std::io::{IsTerminal as _, stdin, stdout};
 use std::process::Command;
@@ -21,21 +21,21 @@ use crate::address::this_program;
 use crate::args::{OnLost, Run, StoreArguments};
 use crate::text::time;
 
-/// How often to look whether the processes that the command left behind have ended.
+/// How often to check whether the process groups that the command left behind have exited.
 const LOOK: Duration = Duration::from_millis(20);
-/// How often to look at each of them, which costs more.
+/// How often to scan `/proc` for the individual processes, which is more expensive.
 const LOOK_CLOSELY: Duration = Duration::from_secs(1);
-/// How long a killed process may take to be gone.
+/// How long to wait for killed processes to disappear.
 const DYING: Duration = Duration::from_secs(1);
 /// The signals that ask a process to exit.
 const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
-/// How the command ended.
+/// How the command exited.
 pub(super) struct Ended {
     pub(super) status: WaitStatus,
     /// Why the lock was lost, if it was.
     pub(super) lost: Option<String>,
-    /// Whether the command was ended for that.
+    /// Whether the command was terminated because of the loss.
     pub(super) is_stopped: bool,
     was_cancelled: bool,
 }
@@ -47,28 +47,28 @@ impl Ended {
     }
 }
 
-/// Runs the command until all processes of its job have ended.
+/// Runs the command until all processes of its job have exited.
 pub(super) async fn hold(
     held: &Held,
     options: &Run,
     store: &StoreArguments,
     signals: &mut Signals,
-    say: Say,
+    output: Say,
 ) -> io::Result<Ended> {
     let terminal = Terminal::find();
     let watchdog = Watchdog::start()?;
-    // In a pipeline the terminal stays with the rest of the job: `less` reads its keys there. So it does with a script that
-    // has this in the background, where the shell gives it no input. If the command reads from the terminal as well, it gets
-    // it then.
+    // In a pipeline the terminal stays with the other processes, because `less` reads keys from it. The same applies
+    // when a script runs this in the background, with stdin redirected. If the command does read from the terminal, it
+    // is handed over then.
     let is_interactive = stdin().is_terminal() && stdout().is_terminal();
     let takes_terminal = is_interactive && terminal.as_ref().is_some_and(Terminal::is_ours);
     let (mut command, tag) = (command(held, options, store, takes_terminal)?, new_tag());
     command.env(&tag, "1");
     let child = Child::start(command).await?;
-    let mut running = Running {
+    let mut supervisor = Running {
         held,
         options,
-        say,
+        say: output,
         job: Job::new(child.group, tag),
         terminal,
         watchdog,
@@ -78,11 +78,11 @@ pub(super) async fn hold(
         end: End::Open,
         next_close_look: Moment::now(),
     };
-    let (status, is_stopped) = running.watch(child, signals).await;
-    Ok(Ended { status, lost: running.lost, is_stopped, was_cancelled: running.was_cancelled })
+    let (status, is_stopped) = supervisor.watch(child, signals).await;
+    Ok(Ended { status, lost: supervisor.lost, is_stopped, was_cancelled: supervisor.was_cancelled })
 }
 
-/// This program again, which becomes the command.
+/// Builds the `lockattr child` invocation that execs the user's command.
 fn command(held: &Held, options: &Run, store: &StoreArguments, takes_terminal: bool) -> io::Result<Command> {
     let mut command = Command::new(this_program().map_err(|failure| io::Error::other(failure.text))?);
     command.arg("child").arg(std::process::id().to_string());
@@ -98,13 +98,13 @@ fn command(held: &Held, options: &Run, store: &StoreArguments, takes_terminal: b
     Ok(command)
 }
 
-/// How far the end of the group has come.
+/// How far the termination of the job has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Open,
-    /// The command has ended, and the processes that it left behind may go on until then.
+    /// The command has exited, and the processes it left behind may run until this time.
     Left(Moment),
-    /// All were asked to end, and are killed then.
+    /// The job was asked to exit, and is killed at this time.
     Asked(Moment),
     Killed(Moment),
 }
@@ -116,7 +116,7 @@ struct Running<'a> {
     job: Job,
     terminal: Option<Terminal>,
     watchdog: Watchdog,
-    /// How long the lock lasts after a renewal, which may be less than was asked for: ZooKeeper has a limit.
+    /// The lease's effective TTL. It may be shorter than requested, because ZooKeeper has a limit.
     lease: Duration,
     lost: Option<String>,
     was_cancelled: bool,
@@ -125,34 +125,34 @@ struct Running<'a> {
 }
 
 impl Running<'_> {
-    /// How the command ended, and whether the lock was lost before that.
+    /// Supervises the job until it exits. Returns the command's status, and whether it was terminated for a lost lock.
     async fn watch(&mut self, mut child: Child, signals: &mut Signals) -> (WaitStatus, bool) {
-        let mut ended = None;
+        let mut exit = None;
         let held = self.held;
         loop {
             self.look_at_lock();
-            if let Some(ended) = ended
+            if let Some(exit) = exit
                 && (self.is_alone() || self.has_given_up())
             {
-                return ended;
+                return exit;
             }
             self.go_on_ending();
-            let pause = if ended.is_some() { LOOK } else { self.pause() };
+            let pause = if exit.is_some() { LOOK } else { self.pause() };
             tokio::select! {
-                // Signals first: one may be there to end a command that asks for the terminal again and again.
+                // Poll signals first, so that they reach a command that keeps stopping to request the terminal.
                 biased;
                 signal = signals.next() => {
-                    self.was_cancelled |= ended.is_none() && [Signal::INT, Signal::TERM].contains(&signal);
+                    self.was_cancelled |= exit.is_none() && [Signal::INT, Signal::TERM].contains(&signal);
                     self.pass_on(signal);
                 }
                 event = child.next() => match event {
-                    // A signal that was passed on may have resumed it since.
+                    // A forwarded signal may have resumed it since.
                     Event::Stopped(signal) if self.job.group.is_stopped() => self.stopped(signal).await,
                     Event::Stopped(_) => {}
                     Event::Ended(status) => {
                         // The watchdog may have killed it for a lost lock while this process was stopped.
                         self.look_at_lock();
-                        ended = Some((status, self.lost.is_some() && self.options.on_lost == OnLost::Kill));
+                        exit = Some((status, self.lost.is_some() && self.options.on_lost == OnLost::Kill));
                         self.take_terminal_back(status);
                         if self.end == End::Open {
                             // A shell that dies of a signal does not forward it.
@@ -170,32 +170,33 @@ impl Running<'_> {
         }
     }
 
-    /// Asks the command to end if the lock is lost, or about to be.
+    /// Starts terminating the job if the lock is lost, or about to be.
     fn look_at_lock(&mut self) {
         if self.lost.is_some() {
             return;
         }
-        let left = self.held.remaining();
-        // This process relies on the lock for nine tenths of the lease.
-        self.lease = self.lease.max(left * 10 / 9).min(self.options.expires);
+        let remaining = self.held.remaining();
+        // This process considers the lock valid for nine tenths of the TTL.
+        self.lease = self.lease.max(remaining * 10 / 9).min(self.options.expires);
         let grace = self.grace();
         let kills = self.options.on_lost == OnLost::Kill;
         let (why, time_left) = match self.held.check() {
-            Ok(()) if kills && left <= grace => {
-                (format!("the lease could not be renewed and expires in {}", time(left)), left)
+            Ok(()) if kills && remaining <= grace => {
+                (format!("the lease could not be renewed and expires in {}", time(remaining)), remaining)
             }
             Ok(()) => {
-                // The lease lasts a tenth longer than this process relies on the lock. The watchdog gets half of that.
-                let latest = if kills { Moment::now() + left + self.lease / 20 } else { Moment::NEVER };
-                return self.watchdog.expect(&self.job, latest);
+                // The lease outlasts the local validity by a tenth of the TTL. The watchdog waits for half of that
+                // margin.
+                let deadline = if kills { Moment::now() + remaining + self.lease / 20 } else { Moment::NEVER };
+                return self.watchdog.expect(&self.job, deadline);
             }
-            // Another holder may have it already. The command still has time to end, as `break` announces.
+            // Another holder may have the lock already. The command still gets its grace period, as `break` warns.
             Err(LockError::Lost { cause: cause @ LossCause::NotOurs, .. }) => (cause.to_string(), grace),
             Err(LockError::Lost { cause, .. }) => (cause.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), Duration::ZERO),
         };
         let why = why_lost(why, self.held);
-        // First, since nobody may read what is said, and then this waits.
+        // Signal before printing, which blocks if nobody reads stderr.
         if kills {
             self.ask_to_end(time_left);
         }
@@ -204,7 +205,7 @@ impl Running<'_> {
         self.lost = Some(why);
     }
 
-    /// How long the command has to end before the lock does.
+    /// How long the command gets to exit between SIGTERM and SIGKILL.
     fn grace(&self) -> Duration {
         self.options.kill_after.min(self.lease / 3)
     }
@@ -218,7 +219,7 @@ impl Running<'_> {
         }
     }
 
-    /// Takes the next step towards the end of the group, if one is due.
+    /// Moves to the next termination stage if it is due.
     fn go_on_ending(&mut self) {
         let now = Moment::now();
         match self.end {
@@ -239,7 +240,7 @@ impl Running<'_> {
         }
     }
 
-    /// Whether nothing of the job runs any more.
+    /// Whether all of the job's processes have exited.
     fn is_alone(&mut self) -> bool {
         let now = Moment::now();
         let is_due = matches!(self.end, End::Left(at) if at <= now);
@@ -250,12 +251,12 @@ impl Running<'_> {
         self.job.has_exited()
     }
 
-    /// Whether the group has members that cannot be killed, such as processes of another user.
+    /// Whether the job has outlived SIGKILL, as processes of another user do.
     fn has_given_up(&self) -> bool {
         matches!(self.end, End::Killed(at) if Moment::now().since(at) >= DYING)
     }
 
-    /// The time until the next step, unless something happens before.
+    /// How long to sleep until the next check, unless an event arrives first.
     fn pause(&self) -> Duration {
         match self.end {
             End::Asked(at) => until(at),
@@ -263,7 +264,7 @@ impl Running<'_> {
             End::Open | End::Left(_) if self.lost.is_some() || self.options.on_lost == OnLost::Warn => {
                 Duration::MAX
             }
-            // Often enough for the watchdog to hear of each renewal in time.
+            // Often enough to extend the watchdog's deadline in time after each renewal.
             End::Open | End::Left(_) => {
                 self.held.remaining().saturating_sub(self.grace()).min(self.lease / 4)
             }
@@ -275,7 +276,7 @@ impl Running<'_> {
         self.deliver(signal, |job, signal| job.send_to_orphans(signal).and(job.group.send(signal)));
     }
 
-    /// Signals the command's own group.
+    /// Signals the command's own process group.
     fn send(&mut self, signal: Signal) {
         self.deliver(signal, |job, signal| job.group.send(signal));
     }
@@ -290,21 +291,21 @@ impl Running<'_> {
         }
     }
 
-    /// The command was stopped. Ctrl-Z is meant for the whole job: this process and those beside it stop as well, so that
-    /// the shell notices, and can resume them all.
+    /// Handles a stop of the command. Ctrl-Z is meant for the shell's whole job, so this process's group stops too. The
+    /// shell then notices, and can resume them all.
     async fn stopped(&mut self, signal: i32) {
         let Some(terminal) = &self.terminal else { return };
-        let asks = [Signal::TTIN, Signal::TTOU].into_iter().find(|asks| asks.as_raw() == signal);
-        let wants_terminal = asks.is_some();
+        let tty_signal = [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
+        let wants_terminal = tty_signal.is_some();
         if terminal.is_with(self.job.group.0) || (wants_terminal && !terminal.is_ours()) {
             if terminal.is_with(self.job.group.0) {
                 terminal.give(getpgrp());
             }
-            // The session's first process may get the terminal once another command of its pipeline has ended.
-            let is_first = getsid(None).ok() == Some(getpgrp());
-            // `timeout` ignores the signals to programs that ask for the terminal, and counts on.
-            let signal = asks.unwrap_or(Signal::TSTP);
-            if !suspend(signal).await && wants_terminal && !terminal.is_ours() && !is_first {
+            // The session leader's group may get the terminal once another command in its pipeline has exited.
+            let is_session_leader = getsid(None).ok() == Some(getpgrp());
+            // Stop with the same signal: `timeout` ignores SIGTTIN and SIGTTOU, so its timer keeps running.
+            let signal = tty_signal.unwrap_or(Signal::TSTP);
+            if !suspend(signal).await && wants_terminal && !terminal.is_ours() && !is_session_leader {
                 return self.hang_up();
             }
         } else if !wants_terminal {
@@ -313,13 +314,13 @@ impl Running<'_> {
         if terminal.is_ours() {
             terminal.give(self.job.group.0);
         }
-        // If the lock ran out meanwhile, the command must not take another step.
+        // If the lock expired in the meantime, the command must not be resumed.
         if self.held.is_held() || self.options.on_lost == OnLost::Warn {
             self.send(Signal::CONT);
         }
     }
 
-    /// Ends a command that would wait for the terminal for ever, as the kernel ends a stopped job that has lost its shell.
+    /// Terminates a command that would wait for the terminal forever, as the kernel does for an orphaned, stopped job.
     fn hang_up(&mut self) {
         if self.end == End::Open {
             self.say.line(
@@ -336,7 +337,7 @@ impl Running<'_> {
         let Some(terminal) = mem::take(&mut self.terminal) else { return };
         if terminal.is_with(self.job.group.0) {
             terminal.give(getpgrp());
-            // Ctrl-C was meant for the script around this as well, and went to the command's group alone.
+            // Ctrl-C reached only the command's group, but was meant for the enclosing script too.
             if status.terminating_signal() == Some(Signal::INT.as_raw()) {
                 let _ = kill_current_process_group(Signal::INT);
             }

@@ -23,16 +23,16 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     // Only stdout has JSON.
-    let say = Say { json: false, verbose: options.verbose };
-    match issue(options, store, say, json).await {
+    let output = Say { json: false, verbose: options.verbose };
+    match issue(options, store, output, json).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(ending) => finish(&ending, say),
+        Err(report) => finish(&report, output),
     }
 }
 
-async fn issue(options: &Run, store: &StoreArguments, say: Say, json: bool) -> Result<(), Ending> {
+async fn issue(options: &Run, store: &StoreArguments, output: Say, json: bool) -> Result<(), Ending> {
     let mut signals = Signals::listen()?;
-    let (locker, guard) = lock(options, store, &mut signals, say, &mut Facts::default()).await?;
+    let (locker, guard) = lock(options, store, &mut signals, output, &mut Facts::default()).await?;
     let detached = signals.or(guard.detach()).await;
     // Leave the waitlist, or finish the release if detaching failed.
     is_settled(&locker, UNDO).await;
@@ -148,11 +148,11 @@ fn explain(error: LockError, ticket: &Ticket, locker: &Locker, store: &StoreArgu
     if !error.is_lost() {
         return error.into();
     }
-    let (key, place) = (quoted(ticket.key()), place_of(locker));
+    let (key, location) = (quoted(ticket.key()), place_of(locker));
     let hint =
         if store.url.is_none() { "; if it was acquired in another store, set LOCKATTR_URL" } else { "" };
     let text = format!(
-        "the ticket no longer holds {key} in {place}: it expired or was released, so another holder may have \
+        "the ticket no longer holds {key} in {location}: it expired or was released, so another holder may have \
          run{hint}"
     );
     Failure { code: LOST, text }

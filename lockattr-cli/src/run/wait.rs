@@ -1,4 +1,4 @@
-//! The wait for the lock, and the line that explains a long one.
+//! Waits for the lock, and reports the progress of a long wait.
 //!
 //! Invariant: a wait that ends without the lock leaves nothing in the store.
 
@@ -24,11 +24,11 @@ use crate::exit::Failure;
 use crate::store::{NO_WAIT, open};
 use crate::text::{DIM, holders, limit, quoted, styled, taken, time};
 
-/// A longer wait than this is explained.
+/// The delay before the first progress message, and between updates.
 const LONG: Duration = Duration::from_secs(1);
-/// A distant store connects sooner than this, so that cron has nothing to mail.
+/// Even a distant store connects within this time, so cron normally has no output to mail.
 const SLOW_CONNECT: Duration = Duration::from_secs(15);
-/// How long a wait that was given up may take to be undone in the store.
+/// How long to wait for the store to clean up after an abandoned acquisition.
 pub(super) const UNDO: Duration = Duration::from_secs(4);
 
 /// Why a wait ended without the lock.
@@ -41,20 +41,20 @@ fn total_wait(options: &Run) -> Wait {
     if options.nonblock { NO_WAIT } else { options.wait }
 }
 
-fn is_narrated(options: &Run, say: Say) -> bool {
-    // A run that may be skipped without a word says nothing in a log.
+fn is_narrated(options: &Run, output: Say) -> bool {
+    // With `-E 0`, a run that may be skipped silently writes no progress to a log.
     let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
-    say.is_plain() && has_reader && total_wait(options) != NO_WAIT
+    output.is_plain() && has_reader && total_wait(options) != NO_WAIT
 }
 
-/// Opens the store, or waits for it.
-pub(super) async fn connect(store: &StoreArguments, options: &Run, say: Say) -> Result<Locker, Failure> {
+/// Opens the store, retrying for up to `--wait`.
+pub(super) async fn connect(store: &StoreArguments, options: &Run, output: Say) -> Result<Locker, Failure> {
     let mut connecting = pin!(open(store, total_wait(options)));
     if let Ok(result) = tokio::time::timeout(SLOW_CONNECT, &mut connecting).await {
         return result;
     }
-    if is_narrated(options, say) {
-        say.line("still connecting to the store; run `lockattr doctor` to see why");
+    if is_narrated(options, output) {
+        output.line("still connecting to the store; run `lockattr doctor` to see why");
     }
     connecting.await
 }
@@ -65,7 +65,7 @@ pub(super) async fn acquire(
     options: &Run,
     started: Moment,
     signals: &mut Signals,
-    say: Say,
+    output: Say,
 ) -> Result<Guard, Unlocked> {
     let wait = match total_wait(options) {
         Wait::AtMost(total) => Wait::AtMost(total.saturating_sub(Moment::now().since(started))),
@@ -77,37 +77,37 @@ pub(super) async fn acquire(
             tokio::select! {
                 biased;
                 taken = request.acquire() => taken,
-                never = narrate(locker, options, started, say), if is_narrated(options, say) => match never {},
+                never = narrate(locker, options, started, output), if is_narrated(options, output) => match never {},
             }
         };
         signals.or(Box::pin(work)).await
     };
-    let unlocked = match acquired {
+    let failure = match acquired {
         Ok(Ok(guard)) => return Ok(guard),
         Ok(Err(error)) => Unlocked::Error(error),
         Err(signal) => Unlocked::Signal(signal),
     };
-    // The store may have granted the last request. Its release is on the way.
+    // The store may have granted the last request, so wait for its release.
     if !is_settled(locker, UNDO).await
         && options.once_per.is_some()
         && !options.rerun_failed
-        && matches!(unlocked, Unlocked::Signal(_))
+        && matches!(failure, Unlocked::Signal(_))
     {
-        say.line(&format!(
+        output.line(&format!(
             "the store did not respond, so the window may be used although the command did not start; run `lockattr \
              reopen {}` to reopen it",
             quoted(&options.keys[0])
         ));
     }
-    Err(unlocked)
+    Err(failure)
 }
 
 /// Whether all pending releases reach the store within `limit`.
 pub(super) async fn is_settled(locker: &Locker, limit: Duration) -> bool {
-    // `shutdown` gives up after five seconds, and does not return leases that were only requested.
-    let settled =
+    // `shutdown` gives up after five seconds, and its result omits leases that were only requested.
+    let flushed =
         async { while tokio::time::timeout(UNDO, locker.shutdown(Duration::ZERO)).await.is_err() {} };
-    tokio::time::timeout(limit, settled).await.is_ok()
+    tokio::time::timeout(limit, flushed).await.is_ok()
 }
 
 fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
@@ -133,39 +133,39 @@ fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
     }
 }
 
-/// Names the holder of the lock: in a line that moves while the terminal is this run's, otherwise once, as in a log.
-async fn narrate(locker: &Locker, options: &Run, started: Moment, say: Say) -> Infallible {
+/// Reports who holds the lock: in a status line while in the terminal's foreground, otherwise once, as for a log.
+async fn narrate(locker: &Locker, options: &Run, started: Moment, output: Say) -> Infallible {
     tokio::time::sleep(LONG).await;
-    let most = match options.wait {
-        Wait::AtMost(most) => Some(limit(most)),
+    let max_wait = match options.wait {
+        Wait::AtMost(max_wait) => Some(limit(max_wait)),
         _ => None,
     };
     let line = Line::default();
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         if Line::has_room() {
             let (key, why) = obstacle(locker, options).await;
             let waited = time(Moment::now().since(started));
-            let most = most.as_ref().map(|most| format!(" of {most}")).unwrap_or_default();
-            let begins = styled(DIM, format!("waiting {waited}{most} for"));
-            line.show(format!("{begins} {}, {why}", quoted(key)));
-        } else if !is_told {
+            let max_wait = max_wait.as_ref().map(|max_wait| format!(" of {max_wait}")).unwrap_or_default();
+            let prefix = styled(DIM, format!("waiting {waited}{max_wait} for"));
+            line.show(format!("{prefix} {}, {why}", quoted(key)));
+        } else if !is_logged {
             let (key, why) = obstacle(locker, options).await;
-            let most =
-                most.as_ref().map_or_else(|| "indefinitely".to_owned(), |most| format!("up to {most}"));
-            say.line(&format!("waiting {most} for {}, {why}", quoted(key)));
-            is_told = true;
+            let max_wait =
+                max_wait.as_ref().map_or_else(|| "indefinitely".to_owned(), |max_wait| format!("up to {max_wait}"));
+            output.line(&format!("waiting {max_wait} for {}, {why}", quoted(key)));
+            is_logged = true;
         }
         tokio::time::sleep(LONG).await;
     }
 }
 
-/// The first of the keys that is taken, and its holder.
+/// Returns the first key that is unavailable, and the reason.
 async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
         let record = match locker.inspect(key).await {
-            // The store may have granted the key, with its response still on the way.
+            // The store may have granted the key to this process, with the response still in flight.
             Ok(Some(record)) if !holders(&record.state).into_iter().any(is_this_process) => record,
             Ok(_) => continue,
             Err(error) => {
@@ -192,15 +192,15 @@ fn is_this_process(holder: &Holder) -> bool {
     holder.pid == std::process::id() && *holder.host == *rustix::system::uname().nodename().to_string_lossy()
 }
 
-/// A line of the terminal that is written again and again, and taken away in the end.
+/// A terminal line that is updated in place, and cleared on drop.
 #[derive(Default)]
 struct Line {
-    /// The terminal has not taken the last text yet.
+    /// Whether the previous write is still blocked.
     is_busy: Arc<AtomicBool>,
 }
 
 impl Line {
-    /// Whether the terminal is this run's. Elsewhere the line would be written over what is typed to the shell.
+    /// Whether this process is in the terminal's foreground. Otherwise the line would overwrite what the user types.
     fn has_room() -> bool {
         stderr().is_terminal() && Terminal::is_in_front()
     }
@@ -212,7 +212,7 @@ impl Line {
         let is_busy = Arc::clone(&self.is_busy);
         patiently(move || {
             let mut stderr = stderr();
-            // The terminal cuts a text that is too long for the line.
+            // Let the terminal truncate text that is too long for the line.
             let _ = queue!(stderr, DisableLineWrap, MoveToColumn(0));
             let _ = write!(anstream::stderr(), "{text}");
             let _ =

@@ -1,8 +1,8 @@
-//! A second process that ends the command where `lockattr run` cannot: because that was killed, or was stopped for
-//! longer than its lease.
+//! A second process that kills the job when `lockattr run` cannot, because it was killed or was stopped for longer than
+//! its lease.
 //!
-//! Invariant: it hears of each renewal, and kills only after `lockattr run` should have done so. What ends `lockattr run`,
-//! by its name or with a signal to all of a service, does not end this process.
+//! Invariant: the watchdog is notified of each renewal, and kills only after `lockattr run` should have done so. It
+//! survives attempts to terminate `lockattr run` by name, or by signalling all processes of a service.
 
 use std::io::{BufRead as _, Write as _, stdin};
 use std::os::unix::process::CommandExt as _;
@@ -19,12 +19,12 @@ use super::child::{Group, until};
 use super::job::Job;
 use crate::address::this_program;
 
-/// Timers stand still while the machine sleeps, so the clock is looked at this often.
+/// Timers pause while the machine is suspended, so the clock is checked this often.
 const LOOK: Duration = Duration::from_secs(1);
-/// What the process is called, so that `pkill -9 lockattr` leaves it to do its work. Linux keeps 15 bytes.
+/// The process name, chosen so that `pkill -9 lockattr` does not match it. Linux keeps 15 bytes.
 const NAME: &str = "lock-watchdog";
 
-/// The watching process, from the side of `lockattr run`.
+/// The handle of the watchdog process in `lockattr run`.
 #[derive(Debug)]
 pub(crate) struct Watchdog(Child);
 
@@ -35,7 +35,7 @@ impl Watchdog {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
 
-    /// The job is to be dead by `at`, unless another moment is told before.
+    /// Instructs the watchdog to kill `job` at `at`, unless a later call moves the deadline.
     pub(super) fn expect(&mut self, job: &Job, at: Moment) {
         if let Some(orders) = &mut self.0.stdin {
             // A killed watchdog matters only if this process is killed as well.
@@ -52,22 +52,22 @@ impl Drop for Watchdog {
     }
 }
 
-/// The watching process itself. Its input ends when `lockattr run` has died.
+/// The watchdog's main function. Its stdin closes when `lockattr run` dies.
 pub(crate) fn watch() -> ExitCode {
-    // The end of its input ends it, and SIGKILL. All threads inherit this.
+    // Only SIGKILL or the end of stdin may terminate this process. All threads inherit the mask.
     let _ = SigSet::all().thread_block();
-    // Only Linux has this file, and takes the name from the program's file until then.
+    // Only Linux has this file. Its default content is the executable's name.
     let _ = fs::write("/proc/self/comm", NAME);
-    let (tell, orders) = mpsc::channel();
+    let (sender, orders) = mpsc::channel();
     thread::spawn(move || {
-        stdin().lock().lines().map_while(Result::ok).try_for_each(|order| tell.send(order))
+        stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order))
     });
     let mut order = None;
     loop {
         let wait = order.as_ref().map_or(LOOK, |&(_, at)| until(at).min(LOOK));
-        let is_alone = match orders.recv_timeout(wait) {
+        let is_orphaned = match orders.recv_timeout(wait) {
             Ok(text) => {
-                // The last one may be torn, if `lockattr run` was killed while it wrote.
+                // The last line may be incomplete, if `lockattr run` was killed while writing it.
                 order = read(&text).or(order);
                 continue;
             }
@@ -75,12 +75,12 @@ pub(crate) fn watch() -> ExitCode {
             Err(RecvTimeoutError::Disconnected) => true,
         };
         let Some((job, at)) = &mut order else {
-            if is_alone {
+            if is_orphaned {
                 return ExitCode::SUCCESS;
             }
             continue;
         };
-        if is_alone || until(*at).is_zero() {
+        if is_orphaned || until(*at).is_zero() {
             // Twice, since a process may change its group during a scan.
             for _ in 0..2 {
                 let _ = job.send(Signal::KILL);
