@@ -1,4 +1,4 @@
-//! Stores that are starting, restarting or slow, and what the output says about them.
+//! Stores that are starting, restarting or slow, and how the output reports them.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -82,8 +82,8 @@ fn a_rejected_url_parameter_is_named() {
     ] {
         let user = User::of(&format!("{url}?lockattr_tabel=hunter2"));
         let output = user.lockattr("run -k k -- true").output().unwrap();
-        let (said, expected) = (text(&output), if is_enabled { "`lockattr_tabel=`" } else { "feature" });
-        assert!(code(output.status) == 64 && said.contains(expected) && !said.contains("hunter2"), "{said}");
+        let (printed, expected) = (text(&output), if is_enabled { "`lockattr_tabel=`" } else { "feature" });
+        assert!(code(output.status) == 64 && printed.contains(expected) && !printed.contains("hunter2"), "{printed}");
     }
 }
 
@@ -118,8 +118,8 @@ fn a_signal_abandons_the_release_and_keeps_the_exit_code() {
 fn output_names_the_effective_file_and_prefix() {
     let user = User::of("jdbc:sqlite:locks.db");
     for words in ["--prefix app: run -v -k k -- true", "--prefix app: list"] {
-        let said = text(&user.lockattr(words).output().unwrap());
-        assert!(said.contains(" in sqlite:/") && said.contains("/locks.db with prefix `app:`"), "{said}");
+        let printed = text(&user.lockattr(words).output().unwrap());
+        assert!(printed.contains(" in sqlite:/") && printed.contains("/locks.db with prefix `app:`"), "{printed}");
     }
 }
 

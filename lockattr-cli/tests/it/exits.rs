@@ -1,4 +1,4 @@
-//! The environment of the command, the exit codes of a run, and the object for programs.
+//! The command's environment, the exit codes of a run, and its JSON output.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -17,9 +17,9 @@ use crate::support::{User, code, eventually, stop, text};
 #[track_caller]
 fn assert_code(mut command: Command, expected: i32, word: &str) {
     let output = command.output().unwrap();
-    let said = text(&output);
-    assert_eq!(code(output.status), expected, "{command:?}: {said}");
-    assert!(said.contains(word), "{command:?}: {said}");
+    let printed = text(&output);
+    assert_eq!(code(output.status), expected, "{command:?}: {printed}");
+    assert!(printed.contains(word), "{command:?}: {printed}");
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn the_code_is_that_of_the_command() {
     assert_code(user.shell("-k k", "kill -TERM $$"), 143, "");
     assert_code(user.shell("-k k", "kill -KILL $$"), 137, "");
     assert_code(user.lockattr("run -k k -- no-such-command"), 127, "no-such-command: No such file");
-    // It has not run, and so the key is not kept.
+    // The command never ran, so no minimum hold applies.
     assert_code(user.lockattr("run -k never --min-hold 1h -- ./reprot.sh"), 127, "reprot.sh: No such file");
     assert_eq!(user.state("never"), "free");
     fs::write(user.file("text"), "not a program").unwrap();
@@ -56,7 +56,7 @@ fn keys_that_the_command_cannot_be_told_of_are_refused_before_they_are_taken() {
 fn a_reader_that_is_stuck_keeps_no_lock_taken() {
     let user = User::new();
     let (_reader, mut writer) = std::io::pipe().unwrap();
-    // As much as a pipe takes.
+    // Fill the pipe's buffer.
     writer.write_all(&vec![b'x'; 65_536]).unwrap();
     let mut run = user.shell("-v -k k --kill-after 0.2", "sleep 1000 & exit 0");
     let mut running = run.stderr(writer).spawn().unwrap();
@@ -93,7 +93,7 @@ fn wrong_use_is_told_from_all_else() {
     ] {
         assert_code(user.lockattr(words), 64, "");
     }
-    // The locks of this machine alone would keep no other host out.
+    // An empty URL must not fall back to host-local locks, which would not exclude other hosts.
     assert_code(User::of("").lockattr("run -k k -- true"), 64, "`redis://HOST:6379`");
     let mut empty = user.lockattr("run -k");
     empty.args(["", "--", "true"]);
@@ -110,7 +110,7 @@ fn a_mistyped_option_is_never_the_command() {
         ("run --key k --wiat 5 -- touch ran", "a similar argument exists: '--wait'"),
         ("run --ky k -- touch ran", "unexpected argument '--ky'"),
         ("run --key k -z -- touch ran", "unexpected argument '-z'"),
-        // The command behind the number would be `touch`.
+        // Without the `--` requirement, `touch` would be run as the command.
         ("run --key k --wait 5 touch ran -- true", "unexpected argument 'touch'"),
         ("run --key k touch ran", "[-- <COMMAND>...]"),
     ] {
@@ -142,7 +142,7 @@ fn advice_is_for_users_of_the_command() {
             assert_code(user.lockattr(words), 64, "install with `--features postgres`");
         }
     }
-    // Help is shown whole, also where it is the answer to wrong use.
+    // Help is not redacted, even when it is printed for a usage error.
     assert_code(user.lockattr(""), 64, "LOCKATTR_URL=redis://locks.example.org");
 }
 
@@ -172,7 +172,7 @@ fn the_command_gets_its_arguments_as_they_are() {
     let odd = OsStr::from_bytes(b"a \xff\"$x'\n-n");
     let mut run = user.lockattr("run -k k -- printf %s");
     assert_eq!(run.arg(odd).output().unwrap().stdout, odd.as_bytes());
-    // Behind the command, nothing is an option of ours.
+    // Arguments after the command are never parsed as lockattr's options.
     assert_eq!(
         user.lockattr("run -k k -- echo --url x -n --json -- x").output().unwrap().stdout,
         b"--url x -n --json -- x\n"
@@ -183,8 +183,8 @@ fn the_command_gets_its_arguments_as_they_are() {
 fn a_script_can_lock_itself() {
     let user = User::new();
     let script = "#!/usr/bin/env -S lockattr run --key job -- sh\necho \"$LOCKATTR_KEY $1\"\n";
-    // Written by a process of its own: a file that this one has open for writing is also open in the children that other
-    // tests start just then, and cannot be executed.
+    // Write it from a separate process. A file that this process has open for writing leaks into children that other
+    // tests are spawning, and then cannot be executed.
     let written = user.at_home("sh").args(["-c", r#"printf %s "$0" >job && chmod +x job"#, script]).status();
     assert!(written.unwrap().success());
     let mut shell = user.at_home("sh");
@@ -202,9 +202,9 @@ fn a_script_can_lock_itself() {
 fn the_command_knows_its_lock() {
     let user = User::new();
     let print = r#"echo "$LOCKATTR_KEY $LOCKATTR_TOKEN"; lockattr show --json "$LOCKATTR_KEY""#;
-    let said = user.shell("-k a:1", print).output().unwrap();
-    let said = text(&said);
-    let (known, shown) = said.split_once('\n').unwrap();
+    let printed = user.shell("-k a:1", print).output().unwrap();
+    let printed = text(&printed);
+    let (known, shown) = printed.split_once('\n').unwrap();
     let shown: Value = serde_json::from_str(shown).unwrap();
     assert_eq!(known, format!("a:1 {}", shown["token"]));
 
@@ -218,7 +218,7 @@ fn the_same_key_again_inside_is_refused_at_once() {
     let user = User::new();
     let again = "lockattr run -w forever -k k -- echo never";
     assert_code(user.shell("-k k", again), 64, "the enclosing `lockattr run --key k`");
-    // Also with another lock in between, and for one of several.
+    // Also with another lock in between, and as one of several keys.
     assert_code(
         user.shell("-k k", &format!("lockattr run -k other -c '{again} -k more'")),
         64,
@@ -241,7 +241,7 @@ fn the_command_has_the_same_locks_in_every_directory() {
     let quorum = "quorum:sqlite:a%25.db sqlite://b.db?busy_timeout=9 sqlite:./c.db";
     for (url, words) in [("sqlite:my locks.db", ""), (quorum, ""), ("memory:", "--url sqlite:locks.db")] {
         let user = User::of(url);
-        // What has a meaning in a URL.
+        // These characters are special in a URL.
         let directory = user.file("50%25 of #1?");
         fs::create_dir_all(directory.join("below")).unwrap();
         let mut run = user.shell(&format!("{words} -k k"), again);
@@ -317,15 +317,15 @@ fn a_rejection_names_the_lock_delay() {
     stop(holder);
 }
 
-/// The last line of standard error, which is an object with these members and no others.
+/// Runs the command, parses the last line of its stderr as JSON, and checks that it has exactly the expected fields.
 fn object(mut command: Command) -> Value {
     let output = command.output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    let object: Value = serde_json::from_str(said.lines().last().unwrap()).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
+    let object: Value = serde_json::from_str(printed.lines().last().unwrap()).unwrap();
     let members: BTreeSet<_> = object.as_object().unwrap().keys().map(String::as_str).collect();
     let expected =
         ["code", "held_ms", "holder", "keys", "message", "outcome", "signal", "tokens", "waited_ms"];
-    assert_eq!(members, expected.into(), "{said}");
+    assert_eq!(members, expected.into(), "{printed}");
     assert_eq!(object["code"], code(output.status));
     object
 }

@@ -1,4 +1,4 @@
-//! Locks that are lost while the command runs: ended by an operator, overslept, or with a store that dies.
+//! Locks that are lost while the command runs: force-released, expired during a stop, or in a store that dies.
 
 use std::fs;
 use std::io::Read as _;
@@ -15,7 +15,7 @@ use crate::servers::redis::Redis;
 use crate::servers::zookeeper::ZooKeeper;
 use crate::support::{User, code, eventually, runs, send_to, text};
 
-/// The exit code and the output of a run that `hold` started.
+/// Waits for a run that `User::start_holder` started, and returns its exit code and output.
 fn end(child: Child) -> (i32, String) {
     let output = child.wait_with_output().unwrap();
     (code(output.status), text(&output))
@@ -36,11 +36,11 @@ fn a_broken_lock_stops_its_command() {
         "trap 'echo told > told; exit 0' TERM; started; while :; do sleep 0.01; done",
     );
     let pid = running.id();
-    let said = break_it(&user, "");
-    assert!(said.contains(&format!("process {pid} on ")) && said.contains("may keep running"), "{said}");
-    let (code, said) = end(running);
-    assert_eq!(code, 75, "{said}");
-    assert!(said.contains("lost the lock on k: the store "), "{said}");
+    let printed = break_it(&user, "");
+    assert!(printed.contains(&format!("process {pid} on ")) && printed.contains("may keep running"), "{printed}");
+    let (code, printed) = end(running);
+    assert_eq!(code, 75, "{printed}");
+    assert!(printed.contains("lost the lock on k: the store "), "{printed}");
     assert!(user.file("told").exists());
 }
 
@@ -54,8 +54,8 @@ fn break_cannot_hit_the_next_holder() {
     let next = user.hold("-k k", "started; exec sleep 1000");
     let broken = user.lockattr("break --json k --token").arg(&old).output().unwrap();
     assert_eq!(code(broken.status), 1);
-    let said: Value = serde_json::from_slice(&broken.stdout).unwrap();
-    assert_eq!(said, serde_json::json!({ "ended": false, "holders": [], "may_run_ms": 0.0 }));
+    let printed: Value = serde_json::from_slice(&broken.stdout).unwrap();
+    assert_eq!(printed, serde_json::json!({ "ended": false, "holders": [], "may_run_ms": 0.0 }));
     assert_eq!(user.state("k"), "held");
     send_to(&next, Signal::TERM);
     assert_eq!(end(next).0, 143);
@@ -72,30 +72,30 @@ fn with_warn_the_command_runs_on_and_is_no_success() {
         running.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         assert!(running.try_wait().unwrap().is_none());
         fs::write(user.file("go"), "").unwrap();
-        let (code, said) = end(running);
-        assert_eq!(code, expected, "{said}");
-        assert!(said.contains("the command continues without the lock"), "{said}");
+        let (code, printed) = end(running);
+        assert_eq!(code, expected, "{printed}");
+        assert!(printed.contains("the command continues without the lock"), "{printed}");
         fs::remove_file(user.file("go")).unwrap();
     }
 }
 
-/// A run that is stopped cannot stop its command, so another process does.
+/// A stopped run cannot kill its command, so the watchdog does.
 #[test]
 fn a_run_that_oversleeps_finds_its_command_dead() {
-    // A process that is stopped while it writes to a SQLite file keeps all others out of that.
+    // Use Redis, because a process that is stopped during a SQLite write blocks all others.
     let server = Server::start(Redis::default()).unwrap();
     let user = User::of(&server.url());
-    // It must not be asked twice, and not be able to refuse.
+    // The command ignores SIGTERM, so only SIGKILL stops it.
     let running = user.hold("-k k --expires 1", "trap '' TERM; started; while :; do sleep 0.01; done");
     let command = user.number("pid");
     send_to(&running, Signal::STOP);
-    // The next holder is alone.
+    // The old command must be dead before the next holder runs.
     let next = format!("! kill -0 {command} 2> /dev/null || grep -q Z /proc/{command}/stat");
     assert_eq!(code(user.shell("-k k -w 60", &next).status().unwrap()), 0);
     send_to(&running, Signal::CONT);
-    let (code, said) = end(running);
-    assert_eq!(code, 75, "{said}");
-    assert!(said.contains("lost the lock"), "{said}");
+    let (code, printed) = end(running);
+    assert_eq!(code, 75, "{printed}");
+    assert!(printed.contains("lost the lock"), "{printed}");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_store_that_dies_ends_the_command_before_the_lease() {
     const EXPIRES: Duration = Duration::from_secs(3);
     let mut server = Server::start(Redis::default()).unwrap();
     let user = User::of(&server.url());
-    // The shell refuses to end, and notes when it was told to.
+    // The shell records SIGTERM, but does not exit.
     let stubborn = "trap 'echo told > told' TERM; started; while :; do sleep 0.01; done";
     let running = user.hold("-k k --expires 3 --kill-after 0.5", stubborn);
     let command = user.number("pid");
@@ -136,22 +136,22 @@ fn a_store_that_dies_ends_the_command_before_the_lease() {
     eventually("the command is killed", || !runs(command));
     // The last renewal was sent before the server was killed.
     assert!(killed.elapsed() < EXPIRES, "{:?}", killed.elapsed());
-    let (code, said) = end(running);
-    assert_eq!(code, 75, "{said}");
-    assert!(said.contains("could not be renewed") && said.contains("refused"), "{said}");
+    let (code, printed) = end(running);
+    assert_eq!(code, 75, "{printed}");
+    assert!(printed.contains("could not be renewed") && printed.contains("refused"), "{printed}");
 }
 
 #[cfg(feature = "zookeeper")]
 #[test]
 fn a_lease_that_the_store_cuts_is_not_lost() {
-    // Its leases last six seconds, whatever is asked for.
+    // This caps leases at six seconds, whatever TTL is requested.
     let server = Server::start(ZooKeeper::alone().and("maxSessionTimeout=8000")).unwrap();
     let user = User::of(&server.url());
     let run = user.shell("-k k --expires 2m --kill-after 5", "sleep 2.5").output().unwrap();
     assert_eq!((code(run.status), &*text(&run)), (0, ""));
 }
 
-/// Another program has the store's file for a moment, just when the command ends.
+/// Another program briefly locks the SQLite file just as the command exits.
 #[tokio::test]
 async fn a_store_that_is_away_when_the_command_ends_gets_the_lock_back() {
     let user = User::of("sqlite:locks.db?busy_timeout=1");
@@ -161,7 +161,7 @@ async fn a_store_that_is_away_when_the_command_ends_gets_the_lock_back() {
     fs::write(user.file("go"), "").unwrap();
     tokio::time::sleep(Duration::from_millis(1500)).await;
     other.execute("rollback").await.unwrap();
-    let (code, said) = end(run);
-    assert_eq!(code, 0, "{said}");
-    assert_eq!(user.state("k"), "free", "{said}");
+    let (code, printed) = end(run);
+    assert_eq!(code, 0, "{printed}");
+    assert_eq!(user.state("k"), "free", "{printed}");
 }

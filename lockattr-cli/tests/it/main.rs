@@ -1,4 +1,4 @@
-//! The command as its users have it: the real binary, in shells, on terminals and without, over stores that fail.
+//! End-to-end tests of the real binary: in shells, with and without a terminal, and with failing stores.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "../../../tests/it/stores/certificate.rs"]

@@ -1,4 +1,4 @@
-//! Listing, looking, watching, checking: for people and for programs.
+//! The operator commands, such as `list`, `show`, `watch` and `doctor`, with text and JSON output.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -63,7 +63,7 @@ fn a_lock_is_listed_and_shown() {
         for part in ["report:7", host, &holder.id().to_string(), &shown["token"].to_string()] {
             assert!(said.contains(part), "{said}");
         }
-        // No colours but on a terminal.
+        // Colours are only used on a terminal.
         assert!(!said.contains('\u{1b}'), "{said:?}");
     }
     stop(holder);
@@ -158,10 +158,10 @@ fn a_store_that_is_away_for_a_while_is_watched_on() {
     let mut watch = user.lockattr("watch --json");
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let mut complaints = BufReader::new(watch.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut errors = BufReader::new(watch.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "[]");
     server.kill().unwrap();
-    assert!(complaints.next().unwrap().starts_with("lockattr: "));
+    assert!(errors.next().unwrap().starts_with("lockattr: "));
     std::thread::sleep(Duration::from_millis(2500));
     server.start_again().unwrap();
     let holder = user.hold("-k k", "started; exec sleep 1000");
@@ -169,7 +169,7 @@ fn a_store_that_is_away_for_a_while_is_watched_on() {
     stop(holder);
     send_to(&watch, Signal::INT);
     assert_eq!(code(watch.wait().unwrap()), 0);
-    assert_eq!(complaints.next(), None);
+    assert_eq!(errors.next(), None);
 }
 
 #[test]
@@ -181,8 +181,8 @@ fn nobody_reads_on_while_the_store_is_away() {
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "[]");
     server.kill().unwrap();
-    let mut complaints = BufReader::new(watch.stderr.take().unwrap()).lines();
-    assert!(complaints.next().is_some());
+    let mut errors = BufReader::new(watch.stderr.take().unwrap()).lines();
+    assert!(errors.next().is_some());
     drop(lines);
     eventually("the command ends", || !runs(watch.id().try_into().unwrap()));
     assert_eq!(code(watch.wait().unwrap()), 0);
@@ -227,7 +227,7 @@ fn the_doctor_says_what_locks_are_worth() {
         ]
     );
 
-    // A cache that may drop locks.
+    // A cache that may evict locks.
     let server = Server::start(Redis::evicting()).unwrap();
     let output = User::of(&server.url()).lockattr("doctor").output().unwrap();
     assert_eq!(code(output.status), 1, "{}", text(&output));
@@ -267,9 +267,9 @@ fn a_missing_table_is_made_on_request() {
     let server = Server::start(crate::servers::postgres::Postgres::with(&["fsync=off"])).unwrap();
     let user = User::of(&server.url());
     let run = || user.lockattr("run -k k -- true").output().unwrap();
-    let refused = run();
-    assert_eq!(code(refused.status), 69, "{}", text(&refused));
-    assert!(text(&refused).contains("Run `lockattr migrate`"), "{}", text(&refused));
+    let rejected = run();
+    assert_eq!(code(rejected.status), 69, "{}", text(&rejected));
+    assert!(text(&rejected).contains("Run `lockattr migrate`"), "{}", text(&rejected));
     for _ in 0..2 {
         assert!(said(&user, "migrate").starts_with("The lock table is ready in postgres"));
     }

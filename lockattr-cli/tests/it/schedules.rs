@@ -22,7 +22,7 @@ fn ended(command: &mut Command) -> (i32, String) {
     (code(output.status), text(&output))
 }
 
-/// Makes the clock of the commands that `preload` prepares read `time`.
+/// Sets the fake clock, which commands wrapped in `preload` read, to `time`.
 fn set_clock(user: &User, time: &str) {
     let time = humantime::parse_rfc3339(time).unwrap().duration_since(UNIX_EPOCH).unwrap();
     let (mut clock, now) = (Clock::new(&user.file("")).unwrap(), UNIX_EPOCH.elapsed().unwrap());
@@ -30,7 +30,7 @@ fn set_clock(user: &User, time: &str) {
     clock.back(now).unwrap();
 }
 
-/// Starts the job on three hosts at each of `times`, and returns how many have run it each time.
+/// Starts the job on three hosts at each of `times`, and returns the number of runs for each time.
 fn runs_at(schedule: &str, times: &[&str]) -> Vec<usize> {
     let user = User::new();
     let start = || {

@@ -8,7 +8,7 @@ use crate::support::{User, code, runs, text};
 
 const PASSWORD: &str = "hunter2";
 
-/// The command lines of all processes, as `ps` has them.
+/// The command lines of all processes, as `ps` shows them.
 fn process_list() -> String {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     processes
@@ -38,7 +38,7 @@ fn a_password_is_seen_nowhere() {
         assert!(runs(user.number("pid")));
         let list = process_list();
         assert!(list.contains("run -v -k k"), "{list}");
-        // The server itself was given it in its arguments.
+        // The Redis server has the password in its own arguments.
         let shown: Vec<_> =
             list.lines().filter(|line| line.contains(PASSWORD) && !line.contains("requirepass")).collect();
         assert!(shown.is_empty(), "{shown:?}");
@@ -66,7 +66,7 @@ fn a_password_is_seen_nowhere() {
     ] {
         for output in [
             User::of(url).lockattr(words).output().unwrap(),
-            // Where it does not belong.
+            // The URL as a misplaced argument.
             user.lockattr(words).arg(url).output().unwrap(),
         ] {
             assert!(!text(&output).contains(PASSWORD), "{words}: {}", text(&output));

@@ -1,4 +1,4 @@
-//! Code and command share one key space.
+//! The library and the CLI share one key space.
 
 use std::path::Path;
 
@@ -24,8 +24,8 @@ async fn a_function_and_a_command_keep_each_other_out() {
     assert_eq!(run(), 0);
 
     let running = user.hold("--key nightly", "started; exec sleep 1000");
-    let refused = nightly(&locker, async || unreachable!("the command has the lock")).await.unwrap_err();
-    assert!(refused.is_busy() && refused.to_string().contains(&running.id().to_string()), "{refused}");
+    let error = nightly(&locker, async || unreachable!("the command has the lock")).await.unwrap_err();
+    assert!(error.is_busy() && error.to_string().contains(&running.id().to_string()), "{error}");
     stop(running);
     nightly(&locker, async || ()).await.unwrap();
 }

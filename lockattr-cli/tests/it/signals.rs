@@ -1,4 +1,4 @@
-//! A signal in each phase of a run, and the end of the processes that belong to it.
+//! Signals in each phase of a run, and the termination of the job's processes.
 
 use std::fs;
 use std::io::Read as _;
@@ -12,7 +12,7 @@ use crate::servers::Server;
 use crate::servers::redis::Redis;
 use crate::support::{User, code, eventually, runs, send, send_to};
 
-/// Less than any wait in these tests, and enough for a busy machine.
+/// Shorter than any wait in these tests, but long enough for a busy machine.
 const SOON: Duration = Duration::from_secs(15);
 
 /// Sends the signal and returns the exit code.
@@ -26,7 +26,7 @@ fn end(mut child: Child, signal: Signal) -> i32 {
 
 #[test]
 fn while_it_connects() {
-    // It takes connections and never answers.
+    // This server accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let user = User::of(&format!("redis://{}", silent.local_addr().unwrap()));
     let child = user.lockattr("run -k k -w forever -- true").spawn().unwrap();
@@ -43,12 +43,12 @@ fn while_it_waits() {
     {
         let mut waiter =
             user.shell("-k k -w forever", "echo ran > ran").stderr(Stdio::piped()).spawn().unwrap();
-        // It says so once it has waited for a second.
+        // It prints a progress message after waiting for a second.
         waiter.stderr.as_mut().unwrap().read_exact(&mut [0; 10]).unwrap();
         assert_eq!(end(waiter, signal), expected);
     }
     end(holder, Signal::TERM);
-    // None of them is in the way.
+    // The interrupted waiters left nothing that blocks the key.
     assert!(user.lockattr("run -n -k k -- true").status().unwrap().success());
     assert!(!user.file("ran").exists());
 }
@@ -91,13 +91,13 @@ fn what_was_ignored_stays_ignored() {
         "trap '' HUP; exec lockattr run -k k -c 'kill -HUP $$; kill -HUP $PPID; sleep 0.2; exit 4'",
     ]);
     assert_eq!(code(shell.status().unwrap()), 4);
-    // But for the one that tells how a child has ended.
+    // The exception is SIGCHLD, which is needed to get the child's exit status.
     let mut shell = user.at_home("bash");
     shell.args(["-c", "trap '' CHLD; exec lockattr run -k k -c 'exit 4'"]);
     assert_eq!(code(shell.status().unwrap()), 4);
 }
 
-/// The command, and a process that it has started in turn.
+/// The process IDs of the command and of its child.
 fn family(user: &User) -> [i32; 2] {
     eventually("both have started", || user.file("inner").exists());
     [user.number("pid"), user.number("inner")]
@@ -115,7 +115,7 @@ fn a_killed_run_takes_all_with_it_and_frees_the_lock_with_its_lease() {
     assert!(user.lockattr("run -k k -w 60 -- true").status().unwrap().success());
 }
 
-/// The process that ends the command where the run cannot: the run's other child.
+/// The watchdog's process ID. It is the run's only child apart from the command.
 fn watchdog(run: &Child, command: i32) -> i32 {
     let parent = run.id().to_string();
     let is_child = |pid: &i32| {
@@ -133,12 +133,12 @@ fn what_ends_the_run_leaves_its_watchdog() {
     let running = user.hold("-k k", FAMILY);
     let family = family(&user);
     let watchdog = watchdog(&running, family[0]);
-    // `pkill lockattr` looks at the first of these, and with `-f` at the second.
+    // `pkill lockattr` matches `comm`, and with `-f`, `cmdline`.
     for name in ["comm", "cmdline"] {
         let name = format!("/proc/{watchdog}/{name}");
         eventually("it has a name of its own", || !fs::read_to_string(&name).unwrap().contains("lockattr"));
     }
-    // As systemd sends them to all processes of a service.
+    // systemd sends such signals to all processes of a service.
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         send(watchdog, signal);
     }
@@ -161,8 +161,8 @@ fn a_killed_command_ends_the_run_and_what_it_left() {
 fn what_ends_soon_after_the_command_is_let_be() {
     let user = User::new();
     let text = "(sleep 0.3; echo written > late) & exit 0";
-    let said = user.shell("-k k", text).output().unwrap();
-    assert_eq!((code(said.status), &*said.stderr), (0, &b""[..]));
+    let output = user.shell("-k k", text).output().unwrap();
+    assert_eq!((code(output.status), &*output.stderr), (0, &b""[..]));
     assert!(user.file("late").exists());
 }
 

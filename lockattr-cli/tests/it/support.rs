@@ -1,4 +1,4 @@
-//! A user with a state folder of its own, for starting `lockattr`.
+//! Test helpers: a simulated user with a temporary state directory, for running `lockattr`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Far more than anything here takes, and less than the timeout of a test, which would not name the event.
+/// Far longer than any step takes, but shorter than the test's timeout, whose failure would not name the step.
 const PATIENCE: Duration = Duration::from_secs(45);
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_lockattr");
@@ -22,17 +22,17 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// A user that names no store.
+    /// A user without a store URL.
     pub(crate) fn new() -> Self {
         Self { home: tempfile::tempdir().unwrap(), url: None }
     }
 
-    /// A user that names this store.
+    /// A user with `LOCKATTR_URL` set to `url`.
     pub(crate) fn of(url: &str) -> Self {
         Self { url: Some(url.to_owned()), ..Self::new() }
     }
 
-    /// A file that commands may write; they run in its directory.
+    /// The path of a file in the commands' working directory.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
@@ -48,7 +48,7 @@ impl User {
         if let Some(url) = &self.url {
             command.env("LOCKATTR_URL", url);
         }
-        // So that shells find it by its name.
+        // Let shells find `lockattr` by name.
         let directory = Path::new(BINARY).parent().unwrap().display();
         command.env("PATH", format!("{directory}:{}", std::env::var("PATH").unwrap()));
         command.stdin(Stdio::null());
@@ -57,21 +57,21 @@ impl User {
         command
     }
 
-    /// `lockattr` with these words, of which none has a blank.
-    pub(crate) fn lockattr(&self, words: &str) -> Command {
+    /// Builds a `lockattr` command from whitespace-separated arguments.
+    pub(crate) fn lockattr(&self, args: &str) -> Command {
         let mut command = self.at_home(BINARY);
-        command.args(words.split_whitespace());
+        command.args(args.split_whitespace());
         command
     }
 
-    /// `lockattr run` with these words, and a text for the shell.
-    pub(crate) fn shell(&self, words: &str, text: &str) -> Command {
-        let mut command = self.lockattr(&format!("run {words}"));
-        command.args(["-c", text]);
+    /// Builds a `lockattr run` command with these arguments and a shell script.
+    pub(crate) fn shell(&self, args: &str, script: &str) -> Command {
+        let mut command = self.lockattr(&format!("run {args}"));
+        command.args(["-c", script]);
         command
     }
 
-    /// The answer of `show --json`.
+    /// The output of `show --json`.
     pub(crate) fn show(&self, key: &str) -> Value {
         let output = self.lockattr("show --json").arg(key).output().unwrap();
         assert!(output.status.success(), "{}", text(&output));
@@ -82,16 +82,16 @@ impl User {
         self.show(key)["state"].as_str().unwrap().to_owned()
     }
 
-    /// Starts a holder, and waits until its command has said `started`, which writes its process id into the file `pid`.
-    pub(crate) fn hold(&self, words: &str, text: &str) -> Child {
+    /// Starts a holder, and waits until its script calls `started`, which writes its process ID to the file `pid`.
+    pub(crate) fn hold(&self, args: &str, script: &str) -> Child {
         fs::remove_file(self.file("pid")).ok();
-        let text = format!("started() {{ echo $$ > new; mv new pid; }}; {text}");
-        let child = self.shell(words, &text).stderr(Stdio::piped()).spawn().unwrap();
+        let script = format!("started() {{ echo $$ > new; mv new pid; }}; {script}");
+        let child = self.shell(args, &script).stderr(Stdio::piped()).spawn().unwrap();
         eventually("the command starts", || self.file("pid").exists());
         child
     }
 
-    /// The number in a file, once a command has written it.
+    /// Waits until a command has written a number to the file, and returns it.
     pub(crate) fn number(&self, name: &str) -> i32 {
         let read = || fs::read_to_string(self.file(name)).ok()?.trim().parse().ok();
         eventually(&format!("there is a number in {name}"), || read().is_some());
@@ -110,12 +110,12 @@ fn reset_signals() -> std::io::Result<()> {
     Ok(())
 }
 
-/// The exit code as a shell has it.
+/// The exit code as a shell reports it.
 pub(crate) fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap())
 }
 
-/// All that was said.
+/// Stdout followed by stderr.
 pub(crate) fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
@@ -128,7 +128,7 @@ pub(crate) fn send_to(child: &Child, signal: Signal) {
     send(child.id().try_into().unwrap(), signal);
 }
 
-/// Has a run end, which frees its lock.
+/// Terminates a run, which releases its lock.
 pub(crate) fn stop(mut child: Child) {
     send_to(&child, Signal::TERM);
     child.wait().unwrap();
@@ -139,7 +139,7 @@ fn state(pid: i32) -> Option<char> {
     fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.chars().next()
 }
 
-/// Whether the process runs; one that nobody has collected yet does not.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn runs(pid: i32) -> bool {
     !matches!(state(pid), None | Some('Z' | 'X'))
 }
@@ -148,9 +148,9 @@ pub(crate) fn is_stopped(pid: i32) -> bool {
     state(pid) == Some('T')
 }
 
-pub(crate) fn eventually(what: &str, is_so: impl Fn() -> bool) {
+pub(crate) fn eventually(what: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(started.elapsed() < PATIENCE, "it does not come to this: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }

@@ -1,4 +1,4 @@
-//! On a terminal the command has it, as if `lockattr run` were not there; without one, all works as well.
+//! Terminals and job control: the command behaves as it would without `lockattr run`, with or without a terminal.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, ChildStdin, Stdio};
@@ -16,7 +16,7 @@ const CTRL_D: &str = "\x04";
 const CTRL_S: &str = "\x13";
 const CTRL_Z: &str = "\x1a";
 
-/// A program on a terminal of its own, which `script` gives it.
+/// A program running on its own pseudo-terminal, provided by `script`.
 struct Typist {
     script: Child,
     keys: ChildStdin,
@@ -48,12 +48,12 @@ impl Typist {
         self.screen.lock().unwrap().matches(text).count()
     }
 
-    /// Waits until the text has been shown so often.
+    /// Waits until `text` has appeared at least `times` times.
     fn sees(&self, text: &str, times: usize) {
         eventually(&format!("the terminal shows {text:?}"), || self.count(text) >= times);
     }
 
-    /// Has the shell go on with the command that is suspended, and waits until that has the terminal.
+    /// Resumes the suspended command with `fg`, and waits until it runs.
     fn resumes(&mut self, command: i32) {
         eventually("the command is suspended", || is_stopped(command));
         self.types("fg\r");
@@ -69,7 +69,7 @@ impl Typist {
 
 impl Drop for Typist {
     fn drop(&mut self) {
-        // After a failure. The processes on its terminal end with it.
+        // Cleans up after a failed test. The processes on the terminal exit with it.
         self.script.kill().ok();
         self.script.wait().ok();
     }
@@ -78,64 +78,64 @@ impl Drop for Typist {
 #[test]
 fn the_command_reads_from_it_and_is_suspended_with_it() {
     let user = User::new();
-    let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-    typist.types("lockattr run -k k -- sh -c 'echo $$ > pid; exec cat'\r");
+    let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
+    pty.types("lockattr run -k k -- sh -c 'echo $$ > pid; exec cat'\r");
     eventually("the command starts", || user.file("pid").exists());
-    typist.types("one\r");
-    // As it is typed, and as the command repeats it.
-    typist.sees("one", 2);
+    pty.types("one\r");
+    // Once as the terminal's echo, and once as the command's output.
+    pty.sees("one", 2);
 
-    typist.types(CTRL_Z);
-    typist.sees("Stopped", 1);
+    pty.types(CTRL_Z);
+    pty.sees("Stopped", 1);
     // The shell has the terminal.
-    typist.types("echo shell-$((40 + 2))\r");
-    typist.sees("shell-42", 1);
+    pty.types("echo shell-$((40 + 2))\r");
+    pty.sees("shell-42", 1);
     assert_eq!(user.state("k"), "held");
 
-    typist.resumes(user.number("pid"));
-    typist.types("two\r");
-    typist.sees("two", 2);
-    typist.types(CTRL_D);
-    typist.types("echo code-$?\r");
-    typist.sees("code-0", 1);
-    typist.types("exit 9\r");
-    assert_eq!(typist.end().0, 9);
+    pty.resumes(user.number("pid"));
+    pty.types("two\r");
+    pty.sees("two", 2);
+    pty.types(CTRL_D);
+    pty.types("echo code-$?\r");
+    pty.sees("code-0", 1);
+    pty.types("exit 9\r");
+    assert_eq!(pty.end().0, 9);
 }
 
 #[test]
 fn a_command_in_the_background_gets_it_in_the_foreground() {
     let user = User::new();
-    let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-    typist.types("set -b; lockattr run -k k -- sh -c 'echo $PPID > run; echo $$ > pid; exec cat' &\r");
+    let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
+    pty.types("set -b; lockattr run -k k -- sh -c 'echo $PPID > run; echo $$ > pid; exec cat' &\r");
     // `fg` resumes only a job that the shell has seen stop.
-    typist.sees("Stopped", 1);
-    typist.resumes(user.number("pid"));
-    typist.types("three\r");
-    typist.sees("three", 2);
-    typist.types(CTRL_C);
-    // Ctrl-C also drops the keys that were typed too soon after it.
+    pty.sees("Stopped", 1);
+    pty.resumes(user.number("pid"));
+    pty.types("three\r");
+    pty.sees("three", 2);
+    pty.types(CTRL_C);
+    // Ctrl-C also discards keys that are typed too soon after it.
     eventually("the shell has the terminal", || !runs(user.number("run")));
-    typist.types("echo code-$?\r");
-    typist.sees("code-130", 1);
-    typist.types("exit\r");
-    typist.end();
+    pty.types("echo code-$?\r");
+    pty.sees("code-130", 1);
+    pty.types("exit\r");
+    pty.end();
 }
 
 #[test]
 fn a_command_that_asks_for_it_and_can_never_have_it_ends() {
-    for refuses in ["", "trap '' HUP TERM; "] {
+    for traps in ["", "trap '' HUP TERM; "] {
         let user = User::new();
-        let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-        // The inner shell ends at once, and the outer one does not know the job: `fg` cannot resume it.
-        let reads = format!("{refuses}echo $$ > pid; while :; do read x < /dev/tty; done");
-        typist
+        let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
+        // The subshell exits at once, and the outer shell does not know the job, so `fg` cannot resume it.
+        let reads = format!("{traps}echo $$ > pid; while :; do read x < /dev/tty; done");
+        pty
             .types(&format!("(lockattr run -k k --kill-after 0.2 -c \"{}\" &)\r", reads.replace('$', "\\$")));
         eventually("the command starts", || user.file("pid").exists());
         eventually("the lock is given back", || user.state("k") == "free");
         assert!(!runs(user.number("pid")));
-        typist.sees("needs the terminal", 1);
-        typist.types("exit\r");
-        typist.end();
+        pty.sees("needs the terminal", 1);
+        pty.types("exit\r");
+        pty.end();
     }
 }
 
@@ -143,8 +143,8 @@ fn a_command_that_asks_for_it_and_can_never_have_it_ends() {
 fn a_command_that_asks_for_it_in_a_script_has_its_limit() {
     let user = User::new();
     let script = "timeout 2 lockattr run -k k -c 'read x < /dev/tty'; echo code-$?";
-    let typist = Typist::start(&user, &format!("bash -c \"{}\"", script.replace('$', "\\$")));
-    typist.sees("code-124", 1);
+    let pty = Typist::start(&user, &format!("bash -c \"{}\"", script.replace('$', "\\$")));
+    pty.sees("code-124", 1);
     assert_eq!(user.state("k"), "free");
 }
 
@@ -153,9 +153,9 @@ fn after_ctrl_s_a_wait_ends_all_the_same() {
     let user = User::new();
     let holder = user.hold("-k k", "started; exec sleep 1000");
     let waits = "sh -c 'echo $$ > waiter; exec lockattr run -k k -w forever -- true'";
-    let mut typist = Typist::start(&user, waits);
-    typist.sees("waiting", 1);
-    typist.types(CTRL_S);
+    let mut pty = Typist::start(&user, waits);
+    pty.sees("waiting", 1);
+    pty.types(CTRL_S);
     std::thread::sleep(Duration::from_millis(1500));
     let waiter = user.number("waiter");
     send(waiter, Signal::TERM);
@@ -166,16 +166,16 @@ fn after_ctrl_s_a_wait_ends_all_the_same() {
 #[test]
 fn in_front_of_a_pager_it_stays_with_that() {
     let user = User::new();
-    let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
+    let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
     // The pager reads keys from the terminal while the command runs.
     let pager = "sh -c 'read key < /dev/tty; echo key-$key; cat'";
-    typist.types(&format!("lockattr run -k k -c 'started=1; sleep 1; echo text-$started' | {pager}\r"));
+    pty.types(&format!("lockattr run -k k -c 'started=1; sleep 1; echo text-$started' | {pager}\r"));
     eventually("the command runs", || user.state("k") == "held");
-    typist.types("x\r");
-    typist.sees("key-x", 1);
-    typist.sees("text-1", 1);
-    typist.types("exit\r");
-    typist.end();
+    pty.types("x\r");
+    pty.sees("key-x", 1);
+    pty.sees("text-1", 1);
+    pty.types("exit\r");
+    pty.end();
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn it_stays_with_programs_that_read_beside_the_command() {
     let reads = "while ! [ -e started ]; do sleep 0.01; done; read key; echo key-$key; echo > read";
     for command in [format!("{job} & {reads}; wait"), format!("{{ {reads}; }} | {job}")] {
         let user = User::new();
-        let mut typist = Typist::start(&user, &command);
-        typist.types("x\r");
-        let (_, screen) = typist.end();
+        let mut pty = Typist::start(&user, &command);
+        pty.types("x\r");
+        let (_, screen) = pty.end();
         assert!(screen.contains("key-x"), "{command}: {screen}");
     }
 }
@@ -208,10 +208,10 @@ fn ctrl_c_ends_the_script_around_it() {
     for (words, starts) in [("-k k", true), ("-k held -w forever", false)] {
         let holder = user.hold("-k held", "started; exec sleep 1000");
         let script = format!("lockattr run {words} -- sh -c 'echo started; exec sleep 1000'; echo went on");
-        let mut typist = Typist::start(&user, &format!("bash -c \"{script}\""));
-        typist.sees(if starts { "started" } else { " held, held for " }, 1);
-        typist.types(CTRL_C);
-        let (code, screen) = typist.end();
+        let mut pty = Typist::start(&user, &format!("bash -c \"{script}\""));
+        pty.sees(if starts { "started" } else { " held, held for " }, 1);
+        pty.types(CTRL_C);
+        let (code, screen) = pty.end();
         assert!(code == 130 && !screen.contains("went on"), "{code}: {screen}");
         stop(holder);
     }
@@ -222,30 +222,30 @@ fn ctrl_c_ends_the_script_around_it() {
 fn ctrl_c_ends_the_first_process_of_a_container() {
     let user = User::new();
     let run = "lockattr run -k k -- sh -c 'echo started; exec sleep 1000'";
-    let mut typist = Typist::start(&user, &format!("unshare --pid --fork --mount-proc setsid --ctty {run}"));
-    typist.sees("started", 1);
-    typist.types(CTRL_C);
-    assert_eq!(typist.end().0, 130);
+    let mut pty = Typist::start(&user, &format!("unshare --pid --fork --mount-proc setsid --ctty {run}"));
+    pty.sees("started", 1);
+    pty.types(CTRL_C);
+    assert_eq!(pty.end().0, 130);
 }
 
 #[test]
 fn a_lock_that_runs_out_while_suspended_is_lost() {
-    // A process that is stopped while it writes to a SQLite file keeps all others out of that.
+    // Use Redis, because a process that is stopped during a SQLite write blocks all others.
     let server = Server::start(Redis::default()).unwrap();
     let user = User::of(&server.url());
-    let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-    typist.types("lockattr run -k k --expires 1 -- sh -c 'echo $$ > pid; exec cat'\r");
+    let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
+    pty.types("lockattr run -k k --expires 1 -- sh -c 'echo $$ > pid; exec cat'\r");
     eventually("the command starts", || user.file("pid").exists());
-    typist.types(CTRL_Z);
-    typist.sees("Stopped", 1);
+    pty.types(CTRL_Z);
+    pty.sees("Stopped", 1);
     eventually("the command is killed", || !runs(user.number("pid")));
     assert!(user.lockattr("run -k k -w 60 -- true").status().unwrap().success());
-    typist.types("fg\r");
-    typist.sees("lost the lock", 1);
-    typist.types("echo code-$?\r");
-    typist.sees("code-75", 1);
-    typist.types("exit\r");
-    typist.end();
+    pty.types("fg\r");
+    pty.sees("lost the lock", 1);
+    pty.types("echo code-$?\r");
+    pty.sees("code-75", 1);
+    pty.types("exit\r");
+    pty.end();
 }
 
 #[test]
@@ -274,11 +274,11 @@ fn a_log_gets_one_line_of_a_long_wait() {
     let user = User::new();
     let holder = user.hold("-k k", "started; exec sleep 1000");
     let waited = user.lockattr("run -k k -w 3.5 -- true").output().unwrap();
-    let said = text(&waited);
-    let lines: Vec<_> = said.lines().collect();
+    let printed = text(&waited);
+    let lines: Vec<_> = printed.lines().collect();
     let (pid, by) = (holder.id(), "held for ");
-    assert!(lines.len() == 2 && lines[0].starts_with("lockattr: waiting up to 3s 500ms for k, "), "{said}");
-    assert!(lines[0].contains(by) && lines[0].contains(&format!("process {pid} on ")), "{said}");
+    assert!(lines.len() == 2 && lines[0].starts_with("lockattr: waiting up to 3s 500ms for k, "), "{printed}");
+    assert!(lines[0].contains(by) && lines[0].contains(&format!("process {pid} on ")), "{printed}");
     stop(holder);
 }
 
@@ -286,16 +286,16 @@ fn a_log_gets_one_line_of_a_long_wait() {
 fn a_wait_in_the_background_does_not_write_over_what_is_typed() {
     let user = User::new();
     let holder = user.hold("-k k", "started; exec sleep 1000");
-    let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-    typist.types("lockattr run -k k -w forever -- true &\r");
-    typist.sees("waiting", 1);
+    let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
+    pty.types("lockattr run -k k -w forever -- true &\r");
+    pty.sees("waiting", 1);
     std::thread::sleep(Duration::from_millis(2500));
-    assert_eq!(typist.count("waiting"), 1);
-    typist.types("fg\r");
-    typist.sees("waiting", 3);
+    assert_eq!(pty.count("waiting"), 1);
+    pty.types("fg\r");
+    pty.sees("waiting", 3);
     stop(holder);
-    typist.types("exit\r");
-    typist.end();
+    pty.types("exit\r");
+    pty.end();
 }
 
 #[test]
@@ -303,26 +303,26 @@ fn the_view_of_locks_is_suspended_and_resumed() {
     const ENTERED: &str = "\x1b[?1049h";
     const LEFT: &str = "\x1b[?1049l";
     let user = User::new();
-    let mut typist = Typist::start(&user, "bash --norc --noprofile -i");
-    typist.types("lockattr watch\r");
-    typist.sees("Ctrl-C to quit", 1);
-    typist.types(CTRL_Z);
-    typist.sees("Stopped", 1);
-    typist.types("bg\r");
+    let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
+    pty.types("lockattr watch\r");
+    pty.sees("Ctrl-C to quit", 1);
+    pty.types(CTRL_Z);
+    pty.sees("Stopped", 1);
+    pty.types("bg\r");
     std::thread::sleep(Duration::from_millis(2_500));
-    assert_eq!((typist.count(ENTERED), typist.count(LEFT)), (1, 1));
-    typist.types("fg\r");
-    typist.sees(ENTERED, 2);
-    typist.types(CTRL_C);
-    typist.sees(LEFT, 2);
-    typist.types("exit\r");
-    typist.end();
+    assert_eq!((pty.count(ENTERED), pty.count(LEFT)), (1, 1));
+    pty.types("fg\r");
+    pty.sees(ENTERED, 2);
+    pty.types(CTRL_C);
+    pty.sees(LEFT, 2);
+    pty.types("exit\r");
+    pty.end();
 
-    // Where no shell could resume it, as with `ssh -t`, it goes on.
-    let mut typist = Typist::start(&user, "exec lockattr watch");
-    typist.sees("Ctrl-C to quit", 1);
-    typist.types(CTRL_Z);
-    typist.sees(ENTERED, 2);
-    typist.types(CTRL_C);
-    assert_eq!(typist.end().0, 0);
+    // If no shell could resume it, as with `ssh -t`, it keeps running.
+    let mut pty = Typist::start(&user, "exec lockattr watch");
+    pty.sees("Ctrl-C to quit", 1);
+    pty.types(CTRL_Z);
+    pty.sees(ENTERED, 2);
+    pty.types(CTRL_C);
+    assert_eq!(pty.end().0, 0);
 }
