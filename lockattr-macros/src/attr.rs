@@ -1,7 +1,7 @@
-//! First stage: reads the attribute's tokens into its arguments, with their spans.
+//! First stage: parses the attribute's tokens into arguments, with their spans.
 //!
-//! Invariant: every known argument that was written is in its slot, right or wrong. So no argument that was
-//! given is later reported as missing.
+//! Invariant: every known argument that was written fills its slot, even if its value is invalid, so it is never also
+//! reported as missing.
 
 use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt as _;
@@ -18,21 +18,21 @@ pub(crate) struct Given {
 }
 
 pub(crate) enum Value {
-    /// `renew`: the name alone. Only flags may have it.
+    /// A bare name, such as `renew`. Only allowed for flags.
     Flag,
     /// `key = expr`.
     Expr(Expr),
-    /// The value is wrong, and has been reported.
+    /// An invalid value, which has already been reported.
     Wrong,
 }
 
 macro_rules! arguments {
     ($($field:ident = $name:literal: $takes:expr,)*) => {
-        /// The arguments that were given.
+        /// The arguments that the user wrote.
         #[derive(Default)]
         pub(crate) struct Args { $(pub(crate) $field: Option<Given>,)* }
 
-        /// The name of each argument, and the values that it takes.
+        /// Each argument's name, and a description of the values it accepts.
         pub(crate) const ARGUMENTS: &[(&str, &str)] = &[$(($name, $takes)),*];
 
         impl Args {
@@ -76,13 +76,13 @@ arguments! {
     krate = "crate": "a path to lockattr, such as `my_facade::lockattr`",
 }
 
-/// The values that the argument `name` takes, for messages.
+/// Describes the values that the argument `name` accepts, for error messages.
 pub(crate) fn takes(name: &str) -> &'static str {
-    ARGUMENTS.iter().find(|(known, _)| *known == name).map_or("a value", |(_, takes)| takes)
+    ARGUMENTS.iter().find(|(known, _)| *known == name).map_or("a value", |(_, expected)| expected)
 }
 
 impl Args {
-    /// Reads `name`, `name = expr` and commas. After a mistake it goes on with the next argument.
+    /// Parses comma-separated `name` and `name = expr`. After an error it continues with the next argument.
     pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Self {
         let mut args = Self::default();
         let parser = |input: ParseStream<'_>| {
@@ -91,7 +91,7 @@ impl Args {
                     errors.push(error);
                     skip(input)?;
                 }
-                // A comma that is missing has been reported.
+                // A missing comma has already been reported.
                 input.parse::<Option<Token![,]>>()?;
             }
             Ok(())
@@ -111,7 +111,7 @@ impl Args {
         match self.slot(&text) {
             None => {
                 errors.on(&name, suggest::unknown(&text));
-                // The value is read only to get behind it.
+                // Parse the value only to skip it.
                 value(&name, &text, input, &mut Errors::default());
             }
             Some(slot) => {
@@ -127,8 +127,8 @@ impl Args {
     }
 }
 
-/// The tokens as they stood in the attribute. An end that comes too early is then reported at the last token, and not on
-/// the whole attribute.
+/// Wraps the tokens in parentheses, so that an unexpected end of input is reported at the last token instead of on the
+/// whole attribute.
 fn in_parentheses(tokens: TokenStream) -> MetaList {
     let end = match tokens.clone().into_iter().last() {
         Some(TokenTree::Group(group)) => group.span_close(),
@@ -148,7 +148,7 @@ fn value(name: &Ident, text: &str, input: ParseStream<'_>, errors: &mut Errors) 
         Ok(_) => errors.push(input.error(format!("expected `,` after the value of `{text}`"))),
         Err(error) => errors.push(error),
     }
-    // The rest of a broken value is of no use.
+    // Skip the rest of the invalid value.
     let _ = skip(input);
     Value::Wrong
 }
@@ -164,7 +164,7 @@ fn expression(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<E
         return Err(input.error(format!("expected `,` or `= ..` after `{text}`")));
     }
     let equals: Token![=] = input.parse()?;
-    // An argument that is being written in a line above another one has no comma yet.
+    // An unfinished argument on the line above another one has no comma yet.
     if ends(input) || starts_argument(input) {
         return Err(syn::Error::new_spanned(
             equals,
@@ -182,7 +182,7 @@ fn starts_argument(input: ParseStream<'_>) -> bool {
     input.peek(Ident::peek_any) && input.peek2(Token![=]) && !input.peek2(Token![==])
 }
 
-/// Goes on to the end, the next comma, or the next argument.
+/// Skips to the end of the input, the next comma, or the next argument.
 fn skip(input: ParseStream<'_>) -> syn::Result<()> {
     while !ends(input) && !starts_argument(input) {
         input.parse::<TokenTree>()?;

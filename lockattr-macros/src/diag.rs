@@ -1,21 +1,21 @@
-//! The user's mistakes, collected so that all are shown at once.
+//! Collects compile errors, so that all are reported at once.
 //!
-//! Invariant: every message says what was given and what is allowed, on the tokens it is about.
+//! Invariant: every message states what was found and what is expected, and points at the offending tokens.
 
 use proc_macro2::{Span, TokenStream};
 use quote::ToTokens;
 
-/// The mistakes found so far.
+/// The errors found so far.
 #[derive(Default)]
 pub(crate) struct Errors(Option<syn::Error>);
 
 impl Errors {
-    /// Adds a mistake in `tokens`.
+    /// Adds an error that spans `tokens`.
     pub(crate) fn on(&mut self, tokens: impl ToTokens, message: impl std::fmt::Display) {
         self.push(syn::Error::new_spanned(tokens, message));
     }
 
-    /// Adds a mistake at `span`.
+    /// Adds an error at `span`.
     pub(crate) fn at(&mut self, span: Span, message: impl std::fmt::Display) {
         self.push(syn::Error::new(span, message));
     }
@@ -27,7 +27,7 @@ impl Errors {
         }
     }
 
-    /// The tokens that show all mistakes; `None` when there are none.
+    /// The `compile_error!` calls for all errors, or `None` if there are none.
     pub(crate) fn into_tokens(self) -> Option<TokenStream> {
         self.0.map(|errors| errors.to_compile_error())
     }
@@ -44,7 +44,7 @@ pub(crate) fn nearest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>)
         .map(|(_, name)| name)
 }
 
-/// How many characters must be inserted, removed or replaced to turn `a` into `b` (V. Levenshtein, 1966).
+/// The Levenshtein distance: the number of insertions, deletions and substitutions that turn `a` into `b`.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (i, x) in a.chars().enumerate() {

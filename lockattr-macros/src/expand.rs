@@ -1,10 +1,9 @@
 //! Last stage: turns the plan into tokens. It cannot fail.
 //!
-//! The generated code does this in order. It makes the keys, the locker and the options from borrowed
-//! arguments, each in its own statement. It takes the lock. It pins the body in place and polls it through
-//! the guard. It releases the lock, and returns. So no borrow lives across an await, the body is gone before
-//! the release, and `?` and `return` in the body leave the body and nothing else. In a plain `fn`, the body is a
-//! closure instead of a future.
+//! The generated code first builds the keys, the locker and the options from borrowed arguments, each in its own
+//! statement. It then acquires the lock, pins the body and polls it through the guard, releases the lock, and returns.
+//! So no borrow lives across an await, the body is dropped before the release, and `?` and `return` only exit the body.
+//! In a plain `fn`, the body is a closure instead of a future.
 //!
 //! Invariant: generated names have macro hygiene, paths are absolute, only the probe for futures is called as a
 //! method, and no item is generated; the user's tokens keep their spans.
@@ -21,7 +20,7 @@ use crate::params::{self, lints_of_argument};
 use crate::plan::{Key, OnBusy, OnError, Plan, Rendered, Setting};
 use crate::value::Amount;
 
-/// The locked function.
+/// Generates the locked function.
 pub(crate) fn expand(plan: &Plan) -> TokenStream {
     let Item { attrs, vis, sig, body, .. } = &plan.item;
     let output = declared_output(plan);
@@ -121,14 +120,14 @@ fn reruns_failed(plan: &Plan) -> bool {
 
 /// The statement that binds `held = name`.
 fn lease(plan: &Plan) -> Option<TokenStream> {
-    let (private, lease) = (private(plan), plan.lease.as_ref()?);
-    Some(quote_spanned!(Span::mixed_site()=> let #lease = #private::held(&__lockattr_guard);))
+    let (private, held_name) = (private(plan), plan.lease.as_ref()?);
+    Some(quote_spanned!(Span::mixed_site()=> let #held_name = #private::held(&__lockattr_guard);))
 }
 
 /// The statements that poll the body, release the lock and return.
 fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let (private, lease) = (private(plan), lease(plan));
+    let (private, bind_held) = (private(plan), lease(plan));
     let release = if plan.detached {
         quote_spanned!(span=> #private::detach(__lockattr_guard);)
     } else {
@@ -152,7 +151,7 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
     quote_spanned! {span=>
         #allow
         let __lockattr_out = {
-            #lease
+            #bind_held
             let __lockattr_body = ::core::pin::pin!(#body);
             let __lockattr_out = #private::body(&mut __lockattr_guard, __lockattr_body).await;
             __lockattr_out
@@ -166,24 +165,24 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
 /// The statements that call the body, release the lock and return.
 fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let (private, lease, detached) = (private(plan), lease(plan), plan.detached);
+    let (private, bind_held, detached) = (private(plan), lease(plan), plan.detached);
     let function = if reruns_failed(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
     let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));
     let check = match &plan.item.sig.output {
         ReturnType::Type(_, ty) if !plan.never_returns() => {
             quote_spanned!(at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
         }
-        _ => return quote!(#lease #run),
+        _ => return quote!(#bind_held #run),
     };
     quote_spanned! {span=>
-        #lease
+        #bind_held
         let __lockattr_out = #run;
         #check
         return __lockattr_out;
     }
 }
 
-/// The statement that makes the function for lock errors.
+/// The statement that defines the handler for lock errors.
 fn failed(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let private = private(plan);
@@ -222,8 +221,8 @@ fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
     let rebound = plan.item.bindings.iter().map(|binding| params::rebound(binding, &plan.used));
-    // The first type that the compiler sees in the block is the declared one. So coercions, inference and the
-    // places of errors are the same as without the attribute.
+    // Make the declared type the first one that the compiler sees in the block, so that coercions, inference and error
+    // locations are the same as without the attribute.
     let declared = (!plan.never_returns()).then(|| {
         quote_spanned! {span=>
             if let ::core::option::Option::Some(__lockattr_out) = ::core::option::Option::None::<#output> {
@@ -247,13 +246,14 @@ fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
     }
 }
 
-/// The item after a mistake: unchanged, but with the name of the held lock in its body, which may use it.
+/// The item to emit after an error. It is unchanged, except that the `held` variable is declared, since the body may
+/// use it.
 pub(crate) fn with_held(plan: &Plan) -> TokenStream {
-    let Plan { item: Item { attrs, vis, sig, body, .. }, krate, lease, .. } = plan;
-    let held = lease.iter().map(|lease| {
+    let Plan { item: Item { attrs, vis, sig, body, .. }, krate, lease: held_name, .. } = plan;
+    let held = held_name.iter().map(|held_name| {
         quote_spanned! {Span::mixed_site()=>
-            let #lease = ::core::option::Option::unwrap(::core::option::Option::None::<#krate::Held>);
-            let _ = &#lease;
+            let #held_name = ::core::option::Option::unwrap(::core::option::Option::None::<#krate::Held>);
+            let _ = &#held_name;
         }
     });
     let code = body.stream();
@@ -265,7 +265,7 @@ fn key(plan: &Plan, key: &Key) -> TokenStream {
     let private = private(plan);
     let receiver = plan.item.receiver.iter().map(|_| "self".to_owned());
     let names = plan.item.bindings.iter().map(|binding| binding.ident.unraw().to_string());
-    // What these have filled in may look like a placeholder, as the route of a web framework does.
+    // Already interpolated text may still look like a placeholder, as a web framework's route does.
     let names = receiver.chain(names).filter(|_| !is_filled_in(key));
     match key {
         Key::Template { literal, rendered, .. } => {
@@ -295,7 +295,7 @@ fn key(plan: &Plan, key: &Key) -> TokenStream {
     }
 }
 
-/// Whether a macro has filled in the placeholders of the key already.
+/// Whether a macro has already interpolated the key's placeholders.
 fn is_filled_in(key: &Key) -> bool {
     let (Key::Expr { expr, .. } | Key::Each { expr, .. }) = key else { return true };
     let text = expr.to_token_stream().to_string().replace(' ', "");
@@ -309,8 +309,7 @@ pub(crate) fn value(private: &TokenStream, (spec, expr): &(String, TokenStream))
     if spec.ends_with(['x', 'X', 'o', 'b', 'e', 'E']) {
         return quote_spanned!(span=> ::core::format_args!(#format, #expr));
     }
-    // This calls a function of ours, whose trait bound explains what to do about a value that cannot be
-    // shown.
+    // Wrap the value in a function whose trait bound gives a helpful error if it cannot be displayed.
     let shown = quote_spanned!(at(expr)=> #private::shown(&#expr));
     quote_spanned!(span=> ::core::format_args!(#format, #shown))
 }
@@ -365,7 +364,7 @@ fn borrowed(expr: &syn::Expr) -> TokenStream {
     quote!(#and #expr)
 }
 
-/// A span with macro hygiene that errors show at `tokens`.
+/// A span with macro hygiene, whose errors point at `tokens`.
 fn at(tokens: &impl ToTokens) -> Span {
     Span::mixed_site().located_at(tokens.span())
 }

@@ -1,6 +1,6 @@
-//! First stage: reads the item under the attribute into a signature, names and an unread body.
+//! First stage: parses the annotated item into a signature, its bindings and an opaque body.
 //!
-//! Invariant: the body stays a group of tokens. No code looks at its meaning, so half-typed code passes.
+//! Invariant: the body stays an unparsed group of tokens, so incomplete code in an editor is accepted.
 
 use proc_macro2::{Delimiter, Group, Ident, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -52,7 +52,7 @@ pub(crate) struct Binding {
 }
 
 impl Item {
-    /// Reads the item. `None` if it cannot be locked, which has then been reported.
+    /// Parses the item. Reports an error and returns `None` if it cannot be locked.
     pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Option<Self> {
         match Self::parser.parse2(peeled(tokens)) {
             Ok(item) => Some(item),
@@ -85,7 +85,7 @@ impl Item {
         Ok(Self { attrs, vis, sig, body, form, receiver, bindings })
     }
 
-    /// The binding that a placeholder or a word in an expression calls `name`.
+    /// The binding that `name` refers to in a placeholder or an expression.
     pub(crate) fn binding(&self, name: &str) -> Option<&Binding> {
         self.bindings.iter().find(|binding| binding.ident.unraw() == name)
     }
@@ -196,7 +196,7 @@ fn blocking(sig: &Signature, body: &Group) -> syn::Result<Form> {
     }
 }
 
-/// Whether a future or stream is spelled out anywhere in `ty`. The expansion has the compiler look behind aliases.
+/// Whether `ty` mentions a future or stream. Type aliases are left to a check in the generated code.
 fn names_future(ty: &syn::Type) -> bool {
     let text = compact(ty);
     ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
@@ -281,24 +281,24 @@ fn bindings(sig: &Signature) -> Vec<Binding> {
     bindings
 }
 
-/// Calls `see` for every name that `pattern` binds. The names inside a macro cannot be known.
-fn each_name(pattern: &Pat, see: &mut dyn FnMut(&PatIdent)) {
+/// Calls `visit` for every name that `pattern` binds. Names inside a macro call cannot be seen.
+fn each_name(pattern: &Pat, visit: &mut dyn FnMut(&PatIdent)) {
     match pattern {
         Pat::Ident(ident) => {
-            see(ident);
+            visit(ident);
             if let Some((_, inner)) = &ident.subpat {
-                each_name(inner, see);
+                each_name(inner, visit);
             }
         }
         // Every alternative binds the same names.
-        Pat::Or(or) => or.cases.iter().take(1).for_each(|case| each_name(case, see)),
-        Pat::Paren(paren) => each_name(&paren.pat, see),
-        Pat::Reference(reference) => each_name(&reference.pat, see),
-        Pat::Slice(slice) => slice.elems.iter().for_each(|element| each_name(element, see)),
-        Pat::Struct(pattern) => pattern.fields.iter().for_each(|field| each_name(&field.pat, see)),
-        Pat::Tuple(tuple) => tuple.elems.iter().for_each(|element| each_name(element, see)),
-        Pat::TupleStruct(tuple) => tuple.elems.iter().for_each(|element| each_name(element, see)),
-        Pat::Type(typed) => each_name(&typed.pat, see),
+        Pat::Or(or) => or.cases.iter().take(1).for_each(|case| each_name(case, visit)),
+        Pat::Paren(paren) => each_name(&paren.pat, visit),
+        Pat::Reference(reference) => each_name(&reference.pat, visit),
+        Pat::Slice(slice) => slice.elems.iter().for_each(|element| each_name(element, visit)),
+        Pat::Struct(pattern) => pattern.fields.iter().for_each(|field| each_name(&field.pat, visit)),
+        Pat::Tuple(tuple) => tuple.elems.iter().for_each(|element| each_name(element, visit)),
+        Pat::TupleStruct(tuple) => tuple.elems.iter().for_each(|element| each_name(element, visit)),
+        Pat::Type(typed) => each_name(&typed.pat, visit),
         _ => {}
     }
 }

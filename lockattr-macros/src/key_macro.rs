@@ -1,5 +1,4 @@
-//! `key!` and `assert_locked!`: they give other code the text that the attribute makes from the same
-//! template.
+//! `key!` and `assert_locked!`, which render a template to the same key as the attribute does.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens as _, quote, quote_spanned};
@@ -13,7 +12,7 @@ use crate::value::text;
 
 /// Expands `key!` to the key's text.
 pub(crate) fn key(input: TokenStream) -> TokenStream {
-    // After a mistake this is still a value of the right type, so that the compiler reports nothing else.
+    // After an error, still expand to a `String`, so that the compiler reports no follow-up errors.
     match template("key", input) {
         Ok(Template { rendered, .. }) => rendered,
         Err(errors) => quote!({ #errors ::std::string::String::new() }),
@@ -24,7 +23,7 @@ pub(crate) fn key(input: TokenStream) -> TokenStream {
 pub(crate) fn assert_locked(input: TokenStream) -> TokenStream {
     match template("assert_locked", input) {
         Ok(Template { private, literal, rendered }) => {
-            // The call is shown at the user's template, which is the place that the panic then names.
+            // Give the call the template's span, so that the panic reports the user's location.
             let function = quote_spanned!(literal.span()=> assert_locked);
             quote!(#private::#function(#literal, &#rendered))
         }
@@ -39,7 +38,7 @@ struct Template {
     rendered: TokenStream,
 }
 
-/// Reads the path of the runtime, a semicolon and a template.
+/// Parses the runtime's path, a semicolon and a template.
 fn template(name: &str, input: TokenStream) -> Result<Template, TokenStream> {
     let mut errors = Errors::default();
     let found = match (|input: ParseStream<'_>| read(name, input)).parse2(input) {
@@ -52,7 +51,7 @@ fn template(name: &str, input: TokenStream) -> Result<Template, TokenStream> {
     match (errors.into_tokens(), found) {
         (None, Some((private, (literal, Rendered { separators, texts, values })))) => {
             let path = private.to_token_stream();
-            let values = values.iter().map(|given| value(&path, given));
+            let values = values.iter().map(|placeholder| value(&path, placeholder));
             let rendered = quote_spanned! {Span::mixed_site()=>
                 #path::rendered(#separators, &[#(#texts),*], &[#(#values),*])
             };
@@ -65,14 +64,14 @@ fn template(name: &str, input: TokenStream) -> Result<Template, TokenStream> {
 fn read(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
     let private = input.parse()?;
     input.parse::<Token![;]>()?;
-    let says = format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`");
+    let message = format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`");
     if input.is_empty() {
-        return Err(input.error(says));
+        return Err(input.error(message));
     }
     let template = input.parse()?;
     input.parse::<Option<Token![,]>>()?;
     if !input.is_empty() {
-        return Err(input.error(says));
+        return Err(input.error(message));
     }
     Ok((private, template))
 }

@@ -41,8 +41,7 @@ pub fn assert_locked(input: TokenStream) -> TokenStream {
     key_macro::assert_locked(input.into()).into()
 }
 
-/// Runs the three stages. After a mistake the item is still returned, so that the compiler reports nothing
-/// else about it.
+/// Runs the three stages. After an error the item is still emitted, so that the compiler reports no follow-up errors.
 fn attribute(arguments: TokenStream2, item: TokenStream2) -> TokenStream2 {
     let mut errors = Errors::default();
     let args = Args::parse(arguments, &mut errors);

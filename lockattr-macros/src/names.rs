@@ -32,8 +32,8 @@ impl<'a> Names<'a> {
         self.item.bindings.iter().map(|binding| binding.ident.unraw().to_string())
     }
 
-    /// The name and the token for a placeholder's root. The token resolves like the argument, even if one of
-    /// them comes from a `macro_rules`, and errors show it at the literal.
+    /// Resolves a placeholder's root to its name and an identifier. The identifier has the argument's hygiene, even if
+    /// either comes from a `macro_rules`, and its errors point at the literal.
     pub(crate) fn resolve(
         &self,
         root: &Root,
@@ -120,7 +120,7 @@ pub(crate) fn used(names: &Names<'_>, keys: &[Key], settings: &[Setting]) -> BTr
     used
 }
 
-/// Adds the arguments that `tokens` read, including those in the text of `format!`.
+/// Adds the arguments that `tokens` use, including those captured by a format string.
 pub(crate) fn in_tokens(names: &Names<'_>, tokens: &impl ToTokens, used: &mut BTreeSet<String>) {
     see(names, tokens.to_token_stream(), used);
 }
@@ -141,7 +141,7 @@ fn see(names: &Names<'_>, tokens: TokenStream, used: &mut BTreeSet<String>) {
     }
 }
 
-/// "`a`", "`a` or `b`", "`a`, `b` or `c`".
+/// Formats "`a`", "`a` or `b`", or "`a`, `b` or `c`".
 fn one_of(names: &[String]) -> String {
     let mut names: Vec<_> = names.iter().map(|name| format!("`{name}`")).collect();
     let last = names.pop().unwrap_or_default();

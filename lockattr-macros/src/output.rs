@@ -1,4 +1,4 @@
-//! Changes to the return type and the body that are needed before they can stand elsewhere.
+//! Rewrites the return type and the body, so that they are valid inside the generated code.
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::quote_spanned;
@@ -48,11 +48,11 @@ fn skip_bounds(trees: &mut std::iter::Peekable<proc_macro2::token_stream::IntoIt
     }
 }
 
-/// The body as a block inside another one.
+/// Prepares the body for nesting inside another block.
 ///
-/// The compiler's `unused_braces` reports a nested block of one expression on one line as a mistake of the
-/// user. A statement in the block prevents that, and is only added if there is none: the group itself keeps
-/// the spans of its two braces.
+/// The `unused_braces` lint would blame the user for a nested block with a single one-line expression. Adding a
+/// statement prevents that. It is only added if there is none, because only the original group keeps the spans of both
+/// braces.
 pub(crate) fn quiet_braces(body: &Group) -> Group {
     let is_end = |tree| matches!(tree, TokenTree::Punct(punct) if punct.as_char() == ';');
     let has_statement = body.stream().into_iter().any(is_end);

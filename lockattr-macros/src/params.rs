@@ -1,4 +1,4 @@
-//! How a function's arguments get into its body.
+//! Moves a function's arguments into its body.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ pub(crate) fn rebound(binding: &Binding, used: &BTreeSet<String>) -> TokenStream
     let span = Span::mixed_site();
     let Binding { ident, mutability, whole, attrs } = binding;
     let config = attrs.iter().filter(|attr| is_one_of(attr, &["cfg", "cfg_attr"]));
-    // A `mut` deep in a pattern cannot be moved without changing how the pattern binds. The name is moved in
-    // as it is captured.
+    // A `mut` nested in a pattern cannot be moved without changing the pattern's binding mode, so the name is only
+    // captured.
     if mutability.is_some() && !whole {
         return quote_spanned!(span=> #(#config)* let _ = &#ident;);
     }
@@ -63,7 +63,7 @@ fn is_about_use(lint: &str) -> bool {
     matches!(lint, "unused" | "unused_variables" | "unused_mut" | "unused_assignments")
 }
 
-/// `#[expect(..)]` with only those lints that `keep` accepts; `None` if there are none.
+/// Filters `#[expect(..)]` to the lints that `keep` accepts. `None` if none remain.
 fn only_lints(attr: &Attribute, keep: impl Fn(&str) -> bool) -> Option<Attribute> {
     let Meta::List(list) = &attr.meta else { return Some(attr.clone()) };
     let parsed = list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated);
@@ -88,8 +88,8 @@ fn is_one_of(attr: &Attribute, names: &[&str]) -> bool {
     attr.path().get_ident().is_some_and(|ident| names.iter().any(|name| ident == name))
 }
 
-/// The future of a boxed function, with a use after each `let id = id;` of a name that the options read.
-/// Without it, an argument that only the key reads would be reported as unused.
+/// Inserts a use after each `let id = id;` in a boxed function's future, if the options use `id`. Otherwise an argument
+/// that only the key uses would be reported as unused.
 pub(crate) fn with_uses(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let mut trees: Vec<_> = future.into_iter().collect();
     if let Some(TokenTree::Group(block)) = trees.last_mut() {

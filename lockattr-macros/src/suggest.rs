@@ -1,11 +1,11 @@
-//! What to say about an argument that does not exist.
+//! Suggestions for unknown arguments.
 //!
-//! Invariant: a name that another lock library or scheduler has for the same thing leads to ours.
+//! Invariant: if another lock library or scheduler has a different name for an option, the error points to ours.
 
 use crate::attr::ARGUMENTS;
 use crate::diag::nearest;
 
-/// Names from elsewhere, and what does the same here. Case and `_` do not matter.
+/// Option names from other libraries, and advice on our equivalent. Matching ignores case and `_`.
 const ELSEWHERE: &[(&[&str], &str)] = &[
     (
         &["timeout", "time", "seconds", "lock_timeout"],
@@ -97,16 +97,16 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["prefix", "namespace"], "use `Locker::prefix` to prefix all keys"),
 ];
 
-/// Ends of names that say the unit of a duration.
+/// Name suffixes that give the unit of a duration.
 const UNITS: [&str; 6] = ["milliseconds", "millis", "ms", "seconds", "secs", "minutes"];
 
-/// The message about the unknown argument `name`.
+/// The error message for the unknown argument `name`.
 pub(crate) fn unknown(name: &str) -> String {
     let names = || ARGUMENTS.iter().map(|(name, _)| *name);
-    let plain = plain(name);
-    let advice = if let Some(advice) = elsewhere(&plain) {
+    let normalized = plain(name);
+    let advice = if let Some(advice) = elsewhere(&normalized) {
         advice
-    } else if let Some(advice) = UNITS.iter().find_map(|unit| with_unit(plain.strip_suffix(unit)?)) {
+    } else if let Some(advice) = UNITS.iter().find_map(|unit| with_unit(normalized.strip_suffix(unit)?)) {
         advice
     } else if let Some(ours) = nearest(name, names()) {
         format!("did you mean `{ours}`?")
@@ -116,16 +116,16 @@ pub(crate) fn unknown(name: &str) -> String {
     format!("unknown option `{name}`; {advice}")
 }
 
-fn elsewhere(plain: &str) -> Option<String> {
-    let known = |theirs: &&str| self::plain(theirs) == plain;
+fn elsewhere(normalized: &str) -> Option<String> {
+    let known = |theirs: &&str| plain(theirs) == normalized;
     ELSEWHERE.iter().find(|(theirs, _)| theirs.iter().any(known)).map(|(_, advice)| (*advice).to_owned())
 }
 
-/// What to say if `plain` had a unit behind it.
-fn with_unit(plain: &str) -> Option<String> {
-    match ARGUMENTS.iter().find(|(name, _)| self::plain(name) == plain) {
+/// The advice for a name that was `normalized` followed by a unit.
+fn with_unit(normalized: &str) -> Option<String> {
+    match ARGUMENTS.iter().find(|(name, _)| plain(name) == normalized) {
         Some((ours, _)) => Some(format!("put the unit in the value: `{ours} = \"500ms\"`")),
-        None => Some(format!("{}, and put the unit in the value: `\"500ms\"`", elsewhere(plain)?)),
+        None => Some(format!("{}, and put the unit in the value: `\"500ms\"`", elsewhere(normalized)?)),
     }
 }
 

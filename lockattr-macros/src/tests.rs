@@ -1,11 +1,11 @@
-//! No tokens make the attribute panic, and the function survives whatever the arguments are.
+//! Property tests: no input makes the attribute panic, and the function is emitted whatever the arguments are.
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 use proptest::sample::{Index, select};
 
-/// Correct arguments, which the test then breaks.
+/// Valid arguments, which the tests mutate.
 const ARGUMENTS: &[&str] = &[
     r#"key = "account:{id}:{0.name:03}", expires = "500ms", wait = "forever", renew"#,
     r#"keys = ["a:{id}", id.name, format!("{id}")], on_busy = value(Ok(id)), on_lost = continue"#,
@@ -15,7 +15,7 @@ const ARGUMENTS: &[&str] = &[
     r#"key = concat!("a", "b"), min_hold = 1, max_hold = ttl() * 2, on_error = return"#,
 ];
 
-/// Correct functions, which the test then breaks.
+/// Valid functions, which the tests mutate.
 const ITEMS: &[&str] = &[
     "pub(crate) async fn go(id: u8, mut n: Vec<u8>, _: u8) -> Result<u8, E> { n.push(id); Ok(id) }",
     "#[a] async unsafe fn go<'a, T: A + 'a>(&'a mut self, (a, mut b): (T, u8), #[cfg(x)] c: u8) -> Result<impl A + use<'a>, E> where T: B { #![allow(x)] Ok(c) }",
@@ -26,7 +26,7 @@ const ITEMS: &[&str] = &[
     "impl A { async fn go(&self); }",
 ];
 
-/// Tokens that may be put anywhere.
+/// Tokens that may be inserted anywhere.
 const WORDS: &[&str] = &[
     "key", "keys", "expires", "wait", "renew", "on_busy", "crate", "lease", "value", "skip", "id", "self",
     "Self", "_", "r#type", "=", "==", ",", ";", ":", "::", "->", ".", "..", "&", "*", "!", "#", "<", ">",
@@ -42,7 +42,7 @@ fn tokens(source: &str) -> TokenStream {
     source.parse().unwrap_or_else(|error| panic!("{source}: {error}"))
 }
 
-/// One change to a list of tokens, at some depth.
+/// One mutation of a token stream, at any depth.
 #[derive(Clone, Debug)]
 enum Change {
     Remove(Index),
@@ -106,10 +106,10 @@ fn changed(stream: TokenStream, change: &Change) -> TokenStream {
 }
 
 fn broken(sources: &'static [&'static str]) -> impl Strategy<Value = TokenStream> {
-    let wrong = (select(sources), vec(changes(), 0..6));
-    let wrong = wrong.prop_map(|(source, changes)| changes.iter().fold(tokens(source), changed));
+    let mutated = (select(sources), vec(changes(), 0..6));
+    let mutated = mutated.prop_map(|(source, changes)| changes.iter().fold(tokens(source), changed));
     let noise = vec(select(WORDS), 0..12).prop_map(|words| tokens(&words.join(" ")));
-    prop_oneof![4 => wrong, 1 => noise]
+    prop_oneof![4 => mutated, 1 => noise]
 }
 
 proptest! {

@@ -1,11 +1,10 @@
-//! The meaning of the arguments' values: durations, words and flags.
+//! Interprets argument values: durations, keywords and flags.
 
 use std::time::Duration;
 
 use syn::{Expr, ExprLit, Lit, UnOp};
 
-/// The value of an option: a literal that is known at compile time, or an expression that gives it at run
-/// time.
+/// An option's value: a literal that is known at compile time, or an expression that is evaluated at run time.
 pub(crate) enum Amount {
     Time(Duration),
     Number(u32),
@@ -21,7 +20,7 @@ pub(crate) fn peeled(expr: &Expr) -> &Expr {
     }
 }
 
-/// The text of a string literal.
+/// The string literal, if `expr` is one.
 pub(crate) fn text(expr: &Expr) -> Option<&syn::LitStr> {
     match peeled(expr) {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => Some(text),
@@ -29,12 +28,12 @@ pub(crate) fn text(expr: &Expr) -> Option<&syn::LitStr> {
     }
 }
 
-/// What to add to a message about words if the user has put the word in quotes.
+/// The suffix for an error message about a keyword, if the user has quoted it.
 pub(crate) fn unquoted(expr: &Expr) -> &'static str {
     if text(expr).is_some() { ", without quotes" } else { "" }
 }
 
-/// A word such as `skip` or `return`, which is written without quotes.
+/// An unquoted keyword, such as `skip` or `return`.
 pub(crate) fn word(expr: &Expr) -> Option<String> {
     match peeled(expr) {
         Expr::Path(path) => path.path.get_ident().map(ToString::to_string),
@@ -44,7 +43,7 @@ pub(crate) fn word(expr: &Expr) -> Option<String> {
     }
 }
 
-/// Reads the duration of the argument `name`; anything but a literal is an expression.
+/// Parses the duration of the argument `name`. Anything other than a literal is evaluated at run time.
 pub(crate) fn time(name: &str, expr: &Expr) -> Result<Amount, String> {
     match peeled(expr) {
         Expr::Lit(literal) => known(name, &literal.lit).map(Amount::Time),
@@ -57,7 +56,7 @@ pub(crate) fn time(name: &str, expr: &Expr) -> Result<Amount, String> {
     }
 }
 
-/// Reads the number of permits.
+/// Parses the number of permits.
 pub(crate) fn permits(expr: &Expr) -> Result<Amount, &'static str> {
     let literal = match peeled(expr) {
         Expr::Lit(literal) => &literal.lit,
@@ -78,7 +77,7 @@ pub(crate) fn permits(expr: &Expr) -> Result<Amount, &'static str> {
     }
 }
 
-/// What may stand behind the digits of a whole number.
+/// The valid suffixes of an integer literal.
 const INTEGERS: [&str; 13] =
     ["", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64", "i128", "isize"];
 
@@ -114,7 +113,8 @@ fn milliseconds(seconds: &str) -> Option<String> {
     (0.001..1e6).contains(&seconds).then_some(text)
 }
 
-/// Adds up a text such as `1h 30m`, which the command `lockattr` takes too. `humantime` would read `5M` as months.
+/// Parses a duration such as `1h 30m`, which the CLI accepts too. `humantime` is not used, because it reads `5M` as
+/// months.
 fn with_units(name: &str, text: &str) -> Result<Duration, String> {
     let (mut sum, mut rest) = (Some(0_u64), text.trim_start());
     loop {
@@ -150,9 +150,9 @@ fn with_units(name: &str, text: &str) -> Result<Duration, String> {
     }
 }
 
-/// The beginning of `text` whose characters are all `inside`, and the rest.
-fn split(text: &str, inside: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !inside(c)).unwrap_or(text.len()))
+/// Splits `text` after the longest prefix whose characters all satisfy `predicate`.
+fn split(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
 #[cfg(test)]
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn wrong_literals_say_what_is_allowed() {
-        for (source, says) in [
+        for (source, expected) in [
             ("1.5", "\"1500ms\""),
             ("99999999999999999999", "too large"),
             ("18446744073709551615", "too large"),
@@ -214,7 +214,7 @@ mod tests {
             ("5ms", "add quotes"),
         ] {
             let message = read(source).unwrap_err();
-            assert!(message.contains(says), "{source}: {message}");
+            assert!(message.contains(expected), "{source}: {message}");
         }
     }
 }

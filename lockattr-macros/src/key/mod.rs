@@ -1,14 +1,14 @@
-//! Key templates: splits `"account:{id}"` into texts and placeholders.
+//! Key templates: splits `"account:{id}"` into literal texts and placeholders.
 //!
-//! Invariant: two different lists of values never give the same key. So two placeholders never touch, and no
-//! text between two of them starts with the encoder's `%`.
+//! Invariant: different values never render the same key. So placeholders must not be adjacent, and the text between
+//! two must not start with `%`, the escape character.
 
 use syn::ext::IdentExt as _;
 use syn::parse::Parser as _;
 
-/// A template: a text, then placeholders, each followed by a text.
+/// A template: literal texts that alternate with placeholders.
 pub(crate) struct Template {
-    /// One more than `placeholders`, which stand between them.
+    /// The literal parts around the placeholders. There is one more of these than of `placeholders`.
     pub(crate) texts: Vec<String>,
     pub(crate) placeholders: Vec<Placeholder>,
 }
@@ -17,7 +17,7 @@ pub(crate) struct Template {
 pub(crate) struct Placeholder {
     pub(crate) root: Root,
     pub(crate) fields: Vec<Field>,
-    /// What follows the colon.
+    /// The format spec after the colon.
     pub(crate) spec: String,
 }
 
@@ -35,36 +35,35 @@ pub(crate) enum Field {
 }
 
 impl Template {
-    /// Reads a template, and returns everything that is wrong with it. The correct placeholders are returned
-    /// all the same.
+    /// Parses a template and returns all of its errors. The valid placeholders are returned even if there are errors.
     pub(crate) fn parse(text: &str) -> (Self, Vec<String>) {
-        let mut wrong = Vec::new();
+        let mut errors = Vec::new();
         if text.is_empty() {
-            wrong.push("the key is empty; use a name such as `\"account:{id}\"`".to_owned());
+            errors.push("the key is empty; use a name such as `\"account:{id}\"`".to_owned());
         }
         if let Some(control) = text.chars().find(|c| c.is_control()) {
-            wrong.push(format!("the key contains the control character {control:?}; remove it"));
+            errors.push(format!("the key contains the control character {control:?}; remove it"));
         }
-        let (texts, inside) = split(text, &mut wrong);
+        let (texts, inside) = split(text, &mut errors);
         let placeholders: Vec<_> = inside
             .iter()
-            .filter_map(|inside| Placeholder::parse(inside).map_err(|message| wrong.push(message)).ok())
+            .filter_map(|inside| Placeholder::parse(inside).map_err(|message| errors.push(message)).ok())
             .collect();
         for (i, between) in texts.iter().enumerate().skip(1).take(inside.len().saturating_sub(1)) {
             let (left, right) = (&inside[i - 1], &inside[i]);
             if between.is_empty() {
-                wrong.push(format!(
+                errors.push(format!(
                     "adjacent placeholders `{{{left}}}` and `{{{right}}}` make the key ambiguous; add a separator: \
                      `{{{left}}}:{{{right}}}`"
                 ));
             } else if between.starts_with('%') {
-                wrong.push(format!(
+                errors.push(format!(
                     "the separator between `{{{left}}}` and `{{{right}}}` starts with `%`, which is ambiguous with \
                      percent-encoded values; use another character, such as `:`"
                 ));
             }
         }
-        (Self { texts, placeholders }, wrong)
+        (Self { texts, placeholders }, errors)
     }
 
     /// The first characters of the texts between two placeholders. Values must not contain them unencoded.
@@ -78,7 +77,7 @@ impl Template {
 }
 
 /// Splits a template at its placeholders, whose contents are returned unchanged.
-fn split(text: &str, wrong: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
+fn split(text: &str, errors: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
     let (mut texts, mut inside) = (vec![String::new()], Vec::new());
     let mut rest = text;
     while let Some(at) = rest.find(['{', '}']) {
@@ -92,7 +91,7 @@ fn split(text: &str, wrong: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
             push("}");
             rest = after;
         } else if let Some(after) = from.strip_prefix('}') {
-            wrong.push("unmatched `}` in key template; use `}}` for a literal brace".to_owned());
+            errors.push("unmatched `}` in key template; use `}}` for a literal brace".to_owned());
             rest = after;
         } else {
             let after = &from[1..];
@@ -104,7 +103,7 @@ fn split(text: &str, wrong: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
                 }
                 end => {
                     let shown = &after[..end.unwrap_or(after.len())];
-                    wrong.push(format!(
+                    errors.push(format!(
                         "unclosed placeholder `{{{shown}` in key template; use `{{{}}}`, or `{{{{` for a literal \
                          brace",
                         shown.trim()
@@ -171,7 +170,7 @@ impl Field {
     }
 }
 
-/// A number as Rust writes a tuple's field: decimal, no sign, no leading zero.
+/// Parses a tuple index: decimal, without a sign or a leading zero.
 fn number(text: &str) -> Option<u32> {
     let number: u32 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)

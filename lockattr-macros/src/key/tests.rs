@@ -34,7 +34,7 @@ fn a_text_alone_is_a_template() {
 
 #[test]
 fn every_mistake_is_named() {
-    for (template, says) in [
+    for (template, expected) in [
         ("", "empty"),
         ("a\n", "control character"),
         ("a:{id", "unclosed placeholder"),
@@ -62,7 +62,7 @@ fn every_mistake_is_named() {
         ("{id:.}", "missing precision"),
         ("{id:99999}", "exceeds 65535"),
     ] {
-        assert!(wrong(template).contains(says), "{template}: {}", wrong(template));
+        assert!(wrong(template).contains(expected), "{template}: {}", wrong(template));
     }
 }
 

@@ -10,7 +10,7 @@ use crate::key::{Field, Root, Template};
 use crate::names::Names;
 use crate::value;
 
-/// One key, or an expression that gives several.
+/// One key, or an expression that yields several.
 pub(crate) enum Key {
     Template {
         /// The literal as it was written.
@@ -26,12 +26,12 @@ pub(crate) enum Key {
     Each {
         expr: Expr,
         source: String,
-        /// Whether it names a place, which must be borrowed.
+        /// Whether this is a place expression, which must be borrowed.
         is_place: bool,
     },
 }
 
-/// A template's texts, and the values between them.
+/// A template's literal texts, and the values between them.
 pub(crate) struct Rendered {
     pub(crate) separators: String,
     pub(crate) texts: Vec<String>,
@@ -49,7 +49,7 @@ pub(crate) fn keys(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Vec<K
         (None, None) => {
             errors.at(Span::call_site(), "missing lock key; add one, such as `key = \"account:{id}\"`");
         }
-        // A value that is wrong has been reported.
+        // An invalid value has already been reported.
         _ => {}
     }
     Vec::new()
@@ -131,14 +131,14 @@ fn template(literal: &LitStr, names: &Names<'_>, errors: &mut Errors) -> Option<
     Some(Key::Template { literal: literal.clone(), rendered, names: used })
 }
 
-/// The template with each placeholder's root replaced by what `resolve` finds.
+/// Parses a template, and replaces each placeholder's root with the result of `resolve`.
 fn rendered(
     literal: &LitStr,
     errors: &mut Errors,
     mut resolve: impl FnMut(&Root, &mut Errors) -> Option<Ident>,
 ) -> Option<Rendered> {
-    let (template, wrong) = Template::parse(&literal.value());
-    for message in &wrong {
+    let (template, messages) = Template::parse(&literal.value());
+    for message in &messages {
         errors.on(literal, message);
     }
     let mut values = Vec::new();
@@ -148,7 +148,7 @@ fn rendered(
         values.push(root.map(|root| (placeholder.spec.clone(), quote!(#root #(.#fields)*))));
     }
     let values = values.into_iter().collect::<Option<_>>()?;
-    wrong.is_empty().then(|| Rendered { separators: template.separators(), texts: template.texts, values })
+    messages.is_empty().then(|| Rendered { separators: template.separators(), texts: template.texts, values })
 }
 
 fn member(field: &Field, span: Span) -> TokenStream {
@@ -158,7 +158,7 @@ fn member(field: &Field, span: Span) -> TokenStream {
     }
 }
 
-/// The template of `key!`, whose names are those in scope.
+/// Resolves a template of `key!`, whose placeholders refer to variables in scope.
 pub(crate) fn free(literal: &LitStr, errors: &mut Errors) -> Option<Rendered> {
     rendered(literal, errors, |root, errors| match root {
         Root::SelfValue => Some(Ident::new("self", literal.span())),

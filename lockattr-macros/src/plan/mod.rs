@@ -1,6 +1,6 @@
-//! Second stage: checks the arguments and the item.
+//! Second stage: validates the arguments and the item.
 //!
-//! Invariant: a `Plan` is correct as far as tokens can tell, so expanding it cannot fail.
+//! Invariant: a `Plan` has passed every check that is possible on tokens, so expanding it cannot fail.
 
 use std::collections::BTreeSet;
 
@@ -21,10 +21,10 @@ pub(crate) use keys::{Key, Rendered, free};
 /// Everything that is needed to generate the code.
 pub(crate) struct Plan {
     pub(crate) item: Item,
-    /// The path of the facade.
+    /// The path of the `lockattr` crate.
     pub(crate) krate: TokenStream,
     pub(crate) keys: Vec<Key>,
-    /// Calls that set the given options, always in the same order, whatever the order of the arguments.
+    /// The calls that set the options, in a fixed order that does not depend on the order of the arguments.
     pub(crate) settings: Vec<Setting>,
     pub(crate) on_busy: OnBusy,
     pub(crate) on_error: OnError,
@@ -47,13 +47,13 @@ pub(crate) enum OnBusy {
     Value(Expr),
 }
 
-/// What a lock error becomes.
+/// How a lock error is handled.
 pub(crate) enum OnError {
     Return,
     Panic,
-    /// The function that makes the error which the locked function returns.
+    /// A function that converts it to the locked function's error type.
     Map(Expr),
-    /// The function that makes the whole return value.
+    /// A function that converts it to the whole return value.
     Handle(Expr),
 }
 
@@ -70,7 +70,7 @@ impl OnError {
 }
 
 impl Plan {
-    /// Checks everything. Mistakes go into `errors`, and the plan must not be used then.
+    /// Validates everything. If this adds to `errors`, the plan must not be expanded.
     pub(crate) fn new(args: &Args, item: Item, errors: &mut Errors) -> Self {
         let names = Names::of(&item);
         let keys = keys::keys(args, &names, errors);
@@ -78,14 +78,14 @@ impl Plan {
         let on_busy = on_busy(args.on_busy.as_ref(), errors);
         let on_error = on_error(args.on_error.as_ref(), errors);
         let release = one_of(args.release.as_ref(), ["awaited", "detached"], errors);
-        let lease = lease(args, &names, errors);
+        let held_name = lease(args, &names, errors);
         let locker = expr(args.locker.as_ref()).cloned();
         let krate = krate(args.krate.as_ref(), errors);
         let mut used = names::used(&names, &keys, &settings);
         let values = [on_busy.value(), on_error.function(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::in_tokens(&names, expr, &mut used));
         let detached = release == Some("detached");
-        let plan = Self { item, krate, keys, settings, on_busy, on_error, detached, lease, locker, used };
+        let plan = Self { item, krate, keys, settings, on_busy, on_error, detached, lease: held_name, locker, used };
         plan.check_output(errors);
         plan.check_on_lost(args, errors);
         plan
@@ -103,7 +103,7 @@ impl Plan {
         }
     }
 
-    /// Reports a return type that can never hold an error, whatever its aliases stand for.
+    /// Reports a return type that can never hold an error, regardless of type aliases.
     fn check_output(&self, errors: &mut Errors) {
         let syn::ReturnType::Type(_, ty) = &self.item.sig.output else { return };
         if matches!(self.item.form, Form::Boxed { .. }) {
@@ -135,20 +135,20 @@ impl Plan {
     }
 }
 
-/// The value of an argument.
-fn expr(given: Option<&Given>) -> Option<&Expr> {
-    match &given?.value {
+/// The argument's expression, if it has one.
+fn expr(arg: Option<&Given>) -> Option<&Expr> {
+    match &arg?.value {
         Value::Expr(expr) => Some(expr),
         Value::Flag | Value::Wrong => None,
     }
 }
 
-fn one_of(given: Option<&Given>, words: [&'static str; 2], errors: &mut Errors) -> Option<&'static str> {
-    let expr = expr(given)?;
+fn one_of(arg: Option<&Given>, words: [&'static str; 2], errors: &mut Errors) -> Option<&'static str> {
+    let expr = expr(arg)?;
     let word = value::word(expr);
     let found = words.into_iter().find(|known| word.as_deref() == Some(known));
     if found.is_none() {
-        wrong_word(&given?.name.to_string(), expr, errors);
+        wrong_word(&arg?.name.to_string(), expr, errors);
     }
     found
 }
@@ -167,8 +167,8 @@ fn called<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
     }
 }
 
-fn on_busy(given: Option<&Given>, errors: &mut Errors) -> OnBusy {
-    let Some(expr) = expr(given) else { return OnBusy::Error };
+fn on_busy(arg: Option<&Given>, errors: &mut Errors) -> OnBusy {
+    let Some(expr) = expr(arg) else { return OnBusy::Error };
     match (value::word(expr).as_deref(), called(expr, "value")) {
         (_, Some(value)) => return OnBusy::Value(value.clone()),
         (Some("skip"), _) => return OnBusy::Skip,
@@ -178,8 +178,8 @@ fn on_busy(given: Option<&Given>, errors: &mut Errors) -> OnBusy {
     OnBusy::Error
 }
 
-fn on_error(given: Option<&Given>, errors: &mut Errors) -> OnError {
-    let Some(expr) = expr(given) else { return OnError::Return };
+fn on_error(arg: Option<&Given>, errors: &mut Errors) -> OnError {
+    let Some(expr) = expr(arg) else { return OnError::Return };
     if let Some(function) = called(expr, "handle") {
         return OnError::Handle(function.clone());
     }
@@ -192,13 +192,13 @@ fn on_error(given: Option<&Given>, errors: &mut Errors) -> OnError {
     OnError::Return
 }
 
-/// The name under which the body sees the lock: `lease` and `held` are two words for one argument.
+/// The variable through which the body accesses the lock. `lease` is an alias of `held`.
 fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
     if let (Some(_), Some(held)) = (&args.lease, &args.held) {
         errors.on(&held.name, "`lease` is an alias of `held`; remove one");
     }
-    let given = args.lease.as_ref().or(args.held.as_ref())?;
-    let expr = expr(Some(given))?;
+    let arg = args.lease.as_ref().or(args.held.as_ref())?;
+    let expr = expr(Some(arg))?;
     let ident = match value::peeled(expr) {
         Expr::Path(path) => path.path.get_ident().filter(|ident| *ident != "self" && *ident != "Self"),
         _ => None,
@@ -210,7 +210,7 @@ fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
         }
         Some(ident) => Some(ident.clone()),
         None => {
-            let name = &given.name;
+            let name = &arg.name;
             errors.on(
                 expr,
                 format!(
@@ -224,8 +224,8 @@ fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
     }
 }
 
-fn krate(given: Option<&Given>, errors: &mut Errors) -> TokenStream {
-    let Some(expr) = expr(given) else { return quote!(::lockattr) };
+fn krate(arg: Option<&Given>, errors: &mut Errors) -> TokenStream {
+    let Some(expr) = expr(arg) else { return quote!(::lockattr) };
     if let Expr::Path(path) = value::peeled(expr)
         && path.qself.is_none()
     {

@@ -1,4 +1,4 @@
-//! The options of the plan: durations within their limits, flags and words, as calls of the runtime.
+//! Validates the durations, flags and keywords, and turns them into calls of the runtime.
 
 mod schedule;
 mod sharing;
@@ -30,7 +30,7 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
         "once_per" if known > LONGEST_WINDOW => Some("`once_per` must be at most 366 days"),
         _ => None,
     };
-    let given = [
+    let durations = [
         ("expires", &args.expires),
         ("wait", &args.wait),
         ("min_hold", &args.min_hold),
@@ -39,8 +39,8 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
         ("window_offset", &args.window_offset),
     ];
     let mut known = Vec::new();
-    for (name, given) in given {
-        let Some(expr) = expr(given.as_ref()) else { continue };
+    for (name, arg) in durations {
+        let Some(expr) = expr(arg.as_ref()) else { continue };
         if name == "wait" && value::text(expr).is_some_and(|text| text.value() == "forever") {
             settings.push(Setting { name: "wait_forever", amount: None });
             continue;
@@ -62,8 +62,8 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
         }
     }
     contradiction(&known, args, errors);
-    if let (Some(given), 2..) = (&args.once_per, keys.len()) {
-        errors.on(&given.name, "`once_per` does not support multiple keys; use `key`, or remove `once_per`");
+    if let (Some(arg), 2..) = (&args.once_per, keys.len()) {
+        errors.on(&arg.name, "`once_per` does not support multiple keys; use `key`, or remove `once_per`");
     }
     if flag(args.renew.as_ref(), errors) == Some(false) {
         settings.push(Setting { name: "no_renewal", amount: None });
@@ -71,9 +71,9 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
     if flag(args.reentrant.as_ref(), errors) == Some(true) {
         settings.push(Setting { name: "reentrant", amount: None });
     }
-    if let (Some(true), Some(given)) = (flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
+    if let (Some(true), Some(arg)) = (flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
         if args.once_per.is_none() && args.min_hold.is_none() {
-            errors.on(&given.name, "`rerun_failed` requires `once_per` or `min_hold`");
+            errors.on(&arg.name, "`rerun_failed` requires `once_per` or `min_hold`");
         }
         settings.push(Setting { name: "rerun_failed", amount: None });
     }
@@ -84,28 +84,28 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
     settings
 }
 
-/// Reports a minimum hold above the maximum, and an offset that windows cannot have.
+/// Reports a `min_hold` above `max_hold`, and a `window_offset` that does not fit `once_per`.
 fn contradiction(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
     let get = |name| known.iter().find(|(known, _)| *known == name).map(|(_, duration)| *duration);
-    if let (Some(min), Some(max), Some(given)) = (get("min_hold"), get("max_hold"), &args.min_hold)
+    if let (Some(min), Some(max), Some(arg)) = (get("min_hold"), get("max_hold"), &args.min_hold)
         && min > max
     {
-        errors.on(&given.name, "`min_hold` must not exceed `max_hold`");
+        errors.on(&arg.name, "`min_hold` must not exceed `max_hold`");
     }
-    let Some(given) = &args.window_offset else { return };
+    let Some(arg) = &args.window_offset else { return };
     if args.once_per.is_none() {
         errors
-            .on(&given.name, "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`");
+            .on(&arg.name, "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`");
     } else if let (Some(offset), Some(window)) = (get("window_offset"), get("once_per"))
         && offset >= window
     {
-        errors.on(&given.name, "`window_offset` must be less than `once_per`");
+        errors.on(&arg.name, "`window_offset` must be less than `once_per`");
     }
 }
 
-/// Reads `name`, `name = true` or `name = false`. `None` if the flag is missing or wrong.
-fn flag(given: Option<&Given>, errors: &mut Errors) -> Option<bool> {
-    let Given { name, value } = given?;
+/// Parses `name`, `name = true` or `name = false`. `None` if the flag is missing or invalid.
+fn flag(arg: Option<&Given>, errors: &mut Errors) -> Option<bool> {
+    let Given { name, value } = arg?;
     match value {
         Value::Flag => Some(true),
         Value::Expr(expr) => {

@@ -20,9 +20,9 @@ pub(super) fn is_schedule(expr: &Expr) -> bool {
 /// Checks only the shape. The fields are parsed at run time, so that no user has to compile the parser twice.
 pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
     let Some(schedule) = expr(args.once_per.as_ref()).filter(|expr| is_schedule(expr)) else {
-        if let Some(given) = &args.time_zone {
+        if let Some(arg) = &args.time_zone {
             errors.on(
-                &given.name,
+                &arg.name,
                 "`time_zone` requires a literal schedule, such as `once_per = \"30 2 * * *\"`",
             );
         }
@@ -33,12 +33,12 @@ pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
         let expected = "five or six fields such as `\"30 2 * * *\"`, or a name such as `\"@daily\"`";
         errors.on(schedule, format!("invalid schedule; expected {expected}"));
     }
-    if let Some(given) = &args.window_offset {
-        errors.on(&given.name, "a schedule sets its own windows; remove `window_offset`");
+    if let Some(arg) = &args.window_offset {
+        errors.on(&arg.name, "a schedule sets its own windows; remove `window_offset`");
     }
-    let given = [("time_zone", expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
+    let exprs = [("time_zone", expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
     let setting = |(name, expr): (_, Option<&Expr>)| {
         Some(Setting { name, amount: Some(Amount::Given(Box::new(expr?.clone()))) })
     };
-    given.into_iter().filter_map(setting).collect()
+    exprs.into_iter().filter_map(setting).collect()
 }

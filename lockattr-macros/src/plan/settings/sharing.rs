@@ -10,12 +10,12 @@ use crate::value;
 pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
     let reads = one_of(args.mode.as_ref(), ["write", "read"], errors) == Some("read");
     let permits = expr(args.permits.as_ref()).and_then(|expr| permits(expr, errors));
-    if let (Some(_), Some(given)) = (&args.mode, &args.permits) {
-        errors.on(&given.name, "`mode` and `permits` are mutually exclusive; remove one");
+    if let (Some(_), Some(arg)) = (&args.mode, &args.permits) {
+        errors.on(&arg.name, "`mode` and `permits` are mutually exclusive; remove one");
     }
-    if let Some(given) = args.once_per.as_ref().filter(|_| reads || args.permits.is_some()) {
+    if let Some(arg) = args.once_per.as_ref().filter(|_| reads || args.permits.is_some()) {
         errors.on(
-            &given.name,
+            &arg.name,
             "`once_per` requires an exclusive lock; remove it, or remove `mode = read` or `permits`",
         );
     }
@@ -25,7 +25,7 @@ pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
 
 fn permits(expr: &Expr, errors: &mut Errors) -> Option<Setting> {
     match value::permits(expr) {
-        Ok(amount) => Some(Setting { name: "permits", amount: Some(amount) }),
+        Ok(count) => Some(Setting { name: "permits", amount: Some(count) }),
         Err(message) => {
             errors.on(expr, message);
             None
