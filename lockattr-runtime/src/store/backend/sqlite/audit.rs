@@ -18,8 +18,8 @@ const UPGRADE: &str = if cfg!(feature = "sqlite") {
 };
 
 impl File {
-    /// Says what the file system, SQLite and the connection's settings guarantee.
-    pub(super) async fn audit(&self, handle: &mut Handle, here: &Here<'_>) -> Result<Audit, StoreError> {
+    /// Reports what the file system, SQLite and the connection's settings guarantee.
+    pub(super) async fn audit(&self, handle: &mut Handle, clock: &Here<'_>) -> Result<Audit, StoreError> {
         let sqlite = &mut handle.sqlite;
         let mode: String = sqlx::query_scalar("pragma journal_mode")
             .fetch_one(&mut *sqlite)
@@ -64,7 +64,7 @@ impl File {
                 ),
             ));
         }
-        if records::has_other_boots(sqlite, here).await? {
+        if records::has_other_boots(sqlite, clock).await? {
             findings.push(Finding::new(
                 Level::P1,
                 "processes with another boot id use the file: containers with a separate one, whose leases end by \
@@ -83,8 +83,7 @@ impl File {
     }
 }
 
-/// Whether this version of SQLite lacks the fault of resetting the log (sqlite.org, "Write-Ahead Logging", "The WAL-Reset
-/// Bug").
+/// Whether this version of SQLite has the fix for "The WAL-Reset Bug" (sqlite.org, "Write-Ahead Logging").
 fn is_sound(version: &str) -> bool {
     let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0_u32));
     let mut next = || numbers.next().unwrap_or_default();
@@ -97,8 +96,8 @@ mod tests {
 
     #[test]
     fn versions_that_may_damage_the_file_are_known() {
-        for sound in ["3.51.3", "3.52.0", "4.0.0"] {
-            assert!(is_sound(sound), "{sound}");
+        for fixed in ["3.51.3", "3.52.0", "4.0.0"] {
+            assert!(is_sound(fixed), "{fixed}");
         }
         for other in ["3.51.2", "3.46.1", "3.7.0"] {
             assert!(!is_sound(other), "{other}");

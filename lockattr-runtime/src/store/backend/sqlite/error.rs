@@ -14,13 +14,13 @@ pub(super) const NOTADB: i64 = 26;
 
 // The driver's errors repeat their causes, so only their text is passed on.
 
-/// For an error before anything can be committed: closing the connection rolls back.
+/// Classifies an error before the commit. It has no effect, because closing the connection rolls back.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn nothing_done(error: sqlx::Error) -> StoreError {
-    let refused = StoreError::refused(error.to_string())
+    let rejected = StoreError::refused(error.to_string())
         .not_retryable_if(matches!(code(&error), Some(READONLY | CORRUPT | NOTADB)));
-    // The table is not there, or has another shape.
-    if code(&error) == Some(ERROR) { refused.lasting() } else { refused }
+    // The table is missing or has a different schema.
+    if code(&error) == Some(ERROR) { rejected.lasting() } else { rejected }
 }
 
 /// Whether another connection had the database locked for too long.
@@ -28,7 +28,7 @@ pub(super) fn is_busy(error: &sqlx::Error) -> bool {
     code(error) == Some(BUSY)
 }
 
-/// For an error during or after a commit.
+/// Classifies an error during or after a commit, whose outcome may be unknown.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn perhaps_done(error: sqlx::Error) -> StoreError {
     match code(&error) {

@@ -1,11 +1,11 @@
 //! The SQLite store: one file on one machine, for any number of its processes.
 //!
-//! A verb is one `BEGIN IMMEDIATE … COMMIT`. It reads the rows of its keys, runs the rules of `rules::ops` on them, and
-//! writes what changed. The clock is the machine's boot-time clock. It is read while the transaction has the write
-//! lock, so its readings follow the order of the transactions. A record says which boot it belongs to.
+//! An operation is one `BEGIN IMMEDIATE … COMMIT`. It reads the rows of its keys, applies the rules in `rules::ops`,
+//! and writes what changed. Time comes from the machine's boot clock, which is read while the transaction has the write
+//! lock, so timestamps follow the order of transactions. Each record stores the ID of the boot that wrote it.
 //!
-//! Invariant: the driver runs on the keeper. So a verb ends even if its caller has gone, under any executor, and no
-//! connection depends on the application's runtime.
+//! Invariant: the driver runs on the keeper. So an operation completes even if its caller is dropped, under any
+//! executor, and no connection depends on the application's runtime.
 
 mod audit;
 mod connection;
@@ -38,7 +38,7 @@ use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{self, Acquire, Force, News, Release, Renew, Reopen, step};
 
-/// Operations take turns on one connection, so a renewal waits behind a few others at most.
+/// Operations share one connection, so these limits keep a renewal from waiting behind more than a few others.
 const LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
 
 /// A store that shares locks between the processes of one machine through a SQLite file.
@@ -112,10 +112,10 @@ impl SqliteStore {
         &self,
         priority: Priority,
         keys: Vec<Arc<str>>,
-        outlasts: bool,
+        durable: bool,
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.on_keeper(priority, |connection| async move { connection.step(&keys, outlasts, rule).await })
+        self.on_keeper(priority, |connection| async move { connection.step(&keys, durable, rule).await })
             .await
     }
 }
@@ -147,17 +147,17 @@ impl Store for SqliteStore {
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let (lease, connection) = (lease.clone(), Arc::clone(&self.0));
-        let outlasts = lease.once_per.is_some();
+        let durable = lease.once_per.is_some();
         self.step(
             Priority::Acquisition(lease.owner),
             vec![Arc::clone(&lease.key)],
-            outlasts,
+            durable,
             move |records, at| {
-                let done = step(&mut records[0], Acquire(&lease), at)?;
-                if let Acquired::Taken { .. } = done.0 {
+                let result = step(&mut records[0], Acquire(&lease), at)?;
+                if let Acquired::Taken { .. } = result.0 {
                     connection.refused.note(&lease);
                 }
-                Ok(done)
+                Ok(result)
             },
         )
         .await
@@ -211,14 +211,14 @@ impl Store for SqliteStore {
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         let (priority, leases, store) = (Priority::Acquisition(owner(leases)), leases.to_vec(), self.clone());
         let work = async move {
-            let outlasts = leases.iter().any(|lease| lease.once_per.is_some());
+            let durable = leases.iter().any(|lease| lease.once_per.is_some());
             let connection = Arc::clone(&store.0);
-            let step = store.step(priority, keys(&leases), outlasts, move |records, at| {
-                let done = ops::acquire_many(records, &leases, at)?;
-                if let AcquiredMany::Taken { index, .. } = done.0 {
+            let step = store.step(priority, keys(&leases), durable, move |records, at| {
+                let result = ops::acquire_many(records, &leases, at)?;
+                if let AcquiredMany::Taken { index, .. } = result.0 {
                     connection.refused.note(&leases[index]);
                 }
-                Ok(done)
+                Ok(result)
             });
             step.await
         };
@@ -253,14 +253,14 @@ impl Store for SqliteStore {
             while records.len() < limit {
                 let wanted = limit - records.len();
                 let rows = records::page(&mut handle.sqlite, &prefix, after.as_deref(), wanted).await?;
-                let here = connection.here();
-                let entries = rows.into_entries(&here)?;
+                let clock = connection.here();
+                let entries = rows.into_entries(&clock)?;
                 let was_last = entries.len() < wanted;
                 after = entries.last_key_value().map(|(key, _)| key.to_string());
                 records.extend(
                     entries
                         .into_iter()
-                        .map(|(key, entry)| entry.shown(key, here.at))
+                        .map(|(key, entry)| entry.shown(key, clock.at))
                         .filter(|record| record.state != RecordState::Free),
                 );
                 if was_last {
@@ -303,7 +303,7 @@ impl Store for SqliteStore {
             return None;
         }
         let connection = Arc::clone(&self.0);
-        self.0.listener.watch(move |hints| watch::listen(Arc::clone(&connection), hints))
+        self.0.listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -1,4 +1,4 @@
-//! How a SQLite store is opened, and what is checked before that.
+//! The options of a SQLite store, and the checks before it is opened.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::store::support::listener::Listener;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
-/// The process that used SQLite first; zero before that.
+/// The ID of the first process that used SQLite, or zero.
 static FIRST_USED_IN: AtomicU32 = AtomicU32::new(0);
 
 /// Options for opening a [`SqliteStore`].
@@ -112,10 +112,10 @@ impl SqliteOptions {
     /// [`busy_timeout`](Self::busy_timeout).
     pub async fn open(self, path: impl AsRef<Path>) -> Result<SqliteStore, LockError> {
         let path = path.as_ref();
-        self.open_checked(path).await.map_err(|closed| match closed {
+        self.open_checked(path).await.map_err(|error| match error {
             Closed::Unfit(reason) | Closed::Foreign(reason) => LockError::Setup { reason },
             Closed::Locked(_) => {
-                LockError::of_store(&path.display().to_string(), Step::Connect, "sqlite", closed.into())
+                LockError::of_store(&path.display().to_string(), Step::Connect, "sqlite", error.into())
             }
         })
     }
@@ -130,7 +130,7 @@ impl SqliteOptions {
     pub async fn beside(self, pool: &SqlitePool) -> Result<SqliteStore, LockError> {
         let options = pool.connect_options();
         let name = options.get_filename().as_os_str();
-        // The driver's name for a database in memory begins with `file:`, and so may a URI.
+        // The driver's name for an in-memory database starts with `file:`, as a URI may.
         if name.is_empty() || name == ":memory:" || name.as_encoded_bytes().starts_with(b"file:") {
             let reason = "cannot derive a lock file path from an in-memory database or a `file:` URI; call \
                           `SqliteStore::open` with a path instead";
@@ -151,9 +151,9 @@ impl SqliteOptions {
         };
         let keeper =
             Keeper::get().map_err(|error| format!("failed to start the background thread: {error}"))?;
-        let patience = self.busy_timeout;
+        let busy_timeout = self.busy_timeout;
         let (file, handle) = keeper
-            .spawn(async move { file.open(patience).await.map(|handle| (file, handle)) })
+            .spawn(async move { file.open(busy_timeout).await.map(|handle| (file, handle)) })
             .await
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
         look_at_mount(&file.path);
@@ -161,7 +161,7 @@ impl SqliteOptions {
             file,
             clock: self.clock,
             boot,
-            patience,
+            patience: busy_timeout,
             handle: Mutex::new(Some(handle)),
             dispatcher: Dispatcher::new(LIMITS),
             refused: Refused::default(),
@@ -170,8 +170,8 @@ impl SqliteOptions {
     }
 }
 
-/// SQLite remembers in memory which file locks its process has. After a fork that is wrong: the child has none of
-/// them, but takes them for its own (sqlite.org, "How To Corrupt An SQLite Database File").
+/// SQLite tracks its process's file locks in memory. A forked child inherits that state but not the locks (sqlite.org,
+/// "How To Corrupt An SQLite Database File").
 fn refuse_in_fork(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
     match first_used_in.compare_exchange(0, pid, Ordering::Relaxed, Ordering::Relaxed) {
         Err(first) if first != pid => Err(

@@ -1,7 +1,7 @@
-//! Reads the records of a lock within a transaction of the application.
+//! Pins a lock by reading its records inside the application's transaction.
 //!
-//! Invariant: the records come from the file that is at the store's path now, and the transaction has its write
-//! lock.
+//! Invariant: the records come from the file that is currently at the store's path, and the transaction holds that
+//! file's write lock.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::store::contract::pin::Pins;
 use crate::store::dispatch::Priority;
 use std::sync::Arc;
 
-/// How long the file must stay locked to count as kept. Other requests have it locked for a moment each.
+/// How long the file must stay write-locked to count as pinned. Ordinary requests only lock it briefly.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 impl Pins for SqliteStore {
@@ -30,28 +30,28 @@ impl Pins for SqliteStore {
         let rows = self
             .0
             .file
-            .steady(async |path, identity| {
-                let schema = attached(transaction, path, identity).await.map_err(explained)?;
+            .steady(async |path, file_id| {
+                let schema = attached(transaction, path, file_id).await.map_err(explained)?;
                 records::hold(transaction, &schema, keys).await.map_err(explained)
             })
             .await?;
-        let here = self.0.here();
-        let entries = rows.into_entries(&here)?;
+        let clock = self.0.here();
+        let entries = rows.into_entries(&clock)?;
         let is_held = |lease: &Lease| {
-            entries.get(&lease.key).is_some_and(|entry| entry.is_live_for(lease.owner, here.at.now))
+            entries.get(&lease.key).is_some_and(|entry| entry.is_live_for(lease.owner, clock.at.now))
         };
         Ok(leases.iter().all(is_held))
     }
 
-    /// On a connection of its own: that of the store may be waiting for the transaction, with a renewal.
+    /// Uses a separate connection, because the store's own may be blocked in a renewal that waits for the transaction.
     async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let (connection, leases) = (Arc::clone(&self.0), leases.to_vec());
-        // Without a slot, because those renewals may occupy all of them.
+        // Bypass the dispatcher's slots, which blocked renewals may have used up.
         self.0
             .dispatcher
             .run(Priority::Renewal, async move {
                 let mut sqlite = connection.file.connect(PATIENCE).await.map_err(explained)?;
-                let mut is_kept = match sqlite.execute("begin immediate").await {
+                let mut is_pinned = match sqlite.execute("begin immediate").await {
                     Ok(_) => false,
                     Err(error) if error::is_busy(&error) => true,
                     Err(error) => return Err(explained(error)),
@@ -59,11 +59,11 @@ impl Pins for SqliteStore {
                 for lease in &leases {
                     let entries =
                         records::look(&mut sqlite, &lease.key).await?.into_entries(&connection.here())?;
-                    is_kept &= entries.values().any(|entry| entry.owner == Some(lease.owner));
+                    is_pinned &= entries.values().any(|entry| entry.owner == Some(lease.owner));
                 }
                 // This also ends the transaction.
                 sqlite.close().await.map_err(explained)?;
-                Ok(is_kept)
+                Ok(is_pinned)
             })
             .await
     }
@@ -77,7 +77,7 @@ fn explained(error: sqlx::Error) -> StoreError {
         );
     }
     match error::code(&error) {
-        // SQLite's answer if a read-only connection is to attach a file for writing.
+        // SQLite's error when a read-only connection attaches a file for writing.
         Some(error::ERROR) if error.to_string().contains("access mode") => {
             StoreError::refused("cannot pin on a read-only connection; use a connection with write access")
                 .not_retryable()
@@ -91,16 +91,16 @@ fn is_same(reported: &Path, resolved: &Path) -> bool {
     reported == resolved || cfg!(windows) && resolve(reported).is_ok_and(|path| path == resolved)
 }
 
-/// The name under which the connection has the file attached. Attaches the file if necessary.
+/// Attaches the file if necessary, and returns its schema name on this connection.
 async fn attached(
     sqlite: &mut SqliteConnection,
     path: &Path,
-    identity: Identity,
+    file_id: Identity,
 ) -> Result<String, sqlx::Error> {
-    let ours = identity.name();
+    let ours = file_id.name();
     let is_ours = |row: &SqliteRow| -> Result<Option<String>, sqlx::Error> {
         let (name, file) = (row.try_get::<String, _>("name")?, row.try_get::<Option<String>, _>("file")?);
-        // A file that was at the path earlier may also be attached under a name of ours.
+        // A `lockattr_` schema with the same path may be an older file that has since been replaced.
         let is_path =
             || !name.starts_with("lockattr_") && file.is_some_and(|file| is_same(Path::new(&file), path));
         Ok((name == ours || is_path()).then_some(name))
@@ -110,7 +110,7 @@ async fn attached(
             return Ok(name);
         }
     }
-    // As a URI, because that can say that no file is to be created.
+    // Use a URI, whose `mode=rw` prevents the file from being created.
     let mut uri = "file:".to_owned();
     for byte in path.as_os_str().as_encoded_bytes() {
         if byte.is_ascii_alphanumeric() || b"/-_.".contains(byte) {

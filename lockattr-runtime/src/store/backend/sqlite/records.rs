@@ -1,6 +1,6 @@
-//! Records as rows, and the statements for them.
+//! Converts between records and rows, and contains the SQL statements.
 //!
-//! Times are nanoseconds: `expires` and `granted` by the clock of `boot`, the others since 1970.
+//! Times are in nanoseconds: `expires` and `granted` on the clock of the row's `boot`, the others since the Unix epoch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,20 +44,20 @@ const COLLECT: &str = "\
 delete from lockattr_lock where lock_key in (select lock_key from lockattr_lock
 where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit ?)";
 
-/// The time and the boot in which a row is read or written.
+/// The current time and boot ID, with which a row is read or written.
 pub(super) struct Here<'a> {
     pub(super) at: Reading,
     pub(super) boot: &'a str,
 }
 
-/// Rows as they were read. The clock is read after them.
+/// Undecoded rows. Decoding is separate, so that the clock is read after the query.
 pub(super) struct Rows(Vec<SqliteRow>);
 
 impl Rows {
-    pub(super) fn into_entries(self, here: &Here<'_>) -> Result<BTreeMap<Arc<str>, Entry>, StoreError> {
+    pub(super) fn into_entries(self, clock: &Here<'_>) -> Result<BTreeMap<Arc<str>, Entry>, StoreError> {
         self.0
             .iter()
-            .map(|row| entry(row, here))
+            .map(|row| entry(row, clock))
             .collect::<Result<_, _>>()
             .map_err(|error| StoreError::refused(format!("corrupt lock record: {error}")))
     }
@@ -85,12 +85,12 @@ pub(super) async fn rollback(sqlite: &mut SqliteConnection) -> Result<(), StoreE
 pub(super) async fn save(
     sqlite: &mut SqliteConnection,
     changes: &[(&Arc<str>, &Entry)],
-    here: &Here<'_>,
+    clock: &Here<'_>,
 ) -> Result<(), StoreError> {
-    let mut left = changes.len();
+    let mut remaining = changes.len();
     for (key, entry) in changes {
-        left -= 1;
-        let statement = if left == 0 { SAVE_LAST } else { SAVE };
+        remaining -= 1;
+        let statement = if remaining == 0 { SAVE_LAST } else { SAVE };
         let row = sqlx::query(statement)
             .bind(key.as_bytes())
             .bind(entry.owner.as_ref().map(|owner| &owner.as_uuid().as_bytes()[..]))
@@ -99,16 +99,16 @@ pub(super) async fn save(
             .bind(entry.expires.map(|expires| integer(expires.as_nanos())))
             .bind(nanos(entry.ttl))
             .bind(integer(entry.granted.as_nanos()))
-            .bind(here.boot)
+            .bind(clock.boot)
             .bind(nanos(entry.granted_wall))
             .bind(nanos(entry.window_end))
             .bind(nanos(entry.idle_since))
-            .bind(nanos(here.at.wall))
+            .bind(nanos(clock.at.wall))
             .bind(&entry.holder.host)
             .bind(i64::from(entry.holder.pid))
             .bind(&entry.holder.label);
-        let failed = if left == 0 { perhaps_done } else { nothing_done };
-        sqlite.execute(row).await.map_err(failed)?;
+        let classify = if remaining == 0 { perhaps_done } else { nothing_done };
+        sqlite.execute(row).await.map_err(classify)?;
     }
     Ok(())
 }
@@ -132,23 +132,23 @@ pub(super) async fn hold(
     keys: impl Iterator<Item = &str>,
 ) -> Result<Rows, sqlx::Error> {
     // Deletes nothing, so the commit has nothing to write to the disk.
-    let taking = format!("delete from \"{schema}\".lockattr_lock where lock_key = x''");
-    sqlite.execute(sqlx::query(AssertSqlSafe(taking)).persistent(false)).await?;
+    let take_write_lock = format!("delete from \"{schema}\".lockattr_lock where lock_key = x''");
+    sqlite.execute(sqlx::query(AssertSqlSafe(take_write_lock)).persistent(false)).await?;
     let mut rows = Vec::new();
     for key in keys {
-        let look = format!("select * from \"{schema}\".lockattr_lock where lock_key = ?");
-        let look = sqlx::query(AssertSqlSafe(look)).persistent(false).bind(key.as_bytes());
-        rows.extend(sqlite.fetch_all(look).await?);
+        let select = format!("select * from \"{schema}\".lockattr_lock where lock_key = ?");
+        let select = sqlx::query(AssertSqlSafe(select)).persistent(false).bind(key.as_bytes());
+        rows.extend(sqlite.fetch_all(select).await?);
     }
     Ok(Rows(rows))
 }
 
-/// Whether a process of another boot has written since this machine's boot.
+/// Whether a process with another boot ID has written since this machine booted.
 pub(super) async fn has_other_boots(
     sqlite: &mut SqliteConnection,
-    here: &Here<'_>,
+    clock: &Here<'_>,
 ) -> Result<bool, StoreError> {
-    let row = sqlx::query(OTHER_BOOTS).bind(here.boot).bind(nanos(booted(here.at)));
+    let row = sqlx::query(OTHER_BOOTS).bind(clock.boot).bind(nanos(booted(clock.at)));
     sqlite.fetch_optional(row).await.map(|row| row.is_some()).map_err(nothing_done)
 }
 
@@ -170,22 +170,22 @@ pub(super) async fn page(
     sqlite.fetch_all(query).await.map(Rows).map_err(nothing_done)
 }
 
-/// Removes at most `limit` rows that nobody holds and that were idle for `retention`.
+/// Removes at most `limit` free rows that have been idle for `retention`.
 pub(super) async fn collect(
     sqlite: &mut SqliteConnection,
-    here: &Here<'_>,
+    clock: &Here<'_>,
     retention: Duration,
     limit: usize,
 ) -> Result<usize, StoreError> {
-    let Some(idle_since) = here.at.wall.checked_sub(retention) else { return Ok(0) };
+    let Some(idle_since) = clock.at.wall.checked_sub(retention) else { return Ok(0) };
     let idle = |statement| {
         sqlx::query(statement)
             .bind(nanos(idle_since))
-            .bind(nanos(here.at.wall))
-            .bind(here.boot)
-            .bind(integer(here.at.now.as_nanos()))
+            .bind(nanos(clock.at.wall))
+            .bind(clock.boot)
+            .bind(integer(clock.at.now.as_nanos()))
     };
-    // Usually there is nothing to remove, and reading does not keep the write lock from other connections.
+    // There is usually nothing to remove, so check first without taking the write lock.
     if sqlite.fetch_optional(idle(ANY_IDLE)).await.map_err(nothing_done)?.is_none() {
         return Ok(0);
     }
@@ -194,7 +194,7 @@ pub(super) async fn collect(
     Ok(usize::try_from(done.rows_affected()).unwrap_or(usize::MAX))
 }
 
-fn entry(row: &SqliteRow, here: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::Error> {
+fn entry(row: &SqliteRow, clock: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::Error> {
     let key: &[u8] = row.try_get("lock_key")?;
     let key = std::str::from_utf8(key).map_err(|error| sqlx::Error::Decode(error.into()))?;
     let mut entry = Entry {
@@ -214,27 +214,28 @@ fn entry(row: &SqliteRow, here: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::Er
         }),
         queue: Queue::default(),
     };
-    if row.try_get::<&str, _>("boot")? != here.boot {
-        translate(&mut entry, duration(row, "written")?, here.at);
+    if row.try_get::<&str, _>("boot")? != clock.boot {
+        translate(&mut entry, duration(row, "written")?, clock.at);
     }
     Ok((Arc::from(key), entry))
 }
 
-/// Converts a record of another boot to this boot's clock, by the wall clock.
+/// Converts a record from another boot to this boot's clock, using the wall clock.
 ///
-/// Locks that were held when the machine went down are free. But if the record was written after this boot,
-/// another kernel uses the file too. Then the lock stays taken until its lease ends, a ttl at most: if the wall clock was
-/// set back, `settle` cuts what is left.
+/// Locks that were held when the machine went down are free. But if the record was written after this boot began,
+/// another kernel is using the file too. The lock then stays held until its lease expires, for at most one TTL: the
+/// remaining time is capped later, in case the wall clock was set back.
 fn translate(entry: &mut Entry, written: Duration, at: Reading) {
-    // The places of several holders end at different times. When only minimum holds are left, the record says when the last does.
+    // A group's members expire at different times. If only minimum holds remain, `idle_since` is the end of the last
+    // one.
     let end = if group::is_kept(entry) { entry.idle_since } else { written.saturating_add(entry.ttl) };
-    let left = end.saturating_sub(at.wall);
+    let remaining = end.saturating_sub(at.wall);
     entry.expires = match entry.expires {
-        // Minimum holds outlive a reboot, if nobody held the key beside them.
+        // Minimum holds survive a reboot, unless the key also had an active holder.
         Some(_) if entry.owner.is_some() && !group::is_kept(entry) && written < booted(at) => {
             Some(Moment::default())
         }
-        Some(_) => Some(at.now + left),
+        Some(_) => Some(at.now + remaining),
         None => None,
     };
     entry.granted = at.now - at.wall.saturating_sub(entry.granted_wall);

@@ -1,4 +1,4 @@
-//! Reads a `sqlite:` URL.
+//! Parses a `sqlite:` URL.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use super::SqliteOptions;
 use super::connection::path::has_drive;
 use crate::store::support::url::{decoded, split, unknown};
 
-/// Parameters of drivers and other languages, for databases of applications.
+/// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
 const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 
-/// The options and the path in what follows the URL's scheme. An error may show the path and a parameter's name.
+/// Parses the options and the path from the part after the scheme. An error may quote the path and a parameter's name.
 pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
     let (path, query) = split::at_query(rest);
     if path.contains('#') {

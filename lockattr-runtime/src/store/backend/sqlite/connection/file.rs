@@ -1,7 +1,7 @@
-//! The database file: which files may be opened, how one is created, and whether its path still leads to it.
+//! The database file: validating, creating and opening it, and detecting that it was replaced.
 //!
-//! Invariant: only SQLite opens the file. If this process closed any other descriptor of it, SQLite's locks
-//! would be gone. And nothing is written before the file is known to be ours or empty.
+//! Invariant: only SQLite opens the file, because closing any other descriptor for it would drop this process's SQLite
+//! locks. Nothing is written until the file is known to be ours or empty.
 
 use std::fs::Metadata;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -30,26 +30,26 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Handle {
     pub(crate) sqlite: SqliteConnection,
     identity: Identity,
-    /// Its log and the log's index, through which processes see each other's writes.
+    /// The `-wal` and `-shm` files, through which processes see each other's writes.
     beside: [(PathBuf, Identity); 2],
-    /// Whether each commit reaches the disk before it is answered.
+    /// Whether each commit is synced to disk before it returns.
     syncs: bool,
 }
 
 impl Handle {
-    /// What outlives its holder, such as a used window, must outlive a power failure too. That ends all else, so other commits
-    /// need not reach the disk.
-    pub(crate) async fn set_syncs(&mut self, syncs: bool) -> Result<(), sqlx::Error> {
-        if self.syncs != syncs {
+    /// State that outlives its holder, such as a used window, must also survive a power failure. Ordinary leases end
+    /// with the power failure anyway, so their commits are not synced.
+    pub(crate) async fn set_syncs(&mut self, durable: bool) -> Result<(), sqlx::Error> {
+        if self.syncs != durable {
             self.sqlite
-                .execute(if syncs { "pragma synchronous = full" } else { "pragma synchronous = normal" })
+                .execute(if durable { "pragma synchronous = full" } else { "pragma synchronous = normal" })
                 .await?;
-            self.syncs = syncs;
+            self.syncs = durable;
         }
         Ok(())
     }
 
-    /// The index of the log. Every process that uses the database has it open.
+    /// The `-shm` file, which every process that uses the database has open.
     pub(crate) fn index(&self) -> &Path {
         &self.beside[1].0
     }
@@ -72,22 +72,22 @@ impl Identity {
         Self(None)
     }
 
-    /// Distinguishes files by their resolved path where there are no inodes.
+    /// Falls back to a hash of the resolved path on systems without inodes.
     fn or_path(self, path: &Path) -> Self {
         Self(self.0.or_else(|| Some((0, BuildHasherDefault::<DefaultHasher>::default().hash_one(path)))))
     }
 
-    /// The name under which the file is attached. No other open file has this name.
+    /// The schema name under which the file is attached. It is unique among open files.
     pub(crate) fn name(self) -> String {
         let (device, inode) = self.0.unwrap_or_default();
         format!("lockattr_{device:x}_{inode:x}")
     }
 }
 
-/// Why the file is not opened.
+/// Why the file could not be opened.
 #[derive(Debug)]
 pub(crate) enum Closed {
-    /// It, or its place, cannot be used.
+    /// The file or its location is unusable.
     Unfit(String),
     /// It belongs to another program, or lacks the store's table.
     Foreign(String),
@@ -102,8 +102,8 @@ impl From<String> for Closed {
 }
 
 impl From<Closed> for StoreError {
-    fn from(closed: Closed) -> Self {
-        match closed {
+    fn from(error: Closed) -> Self {
+        match error {
             Closed::Foreign(reason) => Self::refused(reason).lasting(),
             Closed::Unfit(reason) | Closed::Locked(reason) => Self::refused(reason),
         }
@@ -137,52 +137,52 @@ impl File {
         Ok(Self { path, allow_network })
     }
 
-    /// Whether the path still leads to the file of `connection`, and its log is still beside it.
+    /// Whether the database, `-wal` and `-shm` paths still lead to the files that `handle` opened.
     pub(crate) fn is_at_its_path(&self, handle: &Handle) -> bool {
         // Windows does not let anyone delete or replace the open files, and its metadata calls are slow.
         if cfg!(windows) {
             return true;
         }
-        let is = |path: &Path, identity| {
-            std::fs::metadata(path).is_ok_and(|metadata| Identity::of(&metadata) == identity)
+        let is = |path: &Path, file_id| {
+            std::fs::metadata(path).is_ok_and(|metadata| Identity::of(&metadata) == file_id)
         };
-        is(&self.path, handle.identity) && handle.beside.iter().all(|(path, identity)| is(path, *identity))
+        is(&self.path, handle.identity) && handle.beside.iter().all(|(path, file_id)| is(path, *file_id))
     }
 
-    /// Runs `look` on the path, with its links followed. Fails if the path leads to another file afterwards.
+    /// Runs `action` on the resolved path. Fails if the file was replaced or deleted in the meantime.
     pub(crate) async fn steady<T>(
         &self,
-        look: impl AsyncFnOnce(&Path, Identity) -> Result<T, StoreError>,
+        action: impl AsyncFnOnce(&Path, Identity) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let identity = || std::fs::metadata(&self.path).map(|metadata| Identity::of(&metadata));
+        let file_id = || std::fs::metadata(&self.path).map(|metadata| Identity::of(&metadata));
         let path = resolve(&self.path).map_err(StoreError::refused)?;
-        let before = identity().map_err(StoreError::refused)?;
-        let seen = look(&path, before.or_path(&path)).await?;
-        if identity().map_err(StoreError::refused)? != before {
+        let before = file_id().map_err(StoreError::refused)?;
+        let value = action(&path, before.or_path(&path)).await?;
+        if file_id().map_err(StoreError::refused)? != before {
             return Err(StoreError::refused("the database file was replaced or deleted during the request"));
         }
-        Ok(seen)
+        Ok(value)
     }
 
     /// Checks the file, creates it if it is missing, and opens it.
-    pub(crate) async fn open(&self, patience: Duration) -> Result<Handle, Closed> {
+    pub(crate) async fn open(&self, busy_timeout: Duration) -> Result<Handle, Closed> {
         for _ in 0..TRIES {
             let before = self.look()?;
             match before.as_ref().map(Metadata::len) {
                 None | Some(0) => {}
-                // SQLite would take it for an empty database.
+                // SQLite would treat it as an empty database.
                 Some(..SMALLEST) => return Err(self.no_database().into()),
                 Some(_) => self.check_ours().await?,
             }
-            let options = options(&self.path).create_if_missing(before.is_none()).busy_timeout(patience);
+            let options = options(&self.path).create_if_missing(before.is_none()).busy_timeout(busy_timeout);
             let mut sqlite = options.connect().await.map_err(|error| self.explain("open", &error))?;
-            if let Err(error) = prepare(&mut sqlite, patience).await {
-                // Waits for the end, so that no log stays beside a file that is refused.
+            if let Err(error) = prepare(&mut sqlite, busy_timeout).await {
+                // Wait for the close, so that no `-wal` file remains next to a rejected database.
                 sqlite.close().await.ok();
                 return Err(self.explain("initialize", &error));
             }
             let after = self.look()?;
-            // Only if the same file was there before and after is it certainly the one that was opened.
+            // The opened file is only known for certain if the same file was there before and after.
             if let (Some(before), Some(after)) = (before, after)
                 && Identity::of(&before) == Identity::of(&after)
                 && let Some(beside) = self.beside()
@@ -193,30 +193,30 @@ impl File {
         Err(format!("{} was repeatedly replaced or deleted while being opened", self.path.display()).into())
     }
 
-    /// One more connection to the file, which must exist.
-    pub(crate) async fn connect(&self, patience: Duration) -> Result<SqliteConnection, sqlx::Error> {
-        options(&self.path).busy_timeout(patience).connect().await
+    /// Opens an additional connection to the file, which must exist.
+    pub(crate) async fn connect(&self, busy_timeout: Duration) -> Result<SqliteConnection, sqlx::Error> {
+        options(&self.path).busy_timeout(busy_timeout).connect().await
     }
 
-    /// The index of the current log.
+    /// The current `-shm` file.
     pub(crate) fn index(&self) -> Option<(PathBuf, Identity)> {
         let [_, index] = self.beside()?;
         Some(index)
     }
 
-    /// The log and its index. SQLite never deletes them while a connection is open.
+    /// The `-wal` and `-shm` files. SQLite never deletes them while a connection is open.
     fn beside(&self) -> Option<[(PathBuf, Identity); 2]> {
         let file = resolve(&self.path).ok()?.into_os_string();
-        let at = |end: &str| {
+        let at = |suffix: &str| {
             let mut path = file.clone();
-            path.push(end);
-            let identity = Identity::of(&std::fs::metadata(&path).ok()?);
-            Some((PathBuf::from(path), identity))
+            path.push(suffix);
+            let file_id = Identity::of(&std::fs::metadata(&path).ok()?);
+            Some((PathBuf::from(path), file_id))
         };
         Some([at("-wal")?, at("-shm")?])
     }
 
-    /// The file at the path, if there is one. Fails if it cannot be a database.
+    /// Returns the file's metadata, or `None` if it is missing. Fails if the path is unusable for a database.
     fn look(&self) -> Result<Option<Metadata>, String> {
         let path = self.path.display();
         let found = match std::fs::metadata(&self.path) {
@@ -228,23 +228,23 @@ impl File {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(format!("failed to access {path}: {error}")),
         };
-        // The log lies beside the file itself, even if the path is a link.
+        // The `-wal` file is created next to the target of a symbolic link, not next to the link.
         let real = resolve(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = real.parent().unwrap_or(&real);
         if !directory.is_dir() {
             return Err(format!("{} is not a directory; create it first", directory.display()));
         }
-        // Another user may have made the log while that user has the file open.
-        let beside = ["-wal", "-shm"].map(|end| {
+        // These files may belong to another user who has the database open.
+        let beside = ["-wal", "-shm"].map(|suffix| {
             let mut path = real.clone().into_os_string();
-            path.push(end);
+            path.push(suffix);
             PathBuf::from(path)
         });
-        let places = found.iter().map(|_| &*real).chain([directory]).chain(beside.iter().map(|path| &**path));
-        if let Some(place) = places.into_iter().find(|place| !is_writable(place)) {
+        let paths = found.iter().map(|_| &*real).chain([directory]).chain(beside.iter().map(|path| &**path));
+        if let Some(unwritable) = paths.into_iter().find(|path| !is_writable(path)) {
             return Err(format!(
                 "cannot use {path}: {} is not writable; check its permissions",
-                place.display()
+                unwritable.display()
             ));
         }
         match network(directory) {
@@ -256,19 +256,20 @@ impl File {
         }
     }
 
-    /// Reads the file's header. Takes no locks, changes no byte, and creates no file beside it.
+    /// Checks the application ID and schema version in the file's header, without locking, writing or creating any
+    /// file.
     async fn check_ours(&self) -> Result<(), Closed> {
-        let mut answer = self.header().await;
+        let mut result = self.header().await;
         for _ in 1..TRIES {
-            if answer.as_ref().is_ok_and(|(application, _)| *application == APPLICATION) {
+            if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION) {
                 break;
             }
             // Another process may be creating it at this moment.
             tokio::time::sleep(PAUSE).await;
-            answer = self.header().await;
+            result = self.header().await;
         }
         let path = self.path.display();
-        match answer {
+        match result {
             Ok((APPLICATION, VERSION)) => Ok(()),
             Ok((APPLICATION, version)) => Err(Closed::Foreign(format!(
                 "{path} has schema version {version}, but this lockattr supports only {VERSION}; use the lockattr \
@@ -283,8 +284,8 @@ impl File {
 
     async fn header(&self) -> Result<(i64, i64), sqlx::Error> {
         let mut sqlite = options(&self.path).read_only(true).immutable(true).connect().await?;
-        // If a checkpoint was killed, the header is ahead of the rest of the file. That rest is in the log,
-        // which is not read here. This makes SQLite accept the difference; nothing can be written.
+        // If a checkpoint was interrupted, the header is newer than the rest of the file, whose pages are in the WAL
+        // and are not read here. This pragma makes SQLite tolerate the mismatch; the connection stays read-only.
         sqlite.execute("pragma writable_schema = on").await?;
         let application = pragma(&mut sqlite, "pragma application_id").await?;
         let version = pragma(&mut sqlite, "pragma user_version").await?;
@@ -338,7 +339,7 @@ pub(crate) async fn pragma(
 }
 
 /// Creates the table in an empty database, and sets up the connection.
-async fn prepare(sqlite: &mut SqliteConnection, patience: Duration) -> Result<(), sqlx::Error> {
+async fn prepare(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
     sqlite.execute("begin immediate").await?;
     let application = pragma(sqlite, "pragma application_id").await?;
     let tables = pragma(sqlite, "select count(*) from sqlite_schema").await?;
@@ -347,30 +348,29 @@ async fn prepare(sqlite: &mut SqliteConnection, patience: Duration) -> Result<()
         sqlite.execute("pragma application_id = 1818976628").await?;
         sqlite.execute("pragma user_version = 1").await?;
     }
-    // Reads the table's first page and asks for a write: `begin immediate` alone does not fail on a read-only
-    // file.
+    // Read the table's first page and attempt a write, because `begin immediate` alone succeeds on a read-only file.
     sqlite.execute("delete from lockattr_lock where lock_key = x''").await?;
     sqlite.execute("commit").await?;
-    write_ahead(sqlite, patience).await?;
-    // See `set_syncs`.
+    write_ahead(sqlite, busy_timeout).await?;
+    // See `set_durable`.
     sqlite.execute("pragma synchronous = normal").await?;
     Ok(())
 }
 
-/// Turns on the write-ahead log. SQLite does not wait for other connections here, so this function does.
-async fn write_ahead(sqlite: &mut SqliteConnection, patience: Duration) -> Result<(), sqlx::Error> {
+/// Enables the write-ahead log. SQLite's busy timeout does not apply to this pragma, so this function retries.
+async fn write_ahead(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
     let mut waited = Duration::ZERO;
     loop {
-        let answer =
+        let result =
             sqlx::query_scalar::<_, String>("pragma journal_mode = wal").fetch_one(&mut *sqlite).await;
-        match answer {
+        match result {
             Ok(mode) if mode == "wal" => return Ok(()),
-            Ok(mode) if waited >= patience => {
+            Ok(mode) if waited >= busy_timeout => {
                 return Err(sqlx::Error::Protocol(format!(
                     "cannot change the journal mode from `{mode}` to `wal`; use a local file system"
                 )));
             }
-            Err(error) if waited >= patience => return Err(error),
+            Err(error) if waited >= busy_timeout => return Err(error),
             _ => {}
         }
         tokio::time::sleep(PAUSE).await;

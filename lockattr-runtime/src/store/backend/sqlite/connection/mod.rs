@@ -1,4 +1,4 @@
-//! The process's connection to the file, and one transaction on it.
+//! The process's connection to the file, and transactions on it.
 //!
 //! Invariant: a connection is used only in the process that opened it, and only while the path still leads to
 //! the file that it opened. After a failure that may have left a transaction open, the connection is dropped,
@@ -27,11 +27,11 @@ use crate::store::rules::group;
 use crate::store::rules::ops::News;
 use crate::store::support::listener::Listener;
 
-/// The least time that a request waits for earlier requests of its process. They use the database one after
-/// another.
+/// The minimum time that a request may wait for this process's earlier requests, which use the connection one at a
+/// time.
 const LEAST_QUEUE: Duration = Duration::from_secs(5);
 
-/// What the clones of a store share.
+/// The state shared by the clones of a store.
 pub(super) struct Connection {
     pub(super) file: File,
     pub(super) clock: Clock,
@@ -52,23 +52,23 @@ impl fmt::Debug for Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
-            // The connection's thread stayed in the parent process. In this process its queue may be locked
-            // for ever.
+            // The connection's worker thread exists only in the parent process, so its queue may stay locked forever in
+            // this one.
             std::mem::forget(self.handle.get_mut().take());
         }
     }
 }
 
 impl Connection {
-    /// Runs `rule` on the records of `keys` in one transaction. `outlasts`: what it writes has to outlast its holder.
+    /// Runs `rule` on the records of `keys` in one transaction. If `durable`, the commit is synced to disk.
     pub(super) async fn step<T, N: IntoIterator<Item = News>>(
         &self,
         keys: &[Arc<str>],
-        outlasts: bool,
+        durable: bool,
         rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
         let (mut slot, mut handle) = self.handle().await?;
-        handle.set_syncs(outlasts).await.map_err(error::nothing_done)?;
+        handle.set_syncs(durable).await.map_err(error::nothing_done)?;
         let rows = match records::begin(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
@@ -78,28 +78,29 @@ impl Connection {
                 return Err(error::nothing_done(error));
             }
         };
-        let here = self.here();
-        let known = rows.into_entries(&here)?;
+        let clock = self.here();
+        let known = rows.into_entries(&clock)?;
         let before: Vec<_> = keys.iter().map(|key| known.get(key).cloned().unwrap_or_default()).collect();
         let mut after = before.clone();
-        // Even if the rule changes nothing else, this is stored: a lease that is cut anew at each look never runs down.
+        // Cap the expiry and store it, even if the rule changes nothing else. A lease that was only capped in memory,
+        // on every read, would never expire.
         for entry in &mut after {
-            entry.settle(here.at.now);
+            entry.settle(clock.at.now);
         }
-        let done = rule(&mut after, here.at)
-            .map(|(answer, news)| (answer, news.into_iter().any(|news| matches!(news, News::Freed(_)))));
+        let result = rule(&mut after, clock.at)
+            .map(|(response, events)| (response, events.into_iter().any(|event| matches!(event, News::Freed(_)))));
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
         let changes: Vec<_> = changes.map(|(change, _)| change).collect();
-        if done.is_err() || changes.is_empty() {
+        if result.is_err() || changes.is_empty() {
             records::rollback(&mut handle.sqlite).await?;
         } else {
-            records::save(&mut handle.sqlite, &changes, &here).await?;
-            if let Ok((_, true)) = done {
+            records::save(&mut handle.sqlite, &changes, &clock).await?;
+            if let Ok((_, true)) = result {
                 notifier::ring(handle.index());
             }
         }
         self.put_back(&mut slot, handle)?;
-        done.map(|(answer, _)| answer)
+        result.map(|(response, _)| response)
     }
 
     /// Reads a record without taking the write lock.
@@ -110,9 +111,9 @@ impl Connection {
         Ok(entries.into_values().next())
     }
 
-    /// Returns those of `keys` that were released. If a permit is enough for a key, a free permit counts too.
+    /// Returns those of `keys` that were released, or that have a free permit if their flag is set.
     ///
-    /// Opens no file: a store that only listens must not create a deleted one again.
+    /// Never reopens the file: a store that only listens must not recreate a deleted database.
     pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
         let mut slot = self.in_time(self.handle.lock()).await?;
         let Some(mut handle) = slot.take_if(|handle| self.file.is_at_its_path(handle)) else {
@@ -123,9 +124,9 @@ impl Connection {
             let mut is_free = records::is_released(&mut handle.sqlite, &key).await?;
             if permit && !is_free {
                 let row = records::look(&mut handle.sqlite, &key).await?;
-                let here = self.here();
-                let entries = row.into_entries(&here)?;
-                is_free = entries.values().any(|entry| group::has_place(entry, here.at.now));
+                let clock = self.here();
+                let entries = row.into_entries(&clock)?;
+                is_free = entries.values().any(|entry| group::has_place(entry, clock.at.now));
             }
             if is_free {
                 free.push(key);
@@ -142,7 +143,7 @@ impl Connection {
             Some(handle) if self.file.is_at_its_path(&handle) => handle,
             old => {
                 if let Some(old) = old {
-                    // Waits for the end: until then SQLite would share what it knows of the old log with a new
+                    // Wait for the close. Until then, SQLite would share its state of the old WAL with a new
                     // connection.
                     old.sqlite.close().await.ok();
                 }
@@ -152,10 +153,10 @@ impl Connection {
         Ok((slot, handle))
     }
 
-    /// Waits for the earlier requests of this process.
-    async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Result<T, StoreError> {
-        let turn = dispatch::wait(tokio::time::timeout(self.patience.max(LEAST_QUEUE), turn)).await;
-        turn?.map_err(|_| {
+    /// Waits for the earlier requests of this process, with a timeout.
+    async fn in_time<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
+        let lock = dispatch::wait(tokio::time::timeout(self.patience.max(LEAST_QUEUE), lock)).await;
+        lock?.map_err(|_| {
             StoreError::refused(
                 "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \
                  or reduce the load",
@@ -163,8 +164,8 @@ impl Connection {
         })
     }
 
-    /// Puts the connection back. Fails if the file has lost its path, because then nobody sees what was done
-    /// on it.
+    /// Returns the connection to its slot. Fails if the file was replaced or deleted, because other processes cannot
+    /// see what was written to it.
     pub(super) fn put_back(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
         if !self.file.is_at_its_path(&handle) {
             return Err(StoreError::unknown("the database file was replaced or deleted during the request"));

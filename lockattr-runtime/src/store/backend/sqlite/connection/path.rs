@@ -1,5 +1,4 @@
-//! Checks a path: whether it may be written, whether it is mounted by itself, and whether it lies on a file system of this
-//! machine.
+//! Checks whether a path is writable, is itself a mount point, or is on a network file system.
 
 use std::path::{Path, PathBuf};
 
@@ -20,13 +19,13 @@ pub(crate) fn has_drive(path: &str) -> bool {
     cfg!(windows) && matches!(path.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..])
 }
 
-/// Whether this user may write there, as far as can be told without trying.
+/// Whether this user may write to `path`, as far as can be determined without writing.
 #[cfg(unix)]
 pub(crate) fn is_writable(path: &Path) -> bool {
     use rustix::fs::{Access, AtFlags, CWD, accessat};
     use rustix::io::Errno;
-    let answer = accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS);
-    !matches!(answer, Err(Errno::ACCESS | Errno::PERM | Errno::ROFS))
+    let result = accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS);
+    !matches!(result, Err(Errno::ACCESS | Errno::PERM | Errno::ROFS))
 }
 
 #[cfg(not(unix))]
@@ -35,8 +34,8 @@ pub(crate) fn is_writable(path: &Path) -> bool {
     !std::fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().readonly())
 }
 
-/// Warns of a file that is mounted by itself. The files beside it, such as SQLite's log, are then not those that other
-/// containers have beside it.
+/// Warns if the file is mounted without its directory, because containers then do not share the files next to it, such
+/// as SQLite's WAL.
 pub(crate) fn look_at_mount(file: &Path) {
     if is_mounted(file) {
         tracing::warn!(
@@ -47,7 +46,7 @@ pub(crate) fn look_at_mount(file: &Path) {
     }
 }
 
-/// Whether something is mounted at exactly this path. Linux tells this from version 5.8 on.
+/// Whether exactly this path is a mount point. Linux reports this since version 5.8.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_mounted(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
@@ -60,7 +59,7 @@ pub(crate) fn is_mounted(_: &Path) -> bool {
     false
 }
 
-/// Whether the system answers the questions behind [`network`] and [`is_mounted`].
+/// Whether the system reports the information that [`network_file_system`] and [`is_mount_point`] need.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_inspectable(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statfs, statx};
@@ -74,7 +73,7 @@ pub(crate) fn is_inspectable(_: &Path) -> bool {
     false
 }
 
-/// The name of the network file system that `path` lies on, if it does.
+/// The name of the network file system that `path` is on, if any.
 #[cfg(target_os = "linux")]
 pub(crate) fn network(path: &Path) -> Option<&'static str> {
     let statistics = rustix::fs::statfs(path).ok()?;
@@ -91,7 +90,7 @@ pub(crate) fn network(_: &Path) -> Option<&'static str> {
     None
 }
 
-/// The names of file systems that machines share, by their numbers in statfs(2) and linux/magic.h.
+/// Names a network file system by its magic number, from statfs(2) and linux/magic.h.
 #[cfg(target_os = "linux")]
 const fn network_kind(magic: u32) -> Option<&'static str> {
     Some(match magic {

@@ -1,7 +1,7 @@
-//! Notices locks that other processes of this machine release. When the bell rings, it checks whether the keys
-//! that this process was refused are free.
+//! Detects releases by other processes on this machine. After each file notification, it checks whether the keys that
+//! this process recently found held are free.
 //!
-//! Invariant: a key is noted before its holder can release it, so no ring comes too early.
+//! Invariant: a key is recorded before its holder can release it, so no notification is missed.
 
 pub(crate) mod notifier;
 
@@ -19,24 +19,23 @@ use crate::rt::sync::Mutex;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
-/// How long a key is checked after it was refused, at least. Callers that still wait for it ask again sooner.
+/// The minimum time for which a key is watched after it was found held. Callers that still wait for it retry sooner.
 const FRESH: Duration = Duration::from_secs(3);
-/// The shortest pause after a check that found nothing, so that other processes' locks do not keep this one
-/// busy.
+/// The minimum pause after a check that found no free key, so that unrelated releases do not keep this process busy.
 const PAUSE: Duration = Duration::from_millis(2);
-/// How often to look whether the file is at its path. The kernel tells of a deletion a moment before the path is
-/// gone, and tells nothing if a directory is renamed.
+/// How often to check whether the file was replaced. The kernel reports a deletion just before the path disappears, and
+/// does not report a renamed directory.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often to look for a file that was deleted.
+/// How often to check whether a deleted file has been recreated.
 const LOOK_FOR_FILE: Duration = Duration::from_millis(100);
 
-/// The keys that this process was refused recently.
+/// The keys that this process recently failed to acquire.
 #[derive(Debug, Default)]
 pub(super) struct Refused(Mutex<Lately>);
 
 #[derive(Debug, Default)]
 struct Lately {
-    /// The value says whether a free permit is enough.
+    /// The value is `true` if a free permit is enough for a waiter.
     keys: HashMap<Arc<str>, bool>,
     before: HashMap<Arc<str>, bool>,
     since: Moment,
@@ -45,64 +44,64 @@ struct Lately {
 impl Refused {
     pub(super) fn note(&self, lease: &Lease) {
         let permit = matches!(lease.mode, Mode::Permits(_));
-        let mut lately = self.lately();
-        match lately.keys.get_mut(&lease.key) {
+        let mut generations = self.lately();
+        match generations.keys.get_mut(&lease.key) {
             Some(known) => *known |= permit,
             None => {
-                lately.keys.insert(Arc::clone(&lease.key), permit);
+                generations.keys.insert(Arc::clone(&lease.key), permit);
             }
         }
     }
 
     fn forget(&self, key: &Arc<str>) {
-        let mut lately = self.lately();
-        lately.keys.remove(key);
-        lately.before.remove(key);
+        let mut generations = self.lately();
+        generations.keys.remove(key);
+        generations.before.remove(key);
     }
 
     fn all(&self) -> Vec<(Arc<str>, bool)> {
-        let lately = self.lately();
-        let mut all = lately.before.clone();
-        for (key, permit) in &lately.keys {
+        let generations = self.lately();
+        let mut all = generations.before.clone();
+        for (key, permit) in &generations.keys {
             *all.entry(Arc::clone(key)).or_default() |= permit;
         }
         all.into_iter().collect()
     }
 
     fn lately(&self) -> MutexGuard<'_, Lately> {
-        let mut lately = self.0.lock();
+        let mut generations = self.0.lock();
         let now = Moment::now();
-        let age = now.since(lately.since);
+        let age = now.since(generations.since);
         if age > FRESH {
-            let keys = std::mem::take(&mut lately.keys);
-            lately.before = if age > FRESH * 2 { HashMap::new() } else { keys };
-            lately.since = now;
+            let keys = std::mem::take(&mut generations.keys);
+            generations.before = if age > FRESH * 2 { HashMap::new() } else { keys };
+            generations.since = now;
         }
-        lately
+        generations
     }
 }
 
-/// Sends hints until that fails, and returns the reason.
-pub(super) async fn listen(connection: Arc<Connection>, hints: Broadcast) -> StoreError {
+/// Sends wakeups until an error occurs, and returns that error.
+pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
     let mut notifier = loop {
         match connection.file.index() {
             Some(index) => break Notifier::new(index),
             None => sleep(LOOK_FOR_FILE).await,
         }
     };
-    // Keys may have been released before it listened.
-    hints.miss();
+    // Keys may have been released before the notifier was created.
+    wakeups.miss();
     loop {
-        let has_rung = timeout(LOOK, notifier.rung()).await.is_ok();
+        let is_notified = timeout(LOOK, notifier.rung()).await.is_ok();
         if !notifier.is_at_its_path() {
             return StoreError::refused("the database file was replaced or deleted");
         }
-        let refused = connection.refused.all();
-        if !has_rung || refused.is_empty() {
+        let watched = connection.refused.all();
+        if !is_notified || watched.is_empty() {
             continue;
         }
         let began = Instant::now();
-        let free = match connection.free_among(refused).await {
+        let free = match connection.free_among(watched).await {
             Ok(free) => free,
             Err(error) => return error,
         };
@@ -111,7 +110,7 @@ pub(super) async fn listen(connection: Arc<Connection>, hints: Broadcast) -> Sto
         }
         for key in free {
             connection.refused.forget(&key);
-            hints.send(&key);
+            wakeups.send(&key);
         }
     }
 }
@@ -125,20 +124,20 @@ mod tests {
 
     #[test]
     fn what_was_refused_long_ago_is_forgotten() {
-        let refused = Refused::default();
+        let watched = Refused::default();
         let lease = |key: &str| Lease::new(key, Owner::random(), FRESH);
         let age = |by: Duration| {
-            let mut lately = refused.0.lock();
-            lately.since = lately.since - by;
+            let mut generations = watched.0.lock();
+            generations.since = generations.since - by;
         };
-        refused.note(&lease("k"));
+        watched.note(&lease("k"));
         age(FRESH);
-        refused.note(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
-        refused.note(&lease("other"));
-        assert_eq!(refused.all().len(), 2);
+        watched.note(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
+        watched.note(&lease("other"));
+        assert_eq!(watched.all().len(), 2);
         age(FRESH);
-        assert_eq!(refused.all(), [(Arc::from("other"), true)]);
+        assert_eq!(watched.all(), [(Arc::from("other"), true)]);
         age(FRESH * 3);
-        assert!(refused.all().is_empty());
+        assert!(watched.all().is_empty());
     }
 }

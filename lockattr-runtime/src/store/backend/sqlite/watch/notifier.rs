@@ -1,8 +1,8 @@
-//! A bell for the processes of this machine. A process that releases a lock touches a file that all of them have
-//! open, and the kernel tells the waiters.
+//! Notifies the processes of this machine of releases. The releasing process touches a file that all of them have open,
+//! and the kernel reports that to the waiters.
 //!
-//! Invariant: the bell opens no file, because closing it would drop SQLite's locks on it. It creates none either,
-//! so nobody has to remove one.
+//! Invariant: the notifier never opens the file, because closing it would drop SQLite's locks on it. It creates no file
+//! either, so there is nothing to clean up.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -12,22 +12,22 @@ use tokio::net::unix::pipe::Receiver;
 
 use crate::store::backend::sqlite::connection::file::Identity;
 
-/// How often to check the file's time where the kernel does not tell.
+/// How often to poll the file's modification time if inotify is unavailable.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Touches the file.
+/// Notifies all waiters by touching the file.
 #[cfg(unix)]
 pub(crate) fn ring(file: &Path) {
     use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
-    // Sets both times, because only the file's owner may set a single one. If this fails, waiters ask again.
+    // Set both times, because only the file's owner may set a single one. If this fails, waiters fall back to polling.
     utimensat(CWD, file, &Timestamps { last_access: now, last_modification: now }, AtFlags::empty()).ok();
 }
 
 #[cfg(not(unix))]
 pub(crate) fn ring(_: &Path) {}
 
-/// Hears every ring since it was created.
+/// Receives every notification that is sent after its creation.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     file: PathBuf,
@@ -45,17 +45,17 @@ struct Kernel {
 }
 
 impl Notifier {
-    pub(crate) fn new((file, identity): (PathBuf, Identity)) -> Self {
+    pub(crate) fn new((file, file_id): (PathBuf, Identity)) -> Self {
         Self {
             touched: touched(&file),
             #[cfg(target_os = "linux")]
             kernel: Kernel::new(&file),
-            identity,
+            identity: file_id,
             file,
         }
     }
 
-    /// Waits until the bell rings. Usually this also returns when the file is deleted.
+    /// Waits for a notification. Usually also returns when the file is deleted.
     pub(crate) async fn rung(&mut self) {
         #[cfg(target_os = "linux")]
         if let Some(kernel) = &self.kernel {
@@ -75,7 +75,7 @@ impl Notifier {
         }
     }
 
-    /// Whether the path still leads to the file whose bell this hears.
+    /// Whether the path still leads to the watched file.
     pub(crate) fn is_at_its_path(&self) -> bool {
         #[cfg(target_os = "linux")]
         if let Some(kernel) = &self.kernel {
@@ -101,19 +101,19 @@ impl Kernel {
         Some(Self { inotify: Receiver::from_owned_fd_unchecked(inotify).ok()?, watch })
     }
 
-    /// Waits for the kernel, and counts everything that it reports at once as one ring.
+    /// Waits for inotify events, and drains all pending ones as a single notification.
     async fn heard(&self) {
-        let mut said = [0_u8; 1024];
-        let mut rung = false;
-        while !rung && self.inotify.readable().await.is_ok() {
-            while self.inotify.try_read(&mut said).is_ok() {
-                rung = true;
+        let mut buffer = [0_u8; 1024];
+        let mut is_notified = false;
+        while !is_notified && self.inotify.readable().await.is_ok() {
+            while self.inotify.try_read(&mut buffer).is_ok() {
+                is_notified = true;
             }
         }
     }
 
-    /// The kernel has one watch for a file, and never uses its number again. A new file may have the inode number of a
-    /// deleted one.
+    /// Compares watch descriptors, which are unique per file and never reused. A new file may reuse a deleted one's
+    /// inode number.
     fn hears(&self, file: &Path) -> bool {
         watch(&self.inotify, file) == Some(self.watch)
     }
@@ -128,14 +128,14 @@ fn watch(inotify: impl std::os::fd::AsFd, file: &Path) -> Option<i32> {
 mod tests {
     use super::*;
 
-    /// Tests both ways: `notifier` is told by the kernel, and `other` checks the file's time.
+    /// Tests both mechanisms: `notifier` uses inotify, and `other` polls the modification time.
     #[tokio::test]
     async fn a_ring_is_heard_once_and_a_deleted_file_is_noticed() {
         let path = std::env::temp_dir().join(format!("lockattr-bell-{}", std::process::id()));
         std::fs::write(&path, "").unwrap();
-        let identity = || Identity::of(&std::fs::metadata(&path).unwrap());
+        let file_id = || Identity::of(&std::fs::metadata(&path).unwrap());
         let (mut notifier, mut other) =
-            (Notifier::new((path.clone(), identity())), Notifier::new((path.clone(), identity())));
+            (Notifier::new((path.clone(), file_id())), Notifier::new((path.clone(), file_id())));
         for _ in 0..3 {
             // A file's time advances in steps of a few milliseconds.
             tokio::time::sleep(LOOK).await;
