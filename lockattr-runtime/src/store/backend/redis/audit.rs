@@ -12,20 +12,20 @@ use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::tls;
 
-/// What an audit has to know besides.
+/// What an audit needs besides the server's `INFO`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Setting {
-    /// The server is one of Amazon `MemoryDB`, whose log no field of `INFO` shows.
+    /// The server is Amazon `MemoryDB`, whose transaction log does not show in `INFO`.
     is_memorydb: bool,
-    /// It is one of the nodes that the store uses, so that no key is refused.
+    /// The store uses the whole cluster that the server belongs to, so no key is rejected.
     is_node: bool,
-    /// How many replicas its Sentinels know, with those that are out of reach at the moment; or its cluster, without them.
+    /// How many replicas its Sentinels know (including unreachable ones), or its cluster knows (excluding them).
     known: u32,
-    /// How many replicas must have a grant before it counts.
+    /// How many replicas must acknowledge a grant.
     demanded: u32,
 }
 
-/// What the server guarantees, or the weakest of the cluster's nodes.
+/// Audits the server, or all primaries of a cluster. The weakest determines the level.
 pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
     let mut all = Audit::new(Level::P2, Vec::new());
     for (node, replicas) in connection.primaries().await? {
@@ -59,17 +59,17 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
     Ok(all)
 }
 
-/// How many replicas the Sentinels know, or why they do not say.
+/// How many replicas the Sentinels know, or why the query failed.
 async fn watched(node: &Node, sentinels: Arc<Sentinels>) -> Result<Result<u32, String>, StoreError> {
     // The keeper has timers, which the caller's executor may lack.
     let known = node.keeper().map_err(StoreError::refused)?.spawn(async move { sentinels.replicas().await });
     known.await.map_err(StoreError::refused)
 }
 
-fn of_server(server: &ServerInfo, setting: Setting) -> Audit {
-    let is_memorydb = setting.is_memorydb;
+fn of_server(server: &ServerInfo, context: Setting) -> Audit {
+    let is_memorydb = context.is_memorydb;
     let mut findings = Vec::new();
-    let mut note = |level, text: String| findings.push(Finding::new(level, text));
+    let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
     if server.is_from_hello() {
         let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
              and grant the user `+info`";
@@ -79,49 +79,49 @@ fn of_server(server: &ServerInfo, setting: Setting) -> Audit {
         let text = format!(
             "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
         );
-        note(Level::None, text);
+        add_finding(Level::None, text);
     }
     if let Some(why) = server.eviction() {
-        note(Level::None, why);
+        add_finding(Level::None, why);
     }
     if is_memorydb {
-        note(
+        add_finding(
             Level::P2,
             "Amazon MemoryDB commits each write in several availability zones, so a failover loses no locks"
                 .to_owned(),
         );
     } else if server.field("aof_enabled") == "0" {
-        note(
+        add_finding(
             Level::None,
             "the append-only file is off, so a restart loses held locks; set `appendonly yes`".to_owned(),
         );
     } else if server.field("aof_last_write_status") == "err" {
-        note(
+        add_finding(
             Level::None,
             "the server cannot write its append-only file, so a restart loses held locks; check its disk"
                 .to_owned(),
         );
     } else {
-        note(
+        add_finding(
             Level::P2,
             "with `appendfsync everysec`, the default, a crash of the server or a power failure may undo the \
              grants and releases of the last seconds; set `appendfsync always`"
                 .to_owned(),
         );
     }
-    if server.is_cluster() && !setting.is_node {
+    if server.is_cluster() && !context.is_node {
         let text = "the server is a Redis Cluster node and rejects other nodes' keys; use `redis+cluster:`";
-        note(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
-    } else if !is_memorydb && let Some((level, text)) = replication(server, setting) {
-        note(level, text);
+        add_finding(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
+    } else if !is_memorydb && let Some((level, text)) = replication(server, context) {
+        add_finding(level, text);
     }
-    if setting.is_node && setting.demanded > 0 && !is_memorydb {
+    if context.is_node && context.demanded > 0 && !is_memorydb {
         let text = "`replicas` does not cover a failover during resharding: Redis does not replicate a slot's migration \
              state, so a promoted replica may grant a key that has moved and is still held; reshard while no locks are \
              held, and finish an interrupted resharding with `redis-cli --cluster fix`";
-        note(Level::P2, text.to_owned());
+        add_finding(Level::P2, text.to_owned());
     }
-    note(
+    add_finding(
         Level::P2,
         "leases expire by the server's wall clock, so setting it forward ends them early".to_owned(),
     );
@@ -149,24 +149,24 @@ fn unanswered(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'st
     open
 }
 
-/// What a fail-over may do; `None` without replicas.
+/// The finding about failover; `None` without replicas.
 ///
-/// `WAIT` counts replicas and does not name them. So only if all of them have a grant, the one that is promoted has it.
+/// `WAIT` counts replicas without naming them, so the promoted one is only certain to have a grant if all of them do.
 fn replication(
     server: &ServerInfo,
-    Setting { known, demanded, is_node, .. }: Setting,
+    Setting { known, demanded: required_replicas, is_node, .. }: Setting,
 ) -> Option<(Level, String)> {
     let connected = server.field("connected_slaves").parse().unwrap_or_default();
     let replicas = known.max(connected);
-    if replicas > demanded {
+    if replicas > required_replicas {
         let has = if replicas == 1 { "a replica".to_owned() } else { format!("{replicas} replicas") };
-        let late = if demanded == 0 {
+        let late = if required_replicas == 0 {
             let learn = if replicas == 1 { "learns" } else { "learn" };
             format!("{learn} of a lock only after it was granted")
         } else {
-            format!("may lack a lock that {demanded} others have acknowledged")
+            format!("may lack a lock that {required_replicas} others have acknowledged")
         };
-        // Sentinels remember replicas that were taken away, and no grant would ever reach those.
+        // Sentinels remember decommissioned replicas, which would never acknowledge a grant.
         let gone = if known > connected { "; `SENTINEL RESET` removes decommissioned replicas" } else { "" };
         let text = format!(
             "the server has {has}, which {late}, so a failover may lose held locks; set `replicas={replicas}`, \
@@ -174,15 +174,15 @@ fn replication(
         );
         return Some((Level::None, text));
     }
-    (demanded > 0).then(|| {
-        let now = if connected < demanded {
+    (required_replicas > 0).then(|| {
+        let now = if connected < required_replicas {
             format!(" (currently {connected})")
         } else {
             String::new()
         };
         let except = if is_node { " except during resharding" } else { "" };
         let text = format!(
-            "with `replicas={demanded}`, a failover loses no locks{except}, but acquisitions fail while fewer \
+            "with `replicas={required_replicas}`, a failover loses no locks{except}, but acquisitions fail while fewer \
              replicas are connected{now}; set `lock_delay` above the clock skew between the servers"
         );
         (Level::P2, text)
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_fail_over_is_safe_only_if_all_replicas_have_each_lock() {
-        for (connected, known, demanded, level, word) in [
+        for (connected, known, required_replicas, level, word) in [
             ("1", 0, 0, Level::None, "set `replicas=1`"),
             ("2", 2, 1, Level::None, "set `replicas=2`"),
             ("1", 2, 1, Level::None, "set `replicas=2`"),
@@ -233,8 +233,8 @@ mod tests {
             ("0", 0, 1, Level::P2, "acquisitions fail"),
         ] {
             let server = ServerInfo::durable(&[("connected_slaves", connected)]);
-            let audit = of_server(&server, Setting { known, demanded, ..Setting::default() });
-            assert_eq!(audit.level, level, "{connected} {known} {demanded}");
+            let audit = of_server(&server, Setting { known, demanded: required_replicas, ..Setting::default() });
+            assert_eq!(audit.level, level, "{connected} {known} {required_replicas}");
             assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{audit:?}");
         }
     }

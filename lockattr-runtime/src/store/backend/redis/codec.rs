@@ -1,4 +1,4 @@
-//! Arguments for the scripts and their answers, in the form that the scripts' first comments describe.
+//! Encodes the scripts' arguments and decodes their responses, in the formats that each script's header describes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) fn put_owner(command: &mut Cmd, owner: Owner) {
     command.arg(&*owner.as_uuid().simple().encode_lower(&mut text));
 }
 
-/// Appends what the request for one lease needs.
+/// Appends the arguments for acquiring one lease.
 pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
     put_owner(command, lease.owner);
     command.arg(micros(lease.ttl));
@@ -40,7 +40,7 @@ pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
     put_rules(command, rules(lease));
 }
 
-/// The lock delay, number of tokens, least token, window and its offset.
+/// The lock delay, number of tokens, token floor, window and window offset.
 pub(super) type Rules = [u64; 5];
 
 pub(super) fn rules(lease: &Lease) -> Rules {
@@ -85,12 +85,12 @@ pub(super) fn read(text: &str) -> Arc<Holder> {
     Arc::new(Holder::new(host, pid.parse().unwrap_or_default(), label))
 }
 
-pub(super) fn acquired(answer: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-    if let (Value::Int(token @ 1..), [lease]) = (answer, leases) {
+pub(super) fn acquired(response: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+    if let (Value::Int(token @ 1..), [lease]) = (response, leases) {
         let tokens = vec![FencingToken::new(positive(*token)?)];
         return Ok(AcquiredMany::Granted { tokens, remaining: Duration::from_micros(micros(lease.ttl)) });
     }
-    let items = array(answer)?;
+    let items = array(response)?;
     let index = |items: &[Value]| {
         size(number(items, 1)?)?.checked_sub(1).filter(|index| *index < leases.len()).ok_or_else(unexpected)
     };
@@ -127,18 +127,18 @@ pub(super) fn acquired(answer: &Value, leases: &[Lease]) -> Result<AcquiredMany,
     }
 }
 
-/// The holder whose text this is, if there is one.
+/// Decodes the holder at index `at`, if there is one.
 fn known(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
     let text = text(items, at)?;
     Ok(if text.is_empty() { None } else { group::holder(&read(&text)) })
 }
 
-/// Whether the refused owner has a place in the queue.
-pub(super) fn is_queued(answer: &Value) -> bool {
-    matches!(answer, Value::Array(items) if items.get(4) == Some(&Value::Int(1)))
+/// Whether the rejected owner is now in the key's queue.
+pub(super) fn is_queued(response: &Value) -> bool {
+    matches!(response, Value::Array(items) if items.get(4) == Some(&Value::Int(1)))
 }
 
-/// Appends the channel and the watch on which the waiter hears of its turn, and how long it waits.
+/// Appends the channel and watch ID on which the waiter receives its queue grant, and the TTL of its queue entry.
 pub(super) fn put_waiting(command: &mut Cmd, channel: &str, waiting: Waiting) {
     let Waiting { watch, asked, stays, .. } = waiting;
     command.arg(channel);
@@ -146,7 +146,7 @@ pub(super) fn put_waiting(command: &mut Cmd, channel: &str, waiting: Waiting) {
     command.arg(micros(stays));
 }
 
-/// Reads a message about the queue: the number of the watch that it is for, and what it says.
+/// Decodes a message about the queue into the ID of the watch that it is for, and the wakeup.
 pub(crate) fn told(message: &str) -> Option<(u64, Wake)> {
     let (kind, rest) = message.split_once(' ')?;
     let (watch, rest) = rest.split_once(' ')?;
@@ -167,16 +167,16 @@ pub(crate) fn told(message: &str) -> Option<(u64, Wake)> {
     Some((watch.parse().ok()?, wake))
 }
 
-pub(super) fn renewed(answer: &Value) -> Result<Renewed, StoreError> {
-    match answer {
+pub(super) fn renewed(response: &Value) -> Result<Renewed, StoreError> {
+    match response {
         Value::Int(-1) => Ok(Renewed::Lost),
         Value::Int(left) => Ok(Renewed::Renewed { remaining: Duration::from_micros(positive(*left)?) }),
         _ => Err(unexpected()),
     }
 }
 
-pub(super) fn released_all(answer: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
-    let codes = Some(array(answer)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected)?;
+pub(super) fn released_all(response: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
+    let codes = Some(array(response)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected)?;
     codes.iter().map(released).collect()
 }
 
@@ -189,16 +189,16 @@ pub(super) fn released(code: &Value) -> Result<Released, StoreError> {
     }
 }
 
-pub(super) fn count(answer: &Value) -> Result<usize, StoreError> {
-    match answer {
+pub(super) fn count(response: &Value) -> Result<usize, StoreError> {
+    match response {
         Value::Int(count) => size(positive(*count)?),
         _ => Err(unexpected()),
     }
 }
 
-/// The cursor and the keys of a `SCAN`. A key that is not UTF-8 is not one of this store.
-pub(super) fn scanned(answer: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
-    let [Value::BulkString(cursor), Value::Array(keys)] = array(answer)? else { return Err(unexpected()) };
+/// The cursor and the keys of a `SCAN`. Skips keys that are not UTF-8, which cannot belong to this store.
+pub(super) fn scanned(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
+    let [Value::BulkString(cursor), Value::Array(keys)] = array(response)? else { return Err(unexpected()) };
     let keys = keys
         .iter()
         .filter_map(|key| match key {
@@ -213,9 +213,9 @@ pub(super) fn not_ours() -> StoreError {
     StoreError::refused(super::error::FOREIGN_VALUE).not_retryable()
 }
 
-/// The answer to a request for a single lease.
-pub(super) fn one(answer: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
-    Ok(match answer {
+/// Converts the result of acquiring a list of one lease.
+pub(super) fn one(response: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
+    Ok(match response {
         AcquiredMany::Granted { tokens, remaining } => {
             let token = tokens.first().copied().ok_or_else(unexpected)?;
             Acquired::Granted { token, remaining }
@@ -226,7 +226,7 @@ pub(super) fn one(answer: AcquiredMany, queued: bool) -> Result<Acquired, StoreE
     })
 }
 
-/// The answer makes no sense, so nobody knows what the server has done.
+/// The error for a malformed response, which leaves the request's outcome unknown.
 pub(super) fn unexpected() -> StoreError {
     StoreError::unknown("unexpected response to a Redis script; check whether a proxy modifies it")
 }

@@ -1,7 +1,7 @@
-//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//! Turns failures into actionable messages, and decides whether the request may have had an effect.
 //!
-//! Invariant: no message shows a password, an owner or a key. Texts of the driver and the server are passed
-//! on only where they cannot have one.
+//! Invariant: no message shows a password, an owner or a key. Messages from the driver and the server are passed on
+//! only where they cannot contain one.
 
 use std::error::Error;
 use std::io::ErrorKind;
@@ -13,11 +13,11 @@ use super::queries::Script;
 use crate::error::{Duty, StoreError};
 use crate::store::support::tls;
 
-/// The least rights that the store's user needs, as `ACL SETUSER` takes them.
+/// The minimal ACL permissions of the store's user, in the syntax of `ACL SETUSER`.
 pub(super) const RIGHTS: &str = "~lockattr:* resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time \
      +hmget +hgetall +hset +hdel +persist +pexpire +scan +publish +subscribe +pubsub|numsub";
 
-/// With these error codes the server has not carried out the request.
+/// The error codes that mean that the server did not execute the request.
 const NOTHING_DONE: [&str; 20] = [
     "ASK", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "DENIED", "LOADING", "MASTERDOWN", "MISCONF", "MOVED",
     "NOAUTH", "NOPERM", "NOREPLICAS", "NOSCRIPT", "OOM", "READONLY", "TRYAGAIN", "UNBLOCKED", "UNKILLABLE",
@@ -36,22 +36,22 @@ pub(super) fn is_unsupported(error: &RedisError) -> bool {
         .any(|words| detail.contains(words))
 }
 
-/// Whether the user has no right to one of the keys.
+/// Whether the user lacks permission for one of the keys.
 pub(super) fn is_no_key_of_ours(error: &RedisError) -> bool {
     code(error).as_deref() == Some("NOPERM") && error.detail().is_some_and(|text| text.contains("key"))
 }
 
-/// Whether another server may have become the primary. Then the store has to connect again.
+/// Whether another server may have become the primary, so that the store has to reconnect.
 pub(super) fn is_misplaced(error: &RedisError) -> bool {
     error.is_io_error() || matches!(code(error).as_deref(), Some("READONLY" | "MASTERDOWN"))
 }
 
-/// Whether the server takes no writes. Perhaps another one is the primary now, and it has not heard of that.
+/// Whether the server rejects writes. Another may have become the primary without its knowledge.
 pub(super) fn takes_no_writes(error: &RedisError) -> bool {
     matches!(code(error).as_deref(), Some("MISCONF" | "NOREPLICAS"))
 }
 
-/// The failure of a request that was sent.
+/// Converts the failure of a request that was sent.
 pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreError {
     let Some(code) = code(error) else {
         let why = if error.is_io_error() {
@@ -193,7 +193,7 @@ fn io_kind(error: &RedisError) -> Option<ErrorKind> {
     shared.downcast_ref::<std::io::Error>().map(std::io::Error::kind)
 }
 
-/// The code of a server's error. If a script fails, Redis 6 answers `ERR` and has the real code in the text.
+/// The code of a server error. If a script fails, Redis 6 returns `ERR`, with the real code in the message.
 fn code(error: &RedisError) -> Option<String> {
     let code = error.code()?;
     let inner = || {
@@ -205,7 +205,7 @@ fn code(error: &RedisError) -> Option<String> {
     Some(if code == "ERR" { inner().unwrap_or(code) } else { code }.to_owned())
 }
 
-/// The server's text without the request's arguments, which it may repeat.
+/// The server's message without the request's arguments, which it may echo.
 fn detail(error: &RedisError) -> String {
     let text = error.detail().unwrap_or_default();
     text.split(", with args beginning with").next().unwrap_or_default().to_owned()
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn a_missing_right_inside_a_script_is_named() {
         let line = place(&ACQUIRE, "HSET");
-        // The texts of Redis 7.0 and of Redis 6.
+        // The messages of Redis 7.0 and of Redis 6.
         let now = format!(
             "The user executing the script can't run this command or subcommand script: 64, on @user_script:{line}."
         );
@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// A new password may be on its way to the servers or to this program.
+    /// A new password may not have reached the servers or this program yet.
     #[test]
     fn a_refused_login_may_be_accepted_later() {
         for code in ["NOAUTH", "WRONGPASS"] {
@@ -330,11 +330,11 @@ mod tests {
 
     #[test]
     fn why_nothing_answers_is_found() {
-        let said = |kind: ErrorKind| of_connecting(&RedisError::from(std::io::Error::from(kind)));
-        assert!(said(ErrorKind::ConnectionRefused).contains("connection refused"));
-        assert!(said(ErrorKind::NotFound).contains("no such socket"));
-        assert!(said(ErrorKind::UnexpectedEof).contains("`rediss:`"));
-        assert!(said(ErrorKind::InvalidData).contains("TLS port"));
+        let message = |kind: ErrorKind| of_connecting(&RedisError::from(std::io::Error::from(kind)));
+        assert!(message(ErrorKind::ConnectionRefused).contains("connection refused"));
+        assert!(message(ErrorKind::NotFound).contains("no such socket"));
+        assert!(message(ErrorKind::UnexpectedEof).contains("`rediss:`"));
+        assert!(message(ErrorKind::InvalidData).contains("TLS port"));
     }
 
     #[test]

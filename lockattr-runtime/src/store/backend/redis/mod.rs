@@ -6,13 +6,13 @@
 //! grant, and is missing if no request had `once_per`. `holder` describes the holder, and is missing while a minimum
 //! hold keeps a key that nobody holds. All times are microseconds since 1970 by the server's clock.
 //!
-//! Waiters have places in the field `queue`, which `join.lua` describes. The field `told` names the process that
-//! hears of new waiters.
+//! Waiters are listed in the field `queue`, which `join.lua` describes. The field `told` names the process that is
+//! notified of new waiters.
 //!
-//! Invariants: a verb is one script, and so one atomic step. Every accepted eviction policy spares a key that is
-//! held, kept or in an open window: it has no key ttl where that would let the server evict it. Requests go straight into
-//! the queue of a connection, whose task lives on the keeper, unless there are so many that
-//! `batch.rs` sends them together.
+//! Invariants: an operation is one script, and therefore atomic. No accepted eviction policy can evict a key that is
+//! held, in a minimum hold or in an open window: it has no key TTL where that would allow eviction. Requests go
+//! straight into the queue of a connection, whose task runs on the keeper, unless there are so many that `batch.rs`
+//! combines them.
 //!
 //! Dependencies point one way: the lock operations (`records`, `watch`, `audit`) use `connection`, whose `topology` uses
 //! its `transport`. All of them may use `codec`, `error` and `queries`.

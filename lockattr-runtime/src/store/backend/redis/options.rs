@@ -166,7 +166,7 @@ impl RedisOptions {
         }
     }
 
-    /// Opens the store that `url` names, and sends nothing yet. `None` if the URL belongs to another store.
+    /// Opens the store that `url` names, without connecting. `None` if the URL belongs to another store.
     pub(crate) fn open_url(url: &str) -> Result<Option<RedisStore>, LockError> {
         let (scheme, _) = url.split_once(':').unwrap_or_default();
         if url::is_ours(&scheme.to_ascii_lowercase()) {

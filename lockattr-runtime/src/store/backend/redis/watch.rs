@@ -1,6 +1,6 @@
-//! Messages that the server sends: which locks were released, which waiter has its turn, and that others wait.
+//! Notifications from the server: released locks, queue grants, and that others are waiting.
 //!
-//! Invariant: if a waiter has gone when its turn comes, the lease goes back at once.
+//! Invariant: a queue grant whose waiter has gone is released at once.
 
 use std::sync::Arc;
 
@@ -10,27 +10,27 @@ use super::records::locks;
 use crate::lease::Turn;
 use crate::store::contract::Watch;
 
-/// The stream of turns, and of hints that other processes have released a key. Only the server can say whether
-/// the user may subscribe; if not, the stream says once that something was missed, and then nothing more.
+/// The stream of queue grants, and of wakeups for keys that other processes released. If the server rejects the
+/// subscription, the stream yields one `Wake::Missed` and nothing more.
 pub(super) fn watch(connection: &Arc<Connection>) -> Option<Watch> {
     let node = &connection.node;
     if node.is_forked() {
         return None;
     }
     let keeper = node.keeper().ok()?;
-    let watcher = Arc::clone(connection);
-    // First, so that it hears when the subscription begins.
-    let watch = node.hints.watch_turns(move |turn| Arc::clone(&watcher).give_back(turn));
+    let releaser = Arc::clone(connection);
+    // Created first, so that it is notified when the subscription starts.
+    let watch = node.hints.watch_turns(move |queue_grant| Arc::clone(&releaser).give_back(queue_grant));
     node.subscribe(keeper, Arc::<Connection>::downgrade(connection));
     Some(watch)
 }
 
 impl Watcher for Connection {
-    fn give_back(self: Arc<Self>, turn: Turn) {
+    fn give_back(self: Arc<Self>, queue_grant: Turn) {
         let Ok(keeper) = self.node.keeper().cloned() else { return };
         keeper.spawn(async move {
             // If this fails, the lease ends when it expires.
-            locks::release(&self, &turn.into_lease(), None).await.ok();
+            locks::release(&self, &queue_grant.into_lease(), None).await.ok();
         });
     }
 }

@@ -47,7 +47,7 @@ impl Connection {
         Arc::new(Self { endpoint, node, cluster, groups: Lines::default() })
     }
 
-    /// Runs a script about `key`, and about others only if they share its slot. `fill` appends its keys and arguments.
+    /// Runs a script on `key`, and on other keys only if they share its slot. `fill` appends the keys and arguments.
     pub(super) async fn run(
         &self,
         key: &str,
@@ -66,9 +66,9 @@ impl Connection {
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
     ) -> Result<Answer, StoreError> {
         if let ([lease], None) = (leases, &self.cluster)
-            && let Some(answer) = request::send_batched(&self.node, script, lease, operation).await?
+            && let Some(response) = request::send_batched(&self.node, script, lease, operation).await?
         {
-            return Ok(answer);
+            return Ok(response);
         }
         // Boxed, so that the futures of batched requests stay small.
         Box::pin(self.run(&leases[0].key, script, fill)).await
@@ -95,8 +95,8 @@ impl Connection {
         }
     }
 
-    /// The keys that one script may touch at once: all, or on a node of a cluster each alone, since they may lie in
-    /// different slots.
+    /// Splits `keys` into the chunks that one script may touch: all at once or, in a cluster, one by one, since they
+    /// may be in different slots.
     pub(super) async fn batches<'a>(
         &self,
         keys: &'a [Arc<str>],
@@ -104,7 +104,7 @@ impl Connection {
         Ok(keys.chunks(if self.is_split().await? { 1 } else { keys.len().max(1) }))
     }
 
-    /// Whether keys may lie on several nodes. Connects first if only the server can say it.
+    /// Whether keys may be on several nodes. Connects first if only the server knows.
     pub(super) async fn is_split(&self) -> Result<bool, StoreError> {
         if self.cluster.is_none() {
             self.node.link().await?;

@@ -63,7 +63,7 @@ scripts! {
 /// [`REPLACE`], when it adds a holder.
 pub(super) static GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
 
-/// Handles the usual cases of many requests in loops. For the rest it has the other scripts as functions.
+/// Handles the common cases of many requests in loops. For the rest it embeds the other scripts as functions.
 pub(super) static BATCH: LazyLock<Script> = LazyLock::new(|| {
     let (now, keep) = (include_str!("lua/now.lua"), include_str!("lua/keep.lua"));
     let functions = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)].map(|(name, script)| {

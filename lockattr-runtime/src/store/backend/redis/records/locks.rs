@@ -1,6 +1,6 @@
-//! The lock operations. Each is one script, but for shared keys and reopened windows, whose rules are in `rules::ops`.
+//! The lock operations. Each is one script, except for shared keys and reopened windows, which use `rules::ops`.
 //!
-//! Invariant: a grant or a renewal is answered only when as many replicas have it as the options demand.
+//! Invariant: a grant or renewal returns only once the configured number of replicas has acknowledged it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
 use crate::store::rules::group;
 
-/// A waiter without a place in the queue asks once a second. The key has to stay open for longer than that, or the
-/// waiter would never find it free.
+/// How long the queue stays suspended. A waiter outside the queue polls once a second, so this must be longer, or the
+/// waiter would never find the key free.
 const OPEN_FOR: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn acquire(connection: &Arc<Connection>, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -31,8 +31,8 @@ pub(crate) async fn acquire(connection: &Arc<Connection>, lease: &Lease) -> Resu
     }
     if lease.once_per.is_some() && connection.node.replicas() > 0 {
         // Avoids a grant that would have to be undone. From Redis 7.2 this detects only disconnected replicas.
-        let look = |command: &mut Cmd, _: &Node| put_keys(command, [&*lease.key]);
-        connection.run(&lease.key, &LOOK, look).await?.copied(lease.ttl).await?;
+        let read_args = |command: &mut Cmd, _: &Node| put_keys(command, [&*lease.key]);
+        connection.run(&lease.key, &LOOK, read_args).await?.copied(lease.ttl).await?;
     }
     codec::one(acquire_all(connection, std::slice::from_ref(lease)).await?, false)
 }
@@ -43,22 +43,22 @@ pub(crate) async fn join(
     waiting: Waiting,
 ) -> Result<Acquired, StoreError> {
     check_delay(connection, std::slice::from_ref(lease))?;
-    let has_place = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
-    if !has_place || !has_queue(connection) || !connection.node.is_listening() {
-        let answer = Box::pin(acquire(connection, lease)).await?;
-        // Until the server has confirmed the subscription there is nothing to do: the next request gets a place.
-        let may_come = connection.node.is_cluster() || has_queue(connection) && has_place;
-        if !may_come && matches!(answer, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
+    let can_queue = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
+    if !can_queue || !has_queue(connection) || !connection.node.is_listening() {
+        let response = Box::pin(acquire(connection, lease)).await?;
+        // Until the server has confirmed the subscription there is nothing to do: the next request joins the queue.
+        let may_queue_later = connection.node.is_cluster() || has_queue(connection) && can_queue;
+        if !may_queue_later && matches!(response, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
             let_others(connection, &lease.key).await;
         }
-        return Ok(answer);
+        return Ok(response);
     }
-    let answer = join_queue(connection, lease, waiting).await?;
-    if matches!(answer, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
+    let response = join_queue(connection, lease, waiting).await?;
+    if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full.
         let_others(connection, &lease.key).await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 pub(crate) async fn renew(connection: &Arc<Connection>, lease: &Lease) -> Result<Renewed, StoreError> {
@@ -74,10 +74,10 @@ pub(crate) async fn renew(connection: &Arc<Connection>, lease: &Lease) -> Result
             .arg(lease.tokens.max(1))
             .arg(lease.token_floor.unwrap_or_default());
     };
-    let answer = connection.run(&lease.key, &RENEW, fill).await?;
-    let renewed = codec::renewed(&answer.value)?;
+    let response = connection.run(&lease.key, &RENEW, fill).await?;
+    let renewed = codec::renewed(&response.value)?;
     if renewed != Renewed::Lost {
-        answer.copied(lease.ttl).await?;
+        response.copied(lease.ttl).await?;
     }
     Ok(renewed)
 }
@@ -99,20 +99,20 @@ pub(crate) async fn acquire_many(
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
     check_delay(connection, leases)?;
-    let at_once = !connection.is_split().await? && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
-    let answer = if at_once {
+    let is_atomic = !connection.is_split().await? && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
+    let response = if is_atomic {
         acquire_all(connection, leases).await?
     } else {
         cas::acquire_one_by_one(store, connection, leases).await?
     };
-    // A release tells nobody unless the record says that somebody waits.
-    if let AcquiredMany::Taken { index, .. } = answer
+    // A release publishes a notification only if the record shows that there are waiters.
+    if let AcquiredMany::Taken { index, .. } = response
         && !leases[index].waits.is_zero()
         && !connection.node.is_cluster()
     {
         let_others(connection, &leases[index].key).await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 pub(crate) async fn release_many(
@@ -145,7 +145,7 @@ pub(crate) async fn force_release(
     })
 }
 
-/// Refuses a lock delay that is longer than the record stays.
+/// Rejects a lock delay that is longer than the record's retention.
 fn check_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), StoreError> {
     let retention = connection.node.retention().unsigned_abs();
     if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
@@ -162,24 +162,24 @@ async fn acquire_all(connection: &Arc<Connection>, leases: &[Lease]) -> Result<A
             codec::put_lease(command, lease);
         }
     };
-    let answer = connection.run_or_batch(leases, Operation::Acquire(None), &ACQUIRE, fill).await?;
-    look_at(connection, &answer, leases).await
+    let response = connection.run_or_batch(leases, Operation::Acquire(None), &ACQUIRE, fill).await?;
+    look_at(connection, &response, leases).await
 }
 
-/// Reads an answer. If holders who share the key keep a lease waiting, their record is marked, so that they let
-/// nobody else in.
+/// Decodes the response to an acquisition. If a group of shared holders blocks a lease, reserves the key for it, so
+/// that the group admits no new members.
 async fn look_at(
     connection: &Arc<Connection>,
-    answer: &Answer,
+    response: &Answer,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    let mut acquired = codec::acquired(&answer.value, leases)?;
+    let mut acquired = codec::acquired(&response.value, leases)?;
     match &mut acquired {
-        AcquiredMany::Granted { .. } => answer.copied(leases[0].ttl).await?,
+        AcquiredMany::Granted { .. } => response.copied(leases[0].ttl).await?,
         AcquiredMany::Taken { index, holder, .. } => {
             if let Some(found) = holder.take() {
                 if group::is_group(&found) {
-                    // Boxed, as all that is rare, so that the futures of the usual requests stay small.
+                    // Boxed, like all rare paths, so that the futures of common requests stay small.
                     Box::pin(cas::wait_for_turns(connection, leases, *index)).await;
                 }
                 *holder = group::holder(&found);
@@ -190,7 +190,7 @@ async fn look_at(
     Ok(acquired)
 }
 
-/// The answer is a list, except for a single lease.
+/// Returns a list of results, or a single result for a single lease.
 async fn release_all(
     connection: &Arc<Connection>,
     leases: &[Lease],
@@ -207,14 +207,15 @@ async fn release_all(
             command.arg("1");
         }
     };
-    let answer = connection.run_or_batch(leases, Operation::Release(keep), &RELEASE, fill).await?;
+    let response = connection.run_or_batch(leases, Operation::Release(keep), &RELEASE, fill).await?;
     if keep.is_some() {
-        answer.copied(leases[0].ttl).await?;
+        response.copied(leases[0].ttl).await?;
     }
-    Ok(answer.value)
+    Ok(response.value)
 }
 
-/// A release that grants the key to the next waiter could not wait until replicas have that.
+/// Whether releases may grant the key to the next waiter. Not with `replicas`: such a grant could not wait for their
+/// acknowledgements.
 pub(crate) fn has_queue(connection: &Arc<Connection>) -> bool {
     !connection.node.is_cluster() && !connection.node.is_deaf() && connection.node.replicas() == 0
 }
@@ -230,15 +231,15 @@ async fn join_queue(
         codec::put_lease(command, lease);
         codec::put_waiting(command, node.turns(), waiting);
     };
-    let answer = connection
+    let response = connection
         .run_or_batch(std::slice::from_ref(lease), Operation::Acquire(Some(waiting)), &JOIN, fill)
         .await?;
-    let queued = codec::is_queued(&answer.value);
-    codec::one(look_at(connection, &answer, std::slice::from_ref(lease)).await?, queued)
+    let queued = codec::is_queued(&response.value);
+    codec::one(look_at(connection, &response, std::slice::from_ref(lease)).await?, queued)
 }
 
-/// Leaves the key free between two holders for a while. Otherwise the queue would hand it on for ever, and a
-/// waiter without a place in the queue would never get it.
+/// Leaves the key free between holders for a while. Otherwise the queue would pass it on forever, and starve the
+/// waiters that are not in the queue.
 async fn let_others(connection: &Arc<Connection>, key: &str) {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, [key]);

@@ -1,4 +1,4 @@
-//! Reads and replaces whole records, for `inspect` and `list` and for the steps of `rules::ops`.
+//! Reads and replaces whole records, for `inspect`, `list` and the rules in `rules::ops`.
 
 pub(super) mod locks;
 pub(super) mod scan;
@@ -35,18 +35,18 @@ pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Res
     Ok(records)
 }
 
-/// Reads the entry of each key, and the server's time.
-fn looked(answer: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading), StoreError> {
-    let Some((at, records)) = array(answer)?.split_last().filter(|(_, records)| records.len() == keys) else {
+/// Decodes the record of each key, and the server's time.
+fn looked(response: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading), StoreError> {
+    let Some((at, records)) = array(response)?.split_last().filter(|(_, records)| records.len() == keys) else {
         return Err(unexpected());
     };
     let at = number(at)?;
-    let reading = Reading { now: moment(at), wall: Duration::from_micros(at) };
+    let now = Reading { now: moment(at), wall: Duration::from_micros(at) };
     let entries = records.iter().map(|record| match record {
         Value::Nil => Ok(None),
         record => entry(array(record)?).map(Some),
     });
-    Ok((entries.collect::<Result<_, _>>()?, reading))
+    Ok((entries.collect::<Result<_, _>>()?, now))
 }
 
 pub(crate) fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
@@ -126,10 +126,11 @@ impl Records for Arc<Connection> {
         &self.groups
     }
 
-    /// What is repeated was perhaps never copied to the replicas: a grant, or the minimum hold of a member that has left.
-    fn must_write(&self, _: &str, seen: &Seen<Self::Version>, relies: Relies) -> bool {
+    /// A retry may find a write that never reached the replicas: a grant, or the minimum hold of a member that has
+    /// left. Writing it again waits for them.
+    fn must_write(&self, _: &str, seen: &Seen<Self::Version>, depends_on: Relies) -> bool {
         self.node.replicas() > 0
-            && match relies {
+            && match depends_on {
                 Relies::Time => true,
                 Relies::Silence => group::keeps_a_place(&seen.record, seen.at.now),
                 Relies::Record => false,
@@ -137,9 +138,9 @@ impl Records for Arc<Connection> {
     }
 
     async fn read(&self, key: &str) -> Result<Seen<Self::Version>, StoreError> {
-        let answer = self.run(key, &LOOK, |command, _| put_keys(command, [key])).await?.value;
-        let (mut records, at) = looked(&answer, 1)?;
-        let fields = array(&answer)?.first().and_then(|record| array(record).ok()).unwrap_or_default();
+        let response = self.run(key, &LOOK, |command, _| put_keys(command, [key])).await?.value;
+        let (mut records, at) = looked(&response, 1)?;
+        let fields = array(&response)?.first().and_then(|record| array(record).ok()).unwrap_or_default();
         let version = [0, 1, 3, 7].map(|field| match fields.get(field) {
             Some(Value::BulkString(bytes)) => bytes.clone(),
             _ => Vec::new(),
@@ -152,7 +153,7 @@ impl Records for Arc<Connection> {
         key: &str,
         seen: &Seen<Self::Version>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> Result<Replaced, StoreError> {
         let fill = |command: &mut Cmd, node: &Node| {
             put_keys(command, [key]);
@@ -171,24 +172,24 @@ impl Records for Arc<Connection> {
             } else {
                 codec::put_holder(command, &after.holder);
             }
-            // Processes of the first version leave no trace when they wait for permits of several keys.
+            // Processes on the first lockattr release do not record that they wait for permits of several keys.
             let may_be_free = || {
                 after.expires.is_some_and(|end| end <= seen.at.now)
                     || group::frees_a_place(&seen.record.holder, &after.holder)
             };
-            let tells = matches!(news, Some(News::Freed(_))) && (self.node.is_cluster() || may_be_free());
-            command.arg(u8::from(tells));
+            let should_notify = matches!(event, Some(News::Freed(_))) && (self.node.is_cluster() || may_be_free());
+            command.arg(u8::from(should_notify));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
-        let answer = self.run(key, if grants { &GRANT } else { &REPLACE }, fill).await?;
-        match &answer.value {
+        let response = self.run(key, if grants { &GRANT } else { &REPLACE }, fill).await?;
+        match &response.value {
             Value::Int(1) => {
-                // A fail-over that forgets a release does no harm.
+                // A release that is lost in a failover does no harm.
                 let before = &seen.record;
-                let is_release = matches!(news, Some(News::Freed(_)))
+                let is_release = matches!(event, Some(News::Freed(_)))
                     || after.token == before.token && group::leaves(&before.holder, &after.holder);
                 if !is_release {
-                    answer.copied(after.ttl).await?;
+                    response.copied(after.ttl).await?;
                 }
                 Ok(Replaced::Done)
             }

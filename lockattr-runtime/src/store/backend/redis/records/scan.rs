@@ -1,6 +1,6 @@
-//! Goes through the keys of the database, for `list` and `collect`.
+//! Scans the database's keys, for `list` and `collect`.
 //!
-//! Invariant: no request looks at all keys at once. The server would answer nobody else meanwhile.
+//! Invariant: no request reads all keys at once, which would block the server's other clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use crate::store::backend::redis::connection::transport::request;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::COLLECT;
 
-/// How many keys one step looks at.
+/// How many keys one request covers.
 const BATCH: usize = 512;
-/// The cursor before the first step, and after the last.
+/// The `SCAN` cursor before the first page, and after the last.
 const START: &[u8] = b"0";
 
 /// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
@@ -49,8 +49,8 @@ pub(crate) async fn list(
         if records.len() >= limit {
             break;
         }
-        let looked = look(connection, batch).await?;
-        records.extend(looked.into_iter().filter(|record| record.state != RecordState::Free));
+        let batch_records = look(connection, batch).await?;
+        records.extend(batch_records.into_iter().filter(|record| record.state != RecordState::Free));
     }
     records.truncate(limit);
     Ok(records)
@@ -62,8 +62,8 @@ pub(crate) async fn remove_old(
     retention: Duration,
     limit: usize,
 ) -> Result<usize, StoreError> {
-    // The server itself has removed these, except where it evicts. Lockers ask for no others, and must not read through all
-    // keys of a database that other programs use too.
+    // The server has already expired such records, unless its eviction policy rules out key TTLs. Lockers only collect
+    // at this age, and must not scan a database that other programs use too.
     if retention >= RETENTION {
         return Ok(0);
     }
@@ -102,18 +102,18 @@ async fn remove(
         };
         connection.try_run(first, &COLLECT, fill).await
     };
-    let mut answer = run(keys).await?;
-    if answer.as_ref().is_err_and(error::is_no_key_of_ours) {
+    let mut response = run(keys).await?;
+    if response.as_ref().is_err_and(error::is_no_key_of_ours) {
         let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(DEFAULT_PREFIX)).cloned().collect();
-        answer = run(&ours).await?;
+        response = run(&ours).await?;
     }
-    match answer {
-        Ok(answer) => codec::count(&answer.value),
+    match response {
+        Ok(response) => codec::count(&response.value),
         Err(error) => Err(error::of_request(&error, Some(&COLLECT))),
     }
 }
 
-/// One step through the names of all hashes of a server.
+/// Fetches one page of the names of a server's hashes.
 async fn scan(node: &Arc<Node>, cursor: &[u8], prefix: &str) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
     let mut command = redis::cmd("SCAN");
     command.arg(cursor).arg("COUNT").arg(BATCH).arg("TYPE").arg("hash");

@@ -6,15 +6,16 @@ use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
 use crate::store::support::url::split;
 
-/// Reads the URL of a primary that Sentinels watch. Its name follows the hosts, or comes at the end, as others write it.
+/// Parses a Sentinel URL. The primary's name follows the hosts or, as in other clients' URLs, is in the query or
+/// fragment.
 pub(super) fn watched(
     server: &str,
-    place: &str,
+    location: &str,
     fragment: &str,
     others: &Parameters,
 ) -> Result<Endpoint, String> {
     let form = || format!("invalid Sentinel URL; use {SENTINEL}");
-    let (login, mut hosts, path) = split::hosts(place.strip_prefix("//").ok_or_else(form)?);
+    let (login, mut hosts, path) = split::hosts(location.strip_prefix("//").ok_or_else(form)?);
     let given = others.primary.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
     let (name, database) = match parts[..] {
@@ -29,8 +30,8 @@ pub(super) fn watched(
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
         return Err(form());
     }
-    let of = |login: &str, host: &str, database, from_query| {
-        // Of an address in brackets only what follows them is a port.
+    let open_host = |login: &str, host: &str, database, from_query| {
+        // In a bracketed IPv6 address, only what follows the brackets is a port.
         let has_port =
             host.rsplit_once(':').is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
         let port = if has_port { "" } else { ":26379" };
@@ -39,24 +40,24 @@ pub(super) fn watched(
     // In a go-redis URL, the credentials before the host are the Sentinels'.
     let (login, sentinel_login) = if others.has_master_name { ("", login) } else { (login, "") };
     let sentinels = hosts.clone().chain(others.hosts.iter().map(String::as_str));
-    let sentinels = sentinels.map(|host| of(sentinel_login, host, 0, &others.sentinel_login));
+    let sentinels = sentinels.map(|host| open_host(sentinel_login, host, 0, &others.sentinel_login));
     let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?);
-    Ok(Endpoint::watched(&of(login, hosts.next().unwrap_or_default(), database, &others.login)?, sentinels))
+    Ok(Endpoint::watched(&open_host(login, hosts.next().unwrap_or_default(), database, &others.login)?, sentinels))
 }
 
-/// Reads the URL of a cluster: some of its nodes, from which the store learns of the others.
+/// Parses a cluster URL, which lists the seed nodes from which the store discovers the others.
 pub(super) fn cluster(
     server: &str,
-    place: &str,
+    location: &str,
     fragment: &str,
     others: &Parameters,
 ) -> Result<Endpoint, String> {
     let form = || format!("invalid Redis Cluster URL; use {CLUSTER}, without a database number");
-    let (login, hosts, path) = split::hosts(place.strip_prefix("//").ok_or_else(form)?);
+    let (login, hosts, path) = split::hosts(location.strip_prefix("//").ok_or_else(form)?);
     if !matches!(path, "" | "0") {
         return Err(form());
     }
-    // The driver refuses an empty one.
+    // The driver rejects an empty fragment.
     let fragment = if fragment.is_empty() { String::new() } else { format!("#{fragment}") };
     let hosts = hosts.chain(others.hosts.iter().map(String::as_str));
     let nodes = hosts.map(|host| {

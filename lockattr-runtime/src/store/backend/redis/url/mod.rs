@@ -1,6 +1,6 @@
-//! Reads the URLs of Redis servers and Sentinels.
+//! Parses the URLs of Redis servers and Sentinels.
 //!
-//! Invariant: errors repeat no value from a URL. The password may be anywhere in it.
+//! Invariant: errors quote no value from a URL, since the password may be anywhere in it.
 
 mod hosts;
 mod parameters;
@@ -19,7 +19,7 @@ const ONE: &str =
 const SENTINEL: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
 const CLUSTER: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
 
-/// Parts of the names that other clients have for their own settings: time-outs, pools, attempts, texts.
+/// Substrings of other clients' parameter names, which are ignored: timeouts, pools, retries and encodings.
 const OF_CLIENTS: [&str; 10] = [
     "timeout", "pool", "conn", "retry", "retries", "keepalive", "healthcheck", "encoding", "decoderesponses",
     "clientname",
@@ -37,19 +37,19 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
-    let (place, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (place, query) = split::at_query(place);
-    let mut others = Parameters::read(query, options)?;
+    let (location, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+    let (location, query) = split::at_query(location);
+    let mut parameters = Parameters::read(query, options)?;
     let is_socket = server == "unix" || kind == "unix";
-    let has_tls = matches!(server, "rediss" | "valkeys") || others.wants_tls == Some(true) && !is_socket;
-    if others.wants_tls.is_some_and(|wanted| wanted != has_tls) {
+    let has_tls = matches!(server, "rediss" | "valkeys") || parameters.wants_tls == Some(true) && !is_socket;
+    if parameters.wants_tls.is_some_and(|wanted| wanted != has_tls) {
         return Err(format!("`ssl=` or `tls=` contradicts the scheme `{scheme}:`; remove the parameter"));
     }
-    if !has_tls && !others.tls.is_empty() {
+    if !has_tls && !parameters.tls.is_empty() {
         return Err("the URL has TLS parameters but does not enable TLS; use `rediss:`".to_owned());
     }
     if has_tls && !cfg!(feature = "redis-tls-no-provider") {
-        let what = if others.wants_tls.is_some() { "TLS".to_owned() } else { format!("`{scheme}:`") };
+        let what = if parameters.wants_tls.is_some() { "TLS".to_owned() } else { format!("`{scheme}:`") };
         return Err(format!(
             "{what} needs the Cargo feature `redis-tls`; enable it on the lockattr dependency, or \
              `redis-tls-no-provider` if your application uses aws-lc-rs"
@@ -59,26 +59,26 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
     let url = match kind {
         "sentinel" => {
             // go-redis has no such scheme, so the credentials are the primary's.
-            others.has_master_name = false;
-            return hosts::watched(server, place, fragment, &others);
+            parameters.has_master_name = false;
+            return hosts::watched(server, location, fragment, &parameters);
         }
-        "" if others.has_master_name || others.primary.is_some() && !others.hosts.is_empty() => {
-            return hosts::watched(server, place, fragment, &others);
+        "" if parameters.has_master_name || parameters.primary.is_some() && !parameters.hosts.is_empty() => {
+            return hosts::watched(server, location, fragment, &parameters);
         }
-        _ if others.has_master_name => {
+        _ if parameters.has_master_name => {
             return Err(format!("`master_name=` contradicts the scheme `{scheme}:`"));
         }
-        "cluster" => return hosts::cluster(server, place, fragment, &others),
-        _ if !others.hosts.is_empty() && others.database.as_deref().is_some_and(|db| db != "0") => {
+        "cluster" => return hosts::cluster(server, location, fragment, &parameters),
+        _ if !parameters.hosts.is_empty() && parameters.database.as_deref().is_some_and(|db| db != "0") => {
             return Err(format!("Redis Cluster only has database 0; remove `db=`, as in {CLUSTER}"));
         }
-        _ if !others.hosts.is_empty() => return hosts::cluster(server, place, fragment, &others),
+        _ if !parameters.hosts.is_empty() => return hosts::cluster(server, location, fragment, &parameters),
         "" => &format!("{server}:{rest}"),
         _ => url,
     };
-    let client = open(url, ONE, &others.login, &others.tls)?;
+    let client = open(url, ONE, &parameters.login, &parameters.tls)?;
     if !is_socket {
-        check_database(others.database.as_deref(), client.get_connection_info().redis_settings().db())?;
+        check_database(parameters.database.as_deref(), client.get_connection_info().redis_settings().db())?;
     }
     Ok(Endpoint::new(&client))
 }
@@ -110,8 +110,8 @@ fn open(url: &str, form: &str, login: &Login, tls: &Tls) -> Result<Client, Strin
     tls::client(info.set_redis_settings(settings), tls)
 }
 
-/// Refuses a `db=` that names another database than the one that is `used`. For a host the driver ignores it, and a
-/// process that obeyed it would let a second holder in while older processes run.
+/// Rejects a `db=` that differs from the database that is `used`. The driver ignores it for TCP, so a process that
+/// honoured it would not exclude older processes.
 fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
     match named.map(str::parse::<u16>) {
         None => Ok(()),
@@ -139,14 +139,14 @@ mod tests {
     fn urls_are_read() {
         let mut options = Config::default();
         let url = "redis://ann:p%40ss@host:7000/3?allow_eviction=true&retention=36&replicas=2";
-        let place = read(url, &mut options).unwrap();
+        let endpoint = read(url, &mut options).unwrap();
         assert_eq!((options.retention, options.replicas), (HOUR * 36, 2));
-        let settings = place.settings().redis_settings();
+        let settings = endpoint.settings().redis_settings();
         assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")));
         assert_eq!((settings.db(), options.allow_eviction), (3, true));
-        assert_eq!(place.location(), "redis://host:7000/3");
-        let place = named("redis+unix:///run/x.sock?db=2&user=ann&pass=secret").unwrap();
-        assert_eq!(place.to_string(), "/run/x.sock, database 2");
+        assert_eq!(endpoint.location(), "redis://host:7000/3");
+        let endpoint = named("redis+unix:///run/x.sock?db=2&user=ann&pass=secret").unwrap();
+        assert_eq!(endpoint.to_string(), "/run/x.sock, database 2");
     }
 
     #[test]
@@ -155,8 +155,8 @@ mod tests {
             if cfg!(feature = "redis-tls-no-provider") { &["redis", "rediss"] } else { &["redis", "valkey"] };
         for scheme in schemes {
             let read = |rest: &str| {
-                let place = named(&format!("{scheme}://:hunter2@host:6379{rest}"))?;
-                Ok::<_, String>(place.settings().redis_settings().db())
+                let endpoint = named(&format!("{scheme}://:hunter2@host:6379{rest}"))?;
+                Ok::<_, String>(endpoint.settings().redis_settings().db())
             };
             for (same, database) in [("?db=0", 0), ("/?db=0", 0), ("/3?db=3", 3), ("/3", 3)] {
                 assert_eq!(read(same), Ok(database), "{same}");
@@ -181,13 +181,13 @@ mod tests {
             ("redis-sentinel://ann:p%40ss@a/3?sentinelServiceName=mymaster&node=[::1]:7000", 3),
             ("redis://:other@a/3?master_name=mymaster&addr=[::1]:7000&username=ann&password=p%40ss", 3),
         ] {
-            let place = named(url).unwrap();
-            let settings = place.settings().redis_settings();
+            let endpoint = named(url).unwrap();
+            let settings = endpoint.settings().redis_settings();
             assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")), "{url}");
             let text =
                 format!("`mymaster`, the primary of the Sentinels a:26379 and ::1:7000, database {database}");
-            assert_eq!(place.to_string(), text, "{url}");
-            assert_eq!(place.location(), format!("redis+sentinel://a:26379,[::1]:7000/mymaster/{database}"));
+            assert_eq!(endpoint.to_string(), text, "{url}");
+            assert_eq!(endpoint.location(), format!("redis+sentinel://a:26379,[::1]:7000/mymaster/{database}"));
         }
     }
 
@@ -199,15 +199,15 @@ mod tests {
             "redis-cluster://ann:p%40ss@a:7000?node=b",
             "redis://a:7000?addr=b&user=ann&pass=p%40ss",
         ] {
-            let place = named(url).unwrap();
-            let settings = place.settings().redis_settings();
+            let endpoint = named(url).unwrap();
+            let settings = endpoint.settings().redis_settings();
             assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")), "{url}");
-            assert_eq!(place.to_string(), "a:7000 and b:6379", "{url}");
+            assert_eq!(endpoint.to_string(), "a:7000 and b:6379", "{url}");
         }
         #[cfg(feature = "redis-tls-no-provider")]
         for (url, is_checked) in [("rediss+cluster://a,b", true), ("valkeys+cluster://a,b#insecure", false)] {
-            let place = named(url).unwrap();
-            let redis::ConnectionAddr::TcpTls { insecure, .. } = place.settings().addr() else {
+            let endpoint = named(url).unwrap();
+            let redis::ConnectionAddr::TcpTls { insecure, .. } = endpoint.settings().addr() else {
                 panic!("{url}")
             };
             assert_eq!(*insecure, !is_checked, "{url}");

@@ -12,7 +12,7 @@ pub(super) fn moved(address: &ConnectionAddr, host: String, port: u16) -> Connec
     }
 }
 
-/// Several addresses in one text.
+/// Joins addresses for use in a message.
 pub(super) fn listed<T: ToString>(addresses: impl IntoIterator<Item = T>) -> String {
     addresses.into_iter().map(|address| address.to_string()).collect::<Vec<_>>().join(" and ")
 }

@@ -1,6 +1,6 @@
 //! The nodes of a Redis Cluster: finds the one that has a key, and follows keys that move.
 //!
-//! Invariant: a script goes to another node only if the one before has certainly done nothing.
+//! Invariant: a script is sent to another node only if it certainly had no effect on the previous one.
 //!
 //! The driver's `cluster-async` is not used: it resends after a broken connection and returns only the last result, which
 //! hides that a request may have been applied. Its `retries(0)` also disables `MOVED` and `ASK`, and `WAIT` must use the
@@ -33,7 +33,7 @@ use crate::store::backend::redis::queries::Script;
 
 /// How many nodes a script may be sent to. Usually the second has the key.
 const HOPS: usize = 8;
-/// How long a node may take to say where the slots are, before another one is asked.
+/// How long a node may take to return the slot map before the next one is queried too.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// A slot, and the node that has just failed to serve it.
@@ -46,14 +46,14 @@ pub(crate) struct Cluster {
     seed_names: Vec<String>,
     config: Config,
     known: Mutex<Known>,
-    /// For whoever reads the slots. The others wait for what it finds.
+    /// Held while the slot map is refreshed. Concurrent callers wait for that result.
     reading: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct Known {
     slots: Slots,
-    /// How often the slots were read.
+    /// How many times the slot map has been refreshed.
     readings: u64,
     connections: HashMap<Address, Arc<Node>>,
 }
@@ -78,16 +78,16 @@ impl Cluster {
 
     /// The hostname that a node announces, and those in the URL.
     fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
-        let (known, address) = (self.known.lock(), address.to_string());
-        let node = known.slots.primaries.iter().find(|primary| text(&primary.address) == address);
+        let (state, address) = (self.known.lock(), address.to_string());
+        let node = state.slots.primaries.iter().find(|primary| text(&primary.address) == address);
         node.and_then(|node| node.hostname.as_ref()).into_iter().chain(&self.seed_names).cloned().collect()
     }
 
     fn learned(&self, slots: Slots) {
-        let mut known = self.known.lock();
-        known.connections.retain(|address, _| slots.primaries.iter().any(|one| one.address == *address));
-        known.slots = slots;
-        known.readings += 1;
+        let mut state = self.known.lock();
+        state.connections.retain(|address, _| slots.primaries.iter().any(|one| one.address == *address));
+        state.slots = slots;
+        state.readings += 1;
     }
 
     /// Runs a script on the node that has `key`. The inner error is the server's own.
@@ -102,9 +102,9 @@ impl Cluster {
         for _ in 0..HOPS {
             let error = match request::send(&node, script, is_asking, fill).await {
                 Ok(Err(error)) if error.kind() != ErrorKind::Server(ServerErrorKind::ClusterDown) => error,
-                Ok(Ok(answer)) => return Ok(Ok(answer)),
+                Ok(Ok(response)) => return Ok(Ok(response)),
                 failed => {
-                    // It is out of reach or was removed from the cluster, and another one may have its place by now.
+                    // The node is unreachable or has left the cluster, and another may have replaced it by now.
                     self.learn(Some((slot, node.dialer.settings.addr().to_string()))).await?;
                     let next = self.owner(slot).await?;
                     if Arc::ptr_eq(&next, &node) {
@@ -118,7 +118,7 @@ impl Cluster {
             else {
                 return Ok(Err(error));
             };
-            // The key is about to move there.
+            // `ASK` means that the slot is still migrating to that node.
             is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
             if !is_asking {
                 self.known.lock().slots.moved(slot, next.clone());
@@ -153,7 +153,7 @@ impl Cluster {
 
     fn node(self: &Arc<Self>, address: Address) -> Arc<Node> {
         match self.known.lock().connections.entry(address) {
-            Entry::Occupied(known) => Arc::clone(known.get()),
+            Entry::Occupied(entry) => Arc::clone(entry.get()),
             Entry::Vacant(new) => {
                 let member = Arc::new(Member(Arc::downgrade(self)));
                 let node = self.endpoint.at(new.key()).node(member, &self.config);
@@ -167,29 +167,29 @@ impl Cluster {
         self.learn(None).await.is_ok() && !self.addresses().iter().any(|primary| text(primary) == address)
     }
 
-    /// Asks where the slots are. Requests that want to know it at the same time share the answer.
+    /// Refreshes the slot map. Concurrent callers share one refresh.
     async fn learn(self: &Arc<Self>, failed: Option<Failed>) -> Result<(), StoreError> {
         self.seed.refuse_forks()?;
         let before = self.known.lock().readings;
-        let (caller, answer) = oneshot::channel();
-        // On the keeper: the others wait for this reading, and a caller that is not polled would block them.
+        let (caller, response) = oneshot::channel();
+        // On the keeper: other callers wait for this refresh, and a caller that is not polled would block them.
         let keeper = self.seed.keeper().map_err(StoreError::refused)?;
         keeper.spawn(Arc::clone(self).read_slots(before, failed, caller));
-        answer.await.unwrap_or_else(|error| Err(StoreError::refused(error)))
+        response.await.unwrap_or_else(|error| Err(StoreError::refused(error)))
     }
 
-    /// Where the slots are, as this node says; `None` if it was removed from the cluster. The connection that only asks then
-    /// turns to another node.
+    /// Fetches this node's slot map; `None` if it has left the cluster. In that case the seed connection switches to
+    /// another node.
     async fn slots(&self, node: &Arc<Node>) -> Result<Option<Slots>, StoreError> {
-        let mut answer = request::ask(node, &slots::question()).await?;
-        if Arc::ptr_eq(node, &self.seed) && Slots::read(&answer, "").is_none() {
+        let mut response = request::ask(node, &slots::question()).await?;
+        if Arc::ptr_eq(node, &self.seed) && Slots::read(&response, "").is_none() {
             self.seed.lose_and_listen_again(self.seed.link().await?.number);
-            answer = request::ask(node, &slots::question()).await?;
+            response = request::ask(node, &slots::question()).await?;
         }
-        Ok(Slots::read(&answer, &node.host()))
+        Ok(Slots::read(&response, &node.host()))
     }
 
-    /// Reads the slots for a caller that has seen the reading number `before`, unless there was another one since.
+    /// Refreshes the slot map for a caller that has seen generation `before`, unless it has been refreshed since.
     async fn read_slots(
         self: Arc<Self>,
         before: u64,
@@ -201,15 +201,15 @@ impl Cluster {
             return;
         }
         let is_known = self.known.lock().readings > before;
-        let answer = if is_known { Ok(()) } else { self.ask_for_slots(failed).await };
-        let _ = caller.send(answer);
+        let response = if is_known { Ok(()) } else { self.ask_for_slots(failed).await };
+        let _ = caller.send(response);
     }
 
-    /// Asks one node after the other. After a failure, only an answer that names another owner of the slot is news: a node
-    /// that was cut off from its cluster still says what was true before. Without such an answer, the first one counts.
+    /// Queries one node after another. After a failure, looks for a map that assigns the slot to another node, since a
+    /// node that is cut off from its cluster still reports the old owner. Falls back to the first response.
     async fn ask_for_slots(self: &Arc<Self>, failed: Option<Failed>) -> Result<(), StoreError> {
         let has_failed = |address: &Address| failed.as_ref().is_some_and(|(_, node)| text(address) == *node);
-        let is_news = |slots: &Slots| match &failed {
+        let is_fresh = |slots: &Slots| match &failed {
             Some((slot, _)) => slots.owner(*slot).is_some_and(|owner| !has_failed(owner)),
             None => true,
         };
@@ -222,11 +222,11 @@ impl Cluster {
         }
         while let Some(response) = attempts.next(first.is_none()).await {
             match response {
-                Ok(Ok(Some(slots))) if is_news(&slots) => {
+                Ok(Ok(Some(slots))) if is_fresh(&slots) => {
                     if first.is_some()
                         && let Ok(Some(link)) = self.seed.found()
                     {
-                        // It may lead to a node that was cut off. The next connection usually leads to another one.
+                        // The seed may be connected to a node that was cut off. Reconnecting usually picks another one.
                         self.seed.lose_and_listen_again(link.number);
                     }
                     self.learned(slots);
@@ -237,8 +237,8 @@ impl Cluster {
                 _ => {}
             }
         }
-        let nobody = || StoreError::refused("no Redis Cluster node responded");
-        self.learned(first.ok_or_else(|| failure.unwrap_or_else(nobody))?);
+        let no_response = || StoreError::refused("no Redis Cluster node responded");
+        self.learned(first.ok_or_else(|| failure.unwrap_or_else(no_response))?);
         Ok(())
     }
 }
@@ -271,7 +271,7 @@ impl Discovery for Seeds {
     fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
         Box::pin(async move {
             let (link, server) = opened?;
-            if link.ask(&slots::question()).await.is_ok_and(|answer| Slots::read(&answer, "").is_none()) {
+            if link.ask(&slots::question()).await.is_ok_and(|response| Slots::read(&response, "").is_none()) {
                 let why = "the node is not part of a Redis Cluster with assigned slots; list nodes that are";
                 return Err(ConnectError::transient(why));
             }
@@ -300,7 +300,7 @@ impl Discovery for Member {
     }
 }
 
-/// Host and port, as connections name them.
+/// Formats an address as in `Link::address`.
 fn text((host, port): &Address) -> String {
     format!("{host}:{port}")
 }

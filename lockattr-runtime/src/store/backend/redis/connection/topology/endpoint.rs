@@ -106,7 +106,7 @@ impl Endpoint {
         matches!(self.settings.addr(), ConnectionAddr::TcpTls { insecure: true, .. })
     }
 
-    /// Whether the server is one of Amazon `MemoryDB`, whose log no field of `INFO` shows.
+    /// Whether the server is Amazon `MemoryDB`, whose transaction log does not show in `INFO`.
     pub(crate) fn is_memorydb(&self) -> bool {
         match self.settings.addr() {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => {
@@ -117,8 +117,7 @@ impl Endpoint {
     }
 }
 
-/// Switches off the delay of small packets. Probes and a time-out for unconfirmed data notice a peer that is
-/// gone.
+/// Enables `TCP_NODELAY`, and keepalive probes and `TCP_USER_TIMEOUT` to detect a dead peer.
 fn tcp_settings(settings: TcpSettings) -> TcpSettings {
     let settings = settings.set_nodelay(true);
     let settings = match settings.keepalive() {

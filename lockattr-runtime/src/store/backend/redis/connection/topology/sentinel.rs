@@ -1,6 +1,6 @@
-//! Asks Sentinels which server is the primary.
+//! Finds the primary by querying Sentinels.
 //!
-//! Invariant: a Sentinel that has missed a fail-over is outvoted by the others, if most of them answer.
+//! Invariant: a Sentinel that has missed a failover is outvoted by the others, if a majority responds.
 //!
 //! The driver's `sentinel` module is not used: it accepts the first candidate that claims to be the primary, as a stale
 //! primary does, and it needs one more ACL permission, for `SENTINEL MASTERS`.
@@ -53,12 +53,12 @@ impl Sentinels {
     }
 
     async fn named(&self) -> Result<((String, u16), usize), ConnectError> {
-        self.most("GET-MASTER-ADDR-BY-NAME", |answer| redis::from_redis_value(answer).ok()).await
+        self.most("GET-MASTER-ADDR-BY-NAME", |response| redis::from_redis_value(response).ok()).await
     }
 
-    /// How many replicas there are, with those that are out of reach at the moment.
+    /// How many replicas there are, including those that are currently unreachable.
     pub(crate) async fn replicas(&self) -> Result<u32, String> {
-        self.most("REPLICAS", |answer| match answer {
+        self.most("REPLICAS", |response| match response {
             Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
             _ => None,
         })
@@ -67,20 +67,20 @@ impl Sentinels {
         .map_err(|error| error.why)
     }
 
-    /// What most of the Sentinels say, and how many. Waits for all of them only if they do not agree.
+    /// The most common response among the Sentinels, and its count. Returns as soon as a majority agrees.
     async fn most<T: Eq + Send + 'static>(
         &self,
-        question: &'static str,
+        subcommand: &'static str,
         read: fn(Value) -> Option<T>,
     ) -> Result<(T, usize), ConnectError> {
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for client in &self.clients {
             let (client, name) = (client.clone(), self.name.clone());
-            asked.spawn(async move {
-                let answer = timeout(dial::CONNECT, ask(&client, question, &name)).await;
-                let why = match answer {
-                    Ok(Ok(answer)) => match read(answer) {
-                        Some(answer) => return Ok(answer),
+            queries.spawn(async move {
+                let response = timeout(dial::CONNECT, ask(&client, subcommand, &name)).await;
+                let why = match response {
+                    Ok(Ok(response)) => match read(response) {
+                        Some(response) => return Ok(response),
                         None => ConnectError::permanent(format!("it monitors no primary named `{name}`")),
                     },
                     Ok(Err(error)) if error.is_io_error() => {
@@ -94,28 +94,28 @@ impl Sentinels {
                 Err(why.context(&format!("the Sentinel at {}", client.get_connection_info().addr())))
             });
         }
-        let (mut answers, mut failure) = (Vec::<(T, usize)>::new(), None);
+        let (mut votes, mut failure) = (Vec::<(T, usize)>::new(), None);
         let started = Instant::now();
         let mut deadline = started + dial::CONNECT * 2;
-        while let Ok(Some(answer)) = timeout_at(deadline, asked.join_next()).await {
-            match answer.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string()))) {
-                Ok(answer) => {
+        while let Ok(Some(response)) = timeout_at(deadline, queries.join_next()).await {
+            match response.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string()))) {
+                Ok(response) => {
                     deadline = deadline.min(started + PATIENCE.max(started.elapsed() * 2));
-                    let known = answers.iter().position(|(known, _)| *known == answer);
-                    let at = known.unwrap_or(answers.len());
+                    let known = votes.iter().position(|(known, _)| *known == response);
+                    let at = known.unwrap_or(votes.len());
                     if known.is_none() {
-                        answers.push((answer, 0));
+                        votes.push((response, 0));
                     }
-                    answers[at].1 += 1;
-                    if answers[at].1 * 2 > self.clients.len() {
-                        return Ok(answers.swap_remove(at));
+                    votes[at].1 += 1;
+                    if votes[at].1 * 2 > self.clients.len() {
+                        return Ok(votes.swap_remove(at));
                     }
                 }
                 Err(why) => failure = Some(why.after(failure)),
             }
         }
-        let most = answers.into_iter().max_by_key(|(_, count)| *count);
-        most.ok_or_else(|| {
+        let winner = votes.into_iter().max_by_key(|(_, count)| *count);
+        winner.ok_or_else(|| {
             failure.unwrap_or_else(|| ConnectError {
                 why: "no Sentinel responded".to_owned(),
                 is_permanent: self.clients.is_empty(),
@@ -140,7 +140,7 @@ impl Discovery for Sentinels {
     }
 
     fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
-        // During a fail-over the Sentinels may still name the former primary.
+        // During a failover the Sentinels may still name the former primary.
         let opened = opened.and_then(|(link, server)| {
             if server.is_replica() {
                 Err(ConnectError::transient("it is a replica now"))
@@ -164,10 +164,10 @@ impl Discovery for Sentinels {
     }
 }
 
-async fn ask(client: &Client, question: &str, name: &str) -> Result<Value, RedisError> {
+async fn ask(client: &Client, subcommand: &str, name: &str) -> Result<Value, RedisError> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let mut connection = tls::connect(client, &config, &[]).await?;
-    connection.send_packed_command(redis::cmd("SENTINEL").arg(question).arg(name)).await?.extract_error()
+    connection.send_packed_command(redis::cmd("SENTINEL").arg(subcommand).arg(name)).await?.extract_error()
 }
 
 fn why(error: &RedisError) -> String {

@@ -12,21 +12,20 @@ const SLOTS: u16 = 16_384;
 /// Host and port of a node.
 pub(super) type Address = (Arc<str>, u16);
 
-/// Asks a node where the slots are.
+/// The command that fetches the slot map.
 pub(super) fn question() -> Cmd {
-    let mut question = redis::cmd("CLUSTER");
-    question.arg("SLOTS");
-    question
+    let mut command = redis::cmd("CLUSTER");
+    command.arg("SLOTS");
+    command
 }
 
-/// The slot of a key. Of a key with braces only the text between the first two counts, so that the keys of a program can
-/// share a slot.
+/// The slot of a key. If the key has a hash tag (`{...}`), only the tag is hashed, so that keys can share a slot.
 pub(super) fn slot(key: &str) -> u16 {
     let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
-    let counts = tag.map(|(tag, _)| tag).filter(|tag| !tag.is_empty()).unwrap_or(key);
+    let hashed = tag.map(|(tag, _)| tag).filter(|tag| !tag.is_empty()).unwrap_or(key);
     // CRC-16 with the polynomial x^16 + x^12 + x^5 + 1, as the specification of Redis Cluster has it.
     let sum =
-        counts.bytes().fold(0_u16, |sum, byte| {
+        hashed.bytes().fold(0_u16, |sum, byte| {
             (0..8).fold(sum ^ u16::from(byte) << 8, |sum, _| {
                 if sum & 0x8000 == 0 { sum << 1 } else { sum << 1 ^ 0x1021 }
             })
@@ -34,10 +33,10 @@ pub(super) fn slot(key: &str) -> u16 {
     sum % SLOTS
 }
 
-/// Reads the address that a node gives for a key of another. Without a host it is the one of the node itself, `asked`.
-pub(super) fn address(text: &str, asked: &str) -> Option<Address> {
+/// Parses the address in a redirect. A missing host means `queried_host`, that of the node that sent it.
+pub(super) fn address(text: &str, queried_host: &str) -> Option<Address> {
     let (host, port) = text.rsplit_once(':')?;
-    let host = if host.is_empty() || host == "?" { asked } else { host };
+    let host = if host.is_empty() || host == "?" { queried_host } else { host };
     Some((Arc::from(host), port.parse().ok()?))
 }
 
@@ -56,20 +55,20 @@ fn hostname(metadata: &Value) -> Option<String> {
     redis::from_redis_value_ref(name).ok().filter(|name: &String| !name.is_empty())
 }
 
-/// What a node knows of its cluster.
+/// One node's view of its cluster's slot map.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     pub(super) primaries: Vec<Primary>,
-    /// For each slot the place of its primary in the list.
+    /// For each slot, the index of its primary in `primaries`.
     owners: Vec<Option<usize>>,
 }
 
 impl Slots {
-    /// Reads the answer to the question; `None` if it makes no sense, or names no primary: then the node belongs to no
-    /// cluster any more. A node that does not know its own host leaves it out: then it is the one that was asked.
-    pub(super) fn read(answer: &Value, asked: &str) -> Option<Self> {
+    /// Parses the response to `CLUSTER SLOTS`. `None` if it is malformed or names no primary, which means that the node
+    /// has left its cluster. A node that does not know its own host omits it, and `queried_host` is used instead.
+    pub(super) fn read(response: &Value, queried_host: &str) -> Option<Self> {
         let mut slots = Self::default();
-        let Value::Array(ranges) = answer else { return None };
+        let Value::Array(ranges) = response else { return None };
         for range in ranges {
             let Value::Array(parts) = range else { return None };
             let [Value::Int(first), Value::Int(last), Value::Array(primary), replicas @ ..] = &parts[..]
@@ -80,7 +79,7 @@ impl Slots {
                 [Value::BulkString(host), Value::Int(port), ..] if !host.is_empty() && host != b"?" => {
                     (std::str::from_utf8(host).ok()?, port)
                 }
-                [_, Value::Int(port), ..] => (asked, port),
+                [_, Value::Int(port), ..] => (queried_host, port),
                 _ => return None,
             };
             let address = (Arc::from(host), u16::try_from(*port).ok()?);
@@ -112,7 +111,7 @@ impl Slots {
         self.primaries.get(owner).map(|primary| &primary.address)
     }
 
-    /// A node has said that another one has this slot.
+    /// Records a `MOVED` redirect.
     pub(super) fn moved(&mut self, slot: u16, to: Address) {
         let at = self.place(to);
         if let Some(owner) = self.owner_mut(slot) {
@@ -127,7 +126,7 @@ mod tests {
 
     #[test]
     fn keys_lie_where_the_servers_look_for_them() {
-        // As `CLUSTER KEYSLOT` answers.
+        // The results of `CLUSTER KEYSLOT`.
         for (key, expected) in [
             ("123456789", 12_739),
             ("foo", 12_182),
@@ -152,11 +151,11 @@ mod tests {
         let range = |first, last, nodes: &[Value]| {
             Value::Array([&[Value::Int(first), Value::Int(last)], nodes].concat())
         };
-        let answer = Value::Array(vec![
+        let response = Value::Array(vec![
             range(0, 99, &[node(b"", 7000), node(b"b", 7001)]),
             range(100, 16_383, &[node(b"c", 7002)]),
         ]);
-        let mut slots = Slots::read(&answer, "a").unwrap();
+        let mut slots = Slots::read(&response, "a").unwrap();
         let address = |host: &str, port| (Arc::from(host), port);
         assert_eq!((slots.owner(99), slots.primaries[0].replicas), (Some(&address("a", 7000)), 1));
         assert_eq!(slots.owner(100), Some(&address("c", 7002)));

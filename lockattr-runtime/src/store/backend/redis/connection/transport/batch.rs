@@ -1,8 +1,8 @@
-//! Sends requests together when there are many at once: one script then does what each of them would have done. That saves
-//! the server and this process most of what a message costs.
+//! Under load, combines many requests into one script call, which saves the server and this process most of the
+//! per-message cost.
 //!
-//! Invariant: a request that the server refuses in a batch is sent again alone, which is safe since each names its owner. One
-//! without an answer is not.
+//! Invariant: a request that the server rejects in a batch is resent alone, which is safe since each names its owner. A
+//! request that got no response is not resent.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,23 +19,23 @@ use crate::lease::{Lease, Waiting};
 use crate::store::backend::redis::codec;
 use crate::store::backend::redis::queries::BATCH;
 
-/// How many requests may be unanswered before further ones are sent together. So many are under way at once only if the
-/// server is busy or far: at a distance of a millisecond it takes 32,000 requests a second.
+/// How many requests may be in flight before further ones are batched. Only a busy or distant server gets there: at a
+/// latency of one millisecond it takes 32,000 requests a second.
 const FEW: usize = 32;
-/// How many messages may be under way while there are too few requests to fill the next one.
+/// How many messages may be in flight while there are too few requests to fill the next one.
 const MESSAGES: usize = 2;
 /// The most messages in flight. Further requests stay in the queue, where they can still be cancelled.
 const MAX_MESSAGES: usize = 256;
 
-/// Whether so many requests are unanswered that the next one is to be sent together with others. While some wait it does not
-/// overtake them, since it may be the release for one of them.
+/// Whether the next request should be batched. It must be while others are queued, so that a release does not overtake
+/// its acquisition.
 pub(super) fn is_due(link: &Link) -> bool {
     link.unanswered() >= FEW && !link.is_sharded.load(Ordering::Relaxed)
         || !link.batches.queue().waiting.is_empty()
 }
 
-/// Sends a request together with others. `None` if it has to be sent alone: it failed, and then gets the server's own error,
-/// with the line of its own script.
+/// Sends a request in a batch. `None` if it failed there and must be resent alone, so that it gets the server's own
+/// error, with the line number in its own script.
 pub(super) async fn ask(
     node: &Arc<Node>,
     link: &Arc<Link>,
@@ -43,10 +43,10 @@ pub(super) async fn ask(
     operation: Operation,
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
     let keeper = node.keeper().map_err(StoreError::refused)?;
-    let (answer, answered) = oneshot::channel();
+    let (responder, receiver) = oneshot::channel();
     let is_sender_due = {
         let mut queue = link.batches.queue();
-        queue.push(Request::new(lease, operation, answer))?;
+        queue.push(Request::new(lease, operation, responder))?;
         let is_due = queue.senders < MESSAGES
             || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MOST);
         queue.senders += usize::from(is_due);
@@ -55,11 +55,11 @@ pub(super) async fn ask(
     if is_sender_due {
         keeper.spawn(send_waiting(Arc::clone(node), Arc::clone(link)));
     }
-    let answer = pin!(async { answered.await.unwrap_or_else(|_| Err(no_answer())) });
-    Ok(link.wait_for(answer).await.transpose())
+    let response = pin!(async { receiver.await.unwrap_or_else(|_| Err(no_answer())) });
+    Ok(link.wait_for(response).await.transpose())
 }
 
-/// Sends what waits, until nothing does.
+/// Sends batches until the queue is empty.
 async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
     loop {
         let mut requests: Vec<_> = {
@@ -72,7 +72,7 @@ async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
             batch
         };
         requests.sort_by_key(|request| request.group);
-        let command = |verb: &str, script: &str| encode(&node, verb, script, &requests);
+        let command = |name: &str, script: &str| encode(&node, name, script, &requests);
         match link.run(&BATCH, false, &command).await {
             Ok(Value::Array(response)) => respond(requests, response),
             Err(error) if error.is_io_error() => {
@@ -85,9 +85,9 @@ async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
     }
 }
 
-fn encode(node: &Node, verb: &str, script: &str, requests: &[Request]) -> Cmd {
+fn encode(node: &Node, name: &str, script: &str, requests: &[Request]) -> Cmd {
     let mut command = Cmd::with_capacity(16 + 4 * requests.len(), 256 + 192 * requests.len());
-    command.arg(verb).arg(script);
+    command.arg(name).arg(script);
     codec::put_keys(&mut command, requests.iter().map(|request| &*request.key));
     node.put_ending(&mut command);
     command.arg(node.turns());

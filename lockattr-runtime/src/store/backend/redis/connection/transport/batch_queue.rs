@@ -27,13 +27,13 @@ pub(super) struct BatchQueue(Mutex<Queue>);
 #[derive(Default)]
 pub(super) struct Queue {
     pub(super) waiting: VecDeque<Request>,
-    /// Tasks that send what waits, a message at a time.
+    /// How many tasks are draining the queue, each one message at a time.
     pub(super) senders: usize,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) enum Operation {
-    /// With the parameters of a place in the queue, if the caller wants one.
+    /// With the parameters for joining the key's queue, if the caller wants to.
     Acquire(Option<Waiting>),
     /// With the minimum hold.
     Release(Option<Duration>),
@@ -54,14 +54,14 @@ pub(super) struct Request {
     pub(super) owner: Owner,
     pub(super) holder: Arc<Holder>,
     pub(super) waiting: Option<Waiting>,
-    /// Gets nothing if the request has to be sent alone.
+    /// Receives `None` if the request has to be sent alone.
     pub(super) answer: Reply,
 }
 
 type Reply = oneshot::Sender<Result<Option<Value>, RedisError>>;
 
 impl Request {
-    pub(super) fn new(lease: &Lease, operation: Operation, answer: Reply) -> Self {
+    pub(super) fn new(lease: &Lease, operation: Operation, responder: Reply) -> Self {
         let (group, waiting) = match operation {
             Operation::Acquire(waiting) => {
                 (Group::Acquire { ttl: codec::micros(lease.ttl), rules: codec::rules(lease) }, waiting)
@@ -69,7 +69,7 @@ impl Request {
             Operation::Release(keep) => (Group::Release { keep: keep.map_or(0, codec::micros_up) }, None),
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));
-        Self { group, key, owner: lease.owner, holder, waiting, answer }
+        Self { group, key, owner: lease.owner, holder, waiting, answer: responder }
     }
 
     pub(super) fn is_release(&self) -> bool {
@@ -117,9 +117,9 @@ mod tests {
 
     /// Returns the caller's end of the request, if it was accepted.
     fn push(queue: &mut Queue, operation: Operation) -> Option<impl Sized + use<>> {
-        let (answer, caller) = oneshot::channel();
+        let (responder, caller) = oneshot::channel();
         queue
-            .push(Request::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, answer))
+            .push(Request::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, responder))
             .ok()
             .map(|()| caller)
     }

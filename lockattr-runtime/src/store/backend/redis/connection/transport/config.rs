@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::store::support::credentials::Giver;
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
-/// The longest and the usual time that records stay. Lockers ask for older ones by default, and get none removed: the server
-/// does that, except where it evicts.
+/// The default and maximum retention of records. By default, lockers only collect older ones, which is a no-op here:
+/// the server expires them, unless its eviction policy rules out key TTLs.
 pub(crate) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Clone)]

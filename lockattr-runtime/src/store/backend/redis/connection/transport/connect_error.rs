@@ -23,7 +23,7 @@ impl ConnectError {
     }
 
     pub(crate) fn timeout(limit: Duration, address: &ConnectionAddr) -> Self {
-        // A plaintext port waits silently for the rest of what it takes for a command.
+        // A plaintext port mistakes the TLS handshake for an incomplete command, and waits silently.
         let tls = if matches!(address, ConnectionAddr::TcpTls { .. }) {
             "; check that this is the TLS port"
         } else {

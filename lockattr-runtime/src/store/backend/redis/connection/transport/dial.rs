@@ -1,4 +1,4 @@
-//! Opens connections, and asks the server what it is.
+//! Opens connections, and fetches the server's `INFO`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -35,28 +35,28 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a connection on the keeper, which gives `received` what the server sends by itself.
+    /// Opens a connection on the keeper. `on_push` receives the server's push messages.
     pub(super) async fn open(
         &self,
-        number: u64,
-        received: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
+        link_id: u64,
+        on_push: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
     ) -> Opened {
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(QUEUE)
-            .set_push_sender(received);
+            .set_push_sender(on_push);
         let login = match &self.giver {
-            Some(giver) => Some(giver.ask().await.map_err(ConnectError::transient)?),
+            Some(provider) => Some(provider.ask().await.map_err(ConnectError::transient)?),
             None => None,
         };
         let mut clients = self.clients(login).await?;
         // The previous link may have led to a node that is cut off from its cluster.
-        let first = usize::try_from(number).unwrap_or_default() % clients.len().max(1);
+        let first = usize::try_from(link_id).unwrap_or_default() % clients.len().max(1);
         clients.rotate_left(first);
         let (mut attempts, mut failure) = (Staggered::new(HEAD_START), None);
         for client in &clients {
-            attempts.push(async { timeout(CONNECT, self.reach(client, &config, number)).await });
+            attempts.push(async { timeout(CONNECT, self.reach(client, &config, link_id)).await });
         }
         while let Some(opened) = attempts.next(true).await {
             match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT, self.settings.addr()))) {
@@ -67,11 +67,11 @@ impl Dialer {
         Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is configured")))
     }
 
-    async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, number: u64) -> Opened {
+    async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, link_id: u64) -> Opened {
         let address = client.get_connection_info().addr();
         let opened = async {
             let connection = tls::connect(client, config, &self.discovery.tls_names(address)).await?;
-            let mut link = Link::new(connection, number, Arc::clone(&self.is_sharded));
+            let mut link = Link::new(connection, link_id, Arc::clone(&self.is_sharded));
             let server = ServerInfo::of(&link).await?;
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))

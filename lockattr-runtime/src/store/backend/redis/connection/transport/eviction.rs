@@ -53,7 +53,7 @@ impl Eviction {
         }
     }
 
-    /// Refuses a script that would grant a lock which the server may evict.
+    /// Rejects a script that would grant a lock which the server may evict.
     pub(super) fn check_policy(&self, script: &Script) -> Result<(), StoreError> {
         if self.refuses_grants.load(Ordering::Relaxed) && script.grants() {
             let why = format!("the server's `maxmemory-policy` now allows it to evict held locks; {REMEDY}");

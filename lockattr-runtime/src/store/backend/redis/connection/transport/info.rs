@@ -1,4 +1,4 @@
-//! What the server says about itself: whether the store can use it, and what it guarantees.
+//! What the server reports about itself: whether the store can use it, and what it guarantees.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ fn is_forbidden(error: &RedisError) -> bool {
 }
 
 impl ServerInfo {
-    /// Asks the server. If `INFO` is forbidden or disabled, `HELLO` tells less.
+    /// Queries the server. If `INFO` is forbidden or disabled, falls back to `HELLO`, which reports less.
     pub(crate) async fn of(link: &Link) -> Result<Self, RedisError> {
         match link.ask(&redis::cmd("INFO")).await {
             Err(error) if is_forbidden(&error) => match link.ask(&redis::cmd("HELLO")).await {
@@ -35,12 +35,12 @@ impl ServerInfo {
         Self(fields.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect())
     }
 
-    /// Reads the answer to `HELLO`, which has other names for some of the fields.
-    fn greeted(answer: Value) -> Self {
-        let Value::Map(fields) = answer else { return Self(HashMap::new()) };
+    /// Parses the response to `HELLO`, which has other names for some of the fields.
+    fn greeted(response: Value) -> Self {
+        let Value::Map(fields) = response else { return Self(HashMap::new()) };
         let text = |value| redis::from_redis_value::<String>(value).unwrap_or_default();
-        let said: HashMap<_, _> = fields.into_iter().map(|(name, value)| (text(name), text(value))).collect();
-        let field = |name: &str| said.get(name).map_or("", String::as_str);
+        let hello: HashMap<_, _> = fields.into_iter().map(|(name, value)| (text(name), text(value))).collect();
+        let field = |name: &str| hello.get(name).map_or("", String::as_str);
         let role = if field("role") == "replica" { "slave" } else { "master" };
         let cluster = if field("mode") == "cluster" { "1" } else { "0" };
         let fields =
@@ -74,7 +74,7 @@ impl ServerInfo {
         let why = match (policy, self.field("maxmemory")) {
             ("" | "noeviction", _) => return None,
             _ if policy.starts_with("volatile-") => return None,
-            // A server with policies of its own may have limits of its own, whatever `maxmemory` says.
+            // A server with nonstandard policies may also have its own limits, regardless of `maxmemory`.
             _ if !policy.starts_with("allkeys-") => ", which lockattr does not know",
             (_, "0") => return None,
             (_, "") => " and it does not report its memory limit",

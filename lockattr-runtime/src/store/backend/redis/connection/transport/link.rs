@@ -1,5 +1,4 @@
-//! One open connection. Any thread can put requests into its queue, and a connection that no longer answers
-//! is ended.
+//! One open connection. Any thread can queue requests on it, and it is closed if it stops responding.
 //!
 //! Invariant: the futures of requests use no timer and no runtime, so that any executor may poll them.
 
@@ -21,7 +20,7 @@ use crate::store::backend::redis::queries::Script;
 
 pub(crate) struct Link {
     connection: MultiplexedConnection,
-    /// Counts the connections of a store.
+    /// Identifies this link among its node's successive connections.
     pub(crate) number: u64,
     /// Host and port of the server.
     pub(super) address: String,
@@ -35,7 +34,7 @@ pub(crate) struct Link {
     over: AtomicBool,
     ended: Notify,
     unanswered: AtomicUsize,
-    /// A caller stopped waiting before its answer came.
+    /// A caller stopped waiting before its response arrived.
     pub(super) abandoned: AtomicBool,
     /// A response has arrived since the watchdog cleared this.
     pub(super) has_responded: AtomicBool,
@@ -43,7 +42,7 @@ pub(crate) struct Link {
     pub(super) doubted: AtomicBool,
 }
 
-/// Counts as an unanswered request until it is dropped.
+/// Counts a request as in flight until it is dropped.
 struct Waiting<'a> {
     link: &'a Link,
     answered: bool,
@@ -68,10 +67,10 @@ impl Drop for Waiting<'_> {
 }
 
 impl Link {
-    pub(super) fn new(connection: MultiplexedConnection, number: u64, is_sharded: Arc<AtomicBool>) -> Self {
+    pub(super) fn new(connection: MultiplexedConnection, id: u64, is_sharded: Arc<AtomicBool>) -> Self {
         Self {
             connection,
-            number,
+            number: id,
             is_sharded,
             address: String::new(),
             acks: ReplicaAcks::default(),
@@ -87,14 +86,14 @@ impl Link {
         }
     }
 
-    /// Sends a command and waits for its answer. Only the end of the connection limits how long that takes.
+    /// Sends a command and waits for its response, with no timeout other than the connection closing.
     pub(crate) async fn ask(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
         let request = pin!(connection.send_packed_command(command));
         self.wait_for(request).await.and_then(Value::extract_error)
     }
 
-    /// The same for a command about a key, which may be about to move to this server. Then it has to be told just before.
+    /// Like `send`, but preceded by `ASKING` if `is_asking`, for a key that is migrating to this server.
     async fn ask_about(&self, command: &Cmd, is_asking: bool) -> Result<Value, RedisError> {
         if !is_asking {
             return self.ask(command).await;
@@ -103,26 +102,26 @@ impl Link {
         both.cmd("ASKING").add_command(command.clone());
         let mut connection = self.connection.clone();
         // Boxed, so that the futures of all other requests stay small.
-        let answers = self.wait_for(Box::pin(connection.send_packed_commands(&both, 1, 1)).as_mut()).await;
-        Ok(answers?.pop().unwrap_or(Value::Nil)).and_then(Value::extract_error)
+        let responses = self.wait_for(Box::pin(connection.send_packed_commands(&both, 1, 1)).as_mut()).await;
+        Ok(responses?.pop().unwrap_or(Value::Nil)).and_then(Value::extract_error)
     }
 
-    /// Sends a script by its hash, or whole if the server does not know it. `command` begins with the two texts that it gets,
-    /// and has the keys and arguments.
+    /// Sends a script by its hash, or in full if the server does not know it. `command` builds the request from the
+    /// command name and the hash or source, and appends the keys and arguments.
     pub(super) async fn run(
         &self,
         script: &Script,
         is_asking: bool,
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
-        let mut answer = self.ask_about(&command("EVALSHA", &script.hash), is_asking).await;
-        if answer.as_ref().is_err_and(error::is_no_script) {
-            answer = self.ask_about(&command("EVAL", &script.text), is_asking).await;
+        let mut response = self.ask_about(&command("EVALSHA", &script.hash), is_asking).await;
+        if response.as_ref().is_err_and(error::is_no_script) {
+            response = self.ask_about(&command("EVAL", &script.text), is_asking).await;
         }
-        if answer.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
+        if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
             self.is_sharded.store(true, Ordering::Relaxed);
         }
-        answer
+        response
     }
 
     pub(super) async fn wait_for<T>(
@@ -133,10 +132,10 @@ impl Link {
         if self.over.load(Ordering::Acquire) {
             return Err(no_answer());
         }
-        let mut waiting = Waiting::new(self);
-        let answer = until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_answer()));
-        waiting.answered = true;
-        answer
+        let mut guard = Waiting::new(self);
+        let response = until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_answer()));
+        guard.answered = true;
+        response
     }
 
     pub(super) async fn subscribe(&self, channels: &[&str]) -> Result<(), RedisError> {
@@ -148,7 +147,7 @@ impl Link {
         Ok(())
     }
 
-    /// Sends a `PING` that does not count as an unanswered request.
+    /// Sends a `PING` that does not count as a request in flight.
     pub(super) async fn ping(&self) -> Result<Value, RedisError> {
         self.connection.clone().send_packed_command(&redis::cmd("PING")).await
     }
@@ -163,18 +162,18 @@ impl Link {
         self.ended.notify_waiters();
     }
 
-    /// How many requests wait for an answer.
+    /// How many requests await a response.
     pub(super) fn unanswered(&self) -> usize {
         self.unanswered.load(Ordering::Relaxed)
     }
 
-    /// Whether the server has answered all requests.
+    /// Whether the server has responded to all requests.
     pub(super) fn is_idle(&self) -> bool {
         self.unanswered() == 0 && !self.abandoned.load(Ordering::Relaxed)
     }
 
-    /// Has the next look ask whether another server has the place of this one. A new connection for each refused request
-    /// would be a burden where there is no other.
+    /// Makes the watchdog's next check test whether another server has replaced this one. Reconnecting after each
+    /// rejected request would be wasteful if none has.
     pub(super) fn doubt(&self) {
         self.doubted.store(true, Ordering::Relaxed);
     }

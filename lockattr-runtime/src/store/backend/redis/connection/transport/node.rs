@@ -1,8 +1,8 @@
-//! The connection to one server. The first request opens it, on the keeper, and so does the first request after
-//! it broke. It also keeps the subscriptions, which a new connection has to repeat.
+//! The connection to one server. The first request opens it, on the keeper, and so does the first request after it
+//! broke. It also tracks the subscriptions, which a new connection has to repeat.
 //!
-//! Invariant: a request whose answer was lost is not sent again on the same connection. If there is no connection, a
-//! request starts an attempt to connect or joins the one under way; shortly after a failed attempt it is refused at once.
+//! Invariant: a request whose response was lost is not resent on the same connection. Without a connection, a request
+//! starts a connection attempt or joins the current one; shortly after a failed attempt it is rejected at once.
 //!
 //! The driver's `ConnectionManager` is not used: it swaps connections invisibly, whereas `WAIT` must use the connection
 //! that wrote, and it may reconnect on the caller's runtime, which can be blocked.
@@ -35,15 +35,15 @@ use crate::store::dispatch::check_fork;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
-/// The pause after a failed attempt. It doubles with each further failure.
+/// The backoff after a failed connection attempt. It doubles with each further failure.
 const PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// How often to look whether the server may evict records now: its settings can change while it runs.
+/// How often the server's eviction policy is checked, since it can change at run time.
 const LOOK: Duration = Duration::from_secs(60);
 
 pub(crate) trait Watcher: Send + Sync {
     /// Releases, in the background, a lock that was granted to a waiter that has gone.
-    fn give_back(self: Arc<Self>, turn: Turn);
+    fn give_back(self: Arc<Self>, queue_grant: Turn);
 }
 
 pub(crate) struct Node {
@@ -51,7 +51,8 @@ pub(crate) struct Node {
     retention: Duration,
     replicas: u32,
     channel: String,
-    /// The channel of this process alone. It says that one of its waiters has its turn, or that others wait.
+    /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
+    /// waiting.
     turns: String,
     process: Process,
     keeper: OnceLock<Arc<Keeper>>,
@@ -63,7 +64,7 @@ pub(crate) struct Node {
     pub(crate) hints: Broadcast,
     /// Set once the store is watched.
     watcher: OnceLock<Weak<dyn Watcher>>,
-    /// The user has no right to subscribe.
+    /// The user lacks permission to subscribe.
     deaf: AtomicBool,
 }
 
@@ -77,14 +78,14 @@ enum State {
 impl Node {
     pub(crate) fn new(dialer: Dialer, config: &Config) -> Arc<Self> {
         let channel = format!("{DEFAULT_PREFIX}freed:{}", dialer.settings.redis_settings().db());
-        let turns = format!("{DEFAULT_PREFIX}turn:{}", Uuid::new_v4().simple());
+        let grant_channel = format!("{DEFAULT_PREFIX}turn:{}", Uuid::new_v4().simple());
         Arc::new(Self {
             cluster: AtomicBool::new(dialer.discovery.is_seed()),
             dialer: Arc::new(dialer),
             retention: config.retention,
             replicas: config.replicas,
             channel,
-            turns,
+            turns: grant_channel,
             process: Process::this(),
             keeper: OnceLock::new(),
             state: Mutex::new(State::Idle),
@@ -102,8 +103,8 @@ impl Node {
         self.replicas
     }
 
-    /// How long a record stays after its last use, in milliseconds; with a minus if the server may evict what has a key
-    /// ttl.
+    /// How long a record is kept after its last use, in milliseconds. Negative if the server may evict keys that have a
+    /// TTL.
     pub(crate) fn retention(&self) -> i64 {
         let retention = i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX);
         if self.eviction.is_volatile.load(Ordering::Relaxed) { -retention } else { retention }
@@ -145,7 +146,7 @@ impl Node {
         }
     }
 
-    /// The open connection; `None` while one is being made.
+    /// The open connection; `None` while connecting. Starts a connection attempt if one is due.
     pub(crate) fn found(self: &Arc<Self>) -> Result<Option<Arc<Link>>, StoreError> {
         let mut state = self.state();
         let failures = match &*state {
@@ -165,17 +166,17 @@ impl Node {
 
     async fn establish(self: Arc<Self>, failures: u32) {
         let node = Arc::clone(&self);
-        // Connecting is a task of its own. A panic in it would otherwise leave the state at `Connecting`, and
-        // every later request would wait for ever.
+        // Connects in a separate task. A panic would otherwise leave the state at `Connecting`, and every later request
+        // would wait forever.
         let attempt = tokio::spawn(async move { node.shake_hands().await });
         let outcome = attempt.await.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
         let link = outcome.as_ref().ok().cloned();
         *self.state() = match outcome {
             Ok(link) => State::Up(link),
             Err(why) => {
-                let pause = PAUSE.saturating_mul(1 << failures.min(10)).min(LONGEST_PAUSE);
+                let backoff = PAUSE.saturating_mul(1 << failures.min(10)).min(LONGEST_PAUSE);
                 let why = why.context(&format!("cannot connect to the Redis server at {}", self.dialer.name));
-                State::Down { why, failures: failures + 1, until: Moment::now() + pause }
+                State::Down { why, failures: failures + 1, until: Moment::now() + backoff }
             }
         };
         self.changed.notify_waiters();
@@ -188,9 +189,9 @@ impl Node {
 
     /// Opens the connection.
     async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
-        let number = self.number.fetch_add(1, Ordering::Relaxed);
+        let link_id = self.number.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
-        let (link, server) = self.dialer.open(number, move |push| received(&weak, number, &push)).await?;
+        let (link, server) = self.dialer.open(link_id, move |push| received(&weak, link_id, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
@@ -214,7 +215,7 @@ impl Node {
         Ok(link)
     }
 
-    /// Gives up the connection if it broke, or if another server may be the primary by now.
+    /// Drops the connection if it broke, or if another server may be the primary by now.
     pub(super) fn look_at(&self, link: &Link, error: &RedisError) {
         if error::is_misplaced(error) {
             self.lose(link.number);
@@ -223,31 +224,31 @@ impl Node {
         }
     }
 
-    pub(super) fn lose(&self, number: u64) {
+    pub(super) fn lose(&self, link_id: u64) {
         let mut state = self.state();
-        if matches!(&*state, State::Up(link) if link.number == number) {
+        if matches!(&*state, State::Up(link) if link.number == link_id) {
             *state = State::Idle;
         }
     }
 
     /// Subscribes to the server's notifications, now and after each reconnection. Only the first call has an effect.
-    pub(crate) fn subscribe(self: &Arc<Self>, keeper: &Keeper, watcher: Weak<dyn Watcher>) {
-        if self.watcher.set(watcher).is_ok() {
+    pub(crate) fn subscribe(self: &Arc<Self>, keeper: &Keeper, releaser: Weak<dyn Watcher>) {
+        if self.watcher.set(releaser).is_ok() {
             keeper.spawn(listen_again(Arc::downgrade(self)));
         }
     }
 
-    /// Whether this process hears of its turns.
+    /// Whether the subscription is active, so that this process receives its queue grants.
     pub(crate) fn is_listening(&self) -> bool {
         matches!(&*self.state(), State::Up(link) if link.listening.load(Ordering::Acquire))
     }
 
-    /// The channel on which the keeper hears of turns.
+    /// The channel on which this process receives queue grants.
     pub(crate) fn turns(&self) -> &str {
         &self.turns
     }
 
-    /// Whether the server has refused the subscription, as far as it was tried.
+    /// Whether the server rejected the last attempt to subscribe.
     pub(crate) fn is_deaf(&self) -> bool {
         self.deaf.load(Ordering::Relaxed)
     }
@@ -274,10 +275,10 @@ impl Node {
         self.hints.miss();
     }
 
-    /// A process that only listens would not notice that the connection broke, and would miss everything until its
-    /// next request.
-    pub(crate) fn lose_and_listen_again(self: &Arc<Self>, number: u64) {
-        self.lose(number);
+    /// Drops link `number` and resubscribes. A process that only listens would otherwise miss all notifications until
+    /// its next request.
+    pub(crate) fn lose_and_listen_again(self: &Arc<Self>, link_id: u64) {
+        self.lose(link_id);
         if self.watcher.get().is_some()
             && let Ok(keeper) = self.keeper()
         {
@@ -285,12 +286,12 @@ impl Node {
         }
     }
 
-    /// Passes on what the server says to the watch with this number.
+    /// Delivers a wakeup to the watch with this ID. A queue grant that cannot be delivered is released.
     pub(crate) fn tell(&self, watch: u64, wake: Wake) {
-        if let Err(Wake::Granted(turn)) = self.hints.tell_at_once(watch, wake)
-            && let Some(watcher) = self.watcher.get().and_then(Weak::upgrade)
+        if let Err(Wake::Granted(queue_grant)) = self.hints.tell_at_once(watch, wake)
+            && let Some(releaser) = self.watcher.get().and_then(Weak::upgrade)
         {
-            watcher.give_back(turn);
+            releaser.give_back(queue_grant);
         }
     }
 
@@ -321,7 +322,7 @@ impl Drop for Node {
     }
 }
 
-/// Keeps up with the server's settings for as long as there are the connection and its store.
+/// Periodically rechecks the server's settings, until the connection or its store is dropped.
 async fn look_again(node: Weak<Node>, link: Weak<Link>) {
     loop {
         tokio::time::sleep(LOOK).await;
@@ -330,14 +331,14 @@ async fn look_again(node: Weak<Node>, link: Weak<Link>) {
             node.eviction.update_policy(&server);
         }
         if node.is_deaf() {
-            // The user may have got the right by now.
+            // The user may have been granted the permission by now.
             link.subscribed.store(false, Ordering::Release);
             node.listen(&link).await;
         }
     }
 }
 
-/// Connects again and again until it succeeds: a process that only listens sends no request that would do it.
+/// Reconnects until it succeeds, and subscribes. A process that only listens sends no request that would reconnect.
 async fn listen_again(node: Weak<Node>) {
     while let Some(node) = node.upgrade() {
         if let Ok(link) = node.link().await {
@@ -349,11 +350,11 @@ async fn listen_again(node: Weak<Node>) {
     }
 }
 
-/// Passes on what the server sends. The connection's task calls it, so it must not block.
-fn received(node: &Weak<Node>, number: u64, push: &PushInfo) -> Result<(), ()> {
+/// Handles a push message from the server. The connection's task calls it, so it must not block.
+fn received(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> {
     let node = node.upgrade().ok_or(())?;
     match (&push.kind, &push.data[..]) {
-        (PushKind::Disconnection, _) => node.lose_and_listen_again(number),
+        (PushKind::Disconnection, _) => node.lose_and_listen_again(link_id),
         (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) => {
             let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
             if *channel != node.turns.as_bytes() {

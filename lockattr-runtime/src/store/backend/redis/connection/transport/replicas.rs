@@ -1,7 +1,7 @@
-//! Waits until replicas have what a server has answered (`WAIT`).
+//! Waits until replicas have acknowledged a write (`WAIT`).
 //!
-//! Invariants: the question goes over the connection of the answer, since it is about all that was written there before.
-//! A connection has one such question at a time: until it is answered, the server answers nothing else there.
+//! Invariants: `WAIT` is sent on the connection that wrote, since it covers all earlier writes on that connection. A
+//! connection has one `WAIT` at a time, which blocks all its other requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,31 +11,31 @@ use tokio::sync::Mutex;
 
 use crate::time::Moment;
 
-/// The shortest time that replicas have, for a request that was held up by the question of another.
+/// The shortest timeout of a `WAIT`, for a request that was delayed by another one's `WAIT`.
 const LEAST: Duration = Duration::from_millis(50);
 
-/// What is known of the replicas from the answers over one connection.
+/// Tracks which of one connection's writes the replicas have acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaAcks {
-    /// The number of answers that replicas must have.
+    /// How many writes have needed acknowledgement so far. This numbers them.
     answers: AtomicU64,
     last: Mutex<Last>,
 }
 
 #[derive(Debug, Default)]
 struct Last {
-    /// The replicas have all answers up to this one.
+    /// The replicas have acknowledged all writes up to this number.
     copied: u64,
-    /// The last question was about the answers up to this one, and so many replicas had them.
+    /// The last write that the latest `WAIT` covered, and how many replicas acknowledged it.
     asked: (u64, u32),
 }
 
 impl ReplicaAcks {
-    /// How many replicas have all that the server has answered over the link of `ask` so far. Waits until there are `wanted`, or
+    /// How many replicas have all completed writes of the link that `send` uses. Waits until there are `wanted`, or
     /// until `end`.
     pub(super) async fn count<F: Future<Output = Result<Value, RedisError>>>(
         &self,
-        ask: impl Fn(Cmd) -> F,
+        send: impl Fn(Cmd) -> F,
         wanted: u32,
         end: Moment,
     ) -> Result<u32, RedisError> {
@@ -45,20 +45,21 @@ impl ReplicaAcks {
             if last.copied >= number {
                 return Ok(wanted);
             }
-            let (asked, replicas) = last.asked;
-            if last.copied < asked && Moment::now() >= end {
-                // With one more question the caller would hear the reason too late.
+            let (last_covered, replicas) = last.asked;
+            if last.copied < last_covered && Moment::now() >= end {
+                // After another `WAIT`, the caller would get the error too late.
                 return Ok(replicas);
             }
-            // Speaks for all who have had their answer by now, and saves them a question of their own.
+            // Covers all writes that have completed by now, so that they need no separate `WAIT`.
             let upto = self.answers.load(Ordering::Acquire);
-            // Not in short steps: each question is about the latest write, and behind that a slow replica always is.
+            // One long `WAIT`, not several short ones: each covers the latest write, which a slow replica never has
+            // yet.
             let time = Moment::now().until(end).max(LEAST);
             let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let mut command = redis::cmd("WAIT");
             command.arg(wanted).arg(time);
-            let answer = ask(command).await?;
-            let replicas = redis::from_redis_value(answer)?;
+            let response = send(command).await?;
+            let replicas = redis::from_redis_value(response)?;
             last.asked = (upto, replicas);
             if replicas >= wanted {
                 last.copied = upto;

@@ -17,12 +17,12 @@ use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 use crate::time::Moment;
 
-/// The longest time from a request until replicas have its answer. The other requests of the connection are held up
-/// meanwhile. The core gives an attempt a second at least, and would otherwise give up before it learns the reason.
+/// The longest time from sending a request until the replicas acknowledge it. The connection's other requests are
+/// blocked meanwhile. The locker gives an attempt at least a second, and must get the error before that timeout.
 const PATIENCE: Duration = Duration::from_millis(800);
 
-/// Sends a script, whose keys and arguments `fill` appends. If `is_asking`, the server takes it for a key that is about
-/// to move there. The inner error is the server's own.
+/// Sends a script, whose keys and arguments `fill` appends. `is_asking` sends `ASKING` first, for a key that is
+/// migrating to this server. The inner error is the server's own.
 pub(crate) async fn send(
     node: &Arc<Node>,
     script: &Script,
@@ -31,10 +31,10 @@ pub(crate) async fn send(
 ) -> Result<Result<Answer, RedisError>, StoreError> {
     let link = node.link().await?;
     node.eviction.check_policy(script)?;
-    let command = |verb: &str, script: &str| {
+    let command = |name: &str, script: &str| {
         // Enough for a request about one key, so that the buffer does not grow.
         let mut command = Cmd::with_capacity(12, 256);
-        command.arg(verb).arg(script);
+        command.arg(name).arg(script);
         fill(&mut command, node);
         command
     };
@@ -69,7 +69,7 @@ pub(crate) async fn ask(node: &Arc<Node>, command: &Cmd) -> Result<Value, StoreE
     })
 }
 
-/// Asks the server about itself.
+/// Fetches the server's `INFO`.
 pub(crate) async fn info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
     let link = node.link().await?;
     ServerInfo::of(&link).await.map_err(|error| {
@@ -78,15 +78,14 @@ pub(crate) async fn info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
     })
 }
 
-/// What a script has answered.
 pub(crate) struct Answer {
     pub(crate) value: Value,
-    /// If replicas must have it: where it came from, and when it was asked for.
+    /// If replicas must acknowledge it: where it came from, and when the request was sent.
     from: Option<(Arc<Node>, Arc<Link>, Moment)>,
 }
 
 impl Answer {
-    /// `sent` is when the request was sent, or `None` if replicas need not have its answer.
+    /// `sent` is when the request was sent, or `None` if replicas need not acknowledge it.
     fn of(
         response: Result<Value, RedisError>,
         node: &Arc<Node>,
@@ -97,13 +96,13 @@ impl Answer {
         Ok(Self { value, from: sent.map(|sent| (Arc::clone(node), link, sent)) })
     }
 
-    /// Waits until as many replicas have it as the options demand. Until then a lease of `ttl` must not be believed,
-    /// because a fail-over could forget it, or has happened already.
+    /// Waits until the configured number of replicas has acknowledged the write. Until then a lease of `ttl` must not
+    /// be considered valid, because a failover could lose it, or may already have.
     pub(crate) async fn copied(&self, ttl: Duration) -> Result<(), StoreError> {
         let Some((node, link, sent)) = self.from.clone() else { return Ok(()) };
-        // The core gives up after a sixth of the ttl, and then nobody would read why.
+        // The locker times out after a sixth of the TTL, and would not see a later error.
         let end = sent + PATIENCE.min(ttl / 8);
-        // On the keeper: the questions of other locks wait for this one, and a caller that is not polled would block them.
+        // On the keeper: other locks wait for this `WAIT`, and a caller that is not polled would block them.
         let keeper = Arc::clone(node.keeper().map_err(StoreError::unknown)?);
         keeper.spawn(copied(node, link, end)).await.map_err(StoreError::unknown)?
     }
@@ -112,8 +111,8 @@ impl Answer {
 async fn copied(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<(), StoreError> {
     let wanted = node.replicas();
     let link = &*link;
-    let ask = |command| async move { link.ask(&command).await };
-    match link.acks.count(ask, wanted, end).await {
+    let send_wait = |command| async move { link.ask(&command).await };
+    match link.acks.count(send_wait, wanted, end).await {
         Ok(replicas) if replicas >= wanted => Ok(()),
         Ok(replicas) => {
             // If another server is the primary now, the next connection leads there.
@@ -126,7 +125,7 @@ async fn copied(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<(), Sto
         }
         Err(error) => {
             node.look_at(link, &error);
-            // What was asked before has been done.
+            // The write before the `WAIT` has been applied, so the outcome is unknown.
             if error.code() == Some("NOPERM") {
                 let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";
                 return Err(StoreError::unknown(why).lasting());

@@ -13,7 +13,7 @@ use super::dial::Dialer;
 use super::link::Link;
 use crate::time::Moment;
 
-/// How often the store checks that requests are answered.
+/// How often the watchdog checks that the link responds.
 const LOOK: Duration = Duration::from_secs(1);
 /// Every so many checks, a healthy server is checked for a failover.
 const LOOKS: usize = 10;
@@ -24,23 +24,23 @@ const FROZEN: Duration = Duration::from_secs(5);
 /// A server that resumes after a stall may respond to a new connection slightly before an old one.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// Ends the connection when it no longer answers or another server has its place, and then calls `lost`. Runs on the keeper.
+/// Closes the link and calls `on_lost` if its server stops responding or is replaced. Runs on the keeper.
 ///
 /// A request cannot do this itself, because its caller may have stopped waiting long before.
-pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, lost: impl Fn(&Link)) {
-    for look in 1_usize.. {
+pub(super) async fn watch_over(link: Weak<Link>, weak_dialer: Weak<Dialer>, on_lost: impl Fn(&Link)) {
+    for tick in 1_usize.. {
         let before = Moment::now();
         sleep(LOOK).await;
         let was_frozen = Moment::now().since(before) > FROZEN;
         let Some(link) = link.upgrade() else { return };
-        // A primary that was cut off from the others may go on answering.
-        let has_moved = link.doubted.swap(false, Ordering::Relaxed) && has_moved(&link, &of).await
-            || look.is_multiple_of(LOOKS) && is_replaced(&link, &of).await;
+        // A primary that was cut off from the others may continue to respond.
+        let has_moved = link.doubted.swap(false, Ordering::Relaxed) && has_moved(&link, &weak_dialer).await
+            || tick.is_multiple_of(LOOKS) && is_replaced(&link, &weak_dialer).await;
         if !has_moved && !was_frozen && link.is_idle() {
             continue;
         }
-        if has_moved || !answers(&link, &of, if was_frozen { GRACE } else { LOOK }).await {
-            lost(&link);
+        if has_moved || !answers(&link, &weak_dialer, if was_frozen { GRACE } else { LOOK }).await {
+            on_lost(&link);
             link.end();
             return;
         }
@@ -49,12 +49,12 @@ pub(super) async fn watch_over(link: Weak<Link>, of: Weak<Dialer>, lost: impl Fn
 }
 
 /// Whether the link responds in time, before a failover, and before a new connection that is opened after `delay`.
-async fn answers(link: &Link, of: &Weak<Dialer>, mut delay: Duration) -> bool {
+async fn answers(link: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
     let ping = pin!(async { !link.ping().await.is_err_and(|error| error.is_io_error()) });
     let failover = pin!(async {
         loop {
             sleep(LOOK).await;
-            if has_moved(link, of).await {
+            if has_moved(link, weak_dialer).await {
                 return false;
             }
         }
@@ -65,7 +65,7 @@ async fn answers(link: &Link, of: &Weak<Dialer>, mut delay: Duration) -> bool {
         loop {
             link.has_responded.store(false, Ordering::Relaxed);
             sleep(std::mem::replace(&mut delay, LOOK)).await;
-            if is_silent() && can_connect(of).await {
+            if is_silent() && can_connect(weak_dialer).await {
                 sleep(GRACE).await;
                 if is_silent() {
                     return false;
@@ -80,17 +80,17 @@ async fn answers(link: &Link, of: &Weak<Dialer>, mut delay: Duration) -> bool {
     timeout(SILENCE, first).await.unwrap_or(false)
 }
 
-async fn can_connect(of: &Weak<Dialer>) -> bool {
-    let Some(dialer) = of.upgrade() else { return false };
+async fn can_connect(weak_dialer: &Weak<Dialer>) -> bool {
+    let Some(dialer) = weak_dialer.upgrade() else { return false };
     dialer.open(0, |_| Ok(())).await.is_ok()
 }
 
-async fn has_moved(link: &Link, of: &Weak<Dialer>) -> bool {
-    let Some(dialer) = of.upgrade() else { return true };
+async fn has_moved(link: &Link, weak_dialer: &Weak<Dialer>) -> bool {
+    let Some(dialer) = weak_dialer.upgrade() else { return true };
     dialer.discovery.has_moved(&link.address).await
 }
 
-async fn is_replaced(link: &Link, of: &Weak<Dialer>) -> bool {
-    let Some(dialer) = of.upgrade() else { return true };
+async fn is_replaced(link: &Link, weak_dialer: &Weak<Dialer>) -> bool {
+    let Some(dialer) = weak_dialer.upgrade() else { return true };
     dialer.discovery.is_replaced(&link.address).await
 }
