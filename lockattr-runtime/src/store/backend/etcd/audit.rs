@@ -10,11 +10,11 @@ use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS;
 
-/// The first releases that do not let a former leader end leases, see etcd's issue 15247.
+/// The first releases in which a former leader cannot revoke leases; see etcd's issue 15247.
 const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
-    let asked = |client: Arc<Client>| async move {
+    let request = |client: Arc<Client>| async move {
         let mut is_restricted = false;
         let version = match client.maintenance_client().status().await {
             Err(error) if is_login_required(&error) || is_outdated(&error) => return Err(error),
@@ -24,11 +24,11 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
             }
             status => Some(status?.version().to_owned()),
         };
-        // A user without the right to see the members still learns the rest.
+        // A user without permission to list the members still gets the other findings.
         let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
         Ok((version, is_restricted, members))
     };
-    let (version, is_restricted, members) = connection.read(asked).await?;
+    let (version, is_restricted, members) = connection.read(request).await?;
     let mut findings = Vec::new();
     if is_restricted {
         // Every release that restricts `Status` is newer than `SAFE_LEADERS`.
@@ -60,8 +60,8 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
 fn is_safe(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
     let [major, minor, patch, ..] = numbers[..] else { return false };
-    let of_its_line = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
-    of_its_line.map_or((major, minor) > (3, 5), |safe| patch >= safe.2)
+    let same_series = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
+    same_series.map_or((major, minor) > (3, 5), |safe| patch >= safe.2)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! The names of records and marks in etcd.
+//! The etcd keys ("names") of records and markers.
 //!
-//! Invariant: a key is part of a name as it is. Keys have no control characters, so those behind it end it.
+//! Invariant: a lock key appears verbatim in a name. Lock keys have no control characters, so one can terminate a key.
 
-/// The first byte after those that end the name of a mark.
+/// The first byte after those that terminate a marker's name.
 const AFTER_MARKS: u8 = 2;
 
-/// A first name, and the first one after the range.
+/// A half-open range of names.
 type Range = (Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug)]
@@ -35,22 +35,22 @@ impl Codec {
         self.in_records(key)
     }
 
-    /// One of the two names that the mark of a key may have.
+    /// One of the two names that a key's marker alternates between.
     pub(super) fn mark(&self, key: &str, mark: u8) -> Vec<u8> {
         ended(self.in_marks(key), mark)
     }
 
-    /// Both names.
+    /// The range that covers both names of a key's marker.
     pub(super) fn marks(&self, key: &str) -> Range {
         (self.mark(key, 0), self.mark(key, AFTER_MARKS))
     }
 
-    /// The marks of all keys.
+    /// The range that covers the markers of all keys.
     pub(super) fn all_marks(&self) -> Range {
         (self.in_marks(""), after_all(self.in_marks("")))
     }
 
-    /// The records whose keys begin with `prefix` and come after `after`, and their marks.
+    /// The ranges of the records whose keys begin with `prefix` and come after `after`, and of their markers.
     pub(super) fn page(&self, prefix: &str, after: Option<&str>) -> [Range; 2] {
         let after = after.filter(|after| *after >= prefix);
         let (record, mark) = match after {
@@ -64,7 +64,7 @@ impl Codec {
         std::str::from_utf8(name.strip_prefix(&*self.in_records(""))?).ok()
     }
 
-    /// The key of a mark, and which of its names it has.
+    /// The lock key of a marker, and which of its two names it has.
     pub(super) fn marked<'a>(&self, name: &'a [u8]) -> Option<(&'a str, u8)> {
         let (mark, key) = name.strip_prefix(&*self.in_marks(""))?.split_last()?;
         Some((std::str::from_utf8(key).ok()?, *mark))

@@ -1,6 +1,6 @@
-//! What an error of etcd or of the way to it means.
+//! Classifies the errors of etcd and of the connection to it.
 //!
-//! Invariant: an error is only said to have changed nothing if the request was not sent, or if etcd refused it.
+//! Invariant: an error is reported as having had no effect only if the request was not sent, or if etcd rejected it.
 
 use std::error::Error as _;
 use std::io;
@@ -14,25 +14,26 @@ use crate::store::support::tls;
 pub(super) enum Meaning {
     /// This member cannot be reached, and was sent nothing.
     NotSent,
-    /// etcd has refused the request. Another member would say the same.
+    /// etcd has rejected the request. Another member would do the same.
     Refused,
-    /// The request may have been done.
+    /// The request may have been applied.
     Unknown,
 }
 
-/// The codes of gRPC with which etcd refuses a request: invalid argument, not found, permission denied, resource
-/// exhausted, failed precondition, out of range, unimplemented, unauthenticated. The driver has the same codes for some
-/// connections that broke, but only its own statuses have a cause.
+/// The gRPC codes with which etcd rejects a request: invalid argument, not found, permission denied, resource
+/// exhausted, failed precondition, out of range, unimplemented, unauthenticated. The driver uses the same codes for
+/// some broken connections, but only its own statuses have a `source`.
 const REFUSALS: [i32; 8] = [3, 5, DENIED, 8, 9, 11, UNIMPLEMENTED, 16];
 const DENIED: i32 = 7;
 const UNIMPLEMENTED: i32 = 12;
-/// etcd looks at its quota before a change, and again while it makes the change. Then it says this though it is done.
+/// etcd checks its quota before a write, and again while applying it. In the second case it returns this error although
+/// the write took effect.
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 const THROTTLED: &str = "etcdserver: too many requests";
 
 pub(super) fn meaning(error: &Error) -> Meaning {
     match error {
-        // A member that does not vote yet says this, and the others do not.
+        // Only a learner (a member that does not vote yet) returns this, so another member may succeed.
         Error::GRpcStatus(status) if status.message() == "etcdserver: rpc not supported for learner" => {
             Meaning::NotSent
         }
@@ -49,8 +50,7 @@ pub(super) fn meaning(error: &Error) -> Meaning {
     }
 }
 
-/// Whether etcd has refused a request because users or roles have changed since the login. Its tokens of the kind `jwt`
-/// are not valid any more then.
+/// Whether etcd rejected a request because users or roles have changed since the login, which invalidates JWT tokens.
 pub(super) fn is_outdated(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: revision of auth store is old")
 }
@@ -74,7 +74,7 @@ fn is_of_connecting(error: &(dyn std::error::Error + 'static)) -> bool {
     })
 }
 
-/// The text for people, with the last cause, which says most.
+/// The user-facing message, with the root cause, which is the most informative.
 pub(super) fn text(error: &Error) -> String {
     let text = match error {
         Error::GRpcStatus(status) if status.message() == FULL => format!(
@@ -100,7 +100,7 @@ pub(super) fn text(error: &Error) -> String {
     tls::explain(&text).map_or(text, str::to_owned)
 }
 
-/// Whether the user has no right to it. Logins that have run out have other codes.
+/// Whether the user lacks a permission. Expired logins have other codes.
 pub(super) fn is_denied(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == DENIED)
 }

@@ -1,4 +1,4 @@
-//! The etcd store: each key's record, and beside it a mark that etcd removes when the lease has ended.
+//! The etcd store: a record for each key, and a liveness marker that etcd deletes when the lease expires.
 
 mod audit;
 mod codec;
@@ -25,7 +25,7 @@ use crate::store::contract::{Audit, TtlRange, Watch};
 use crate::store::support::listener::Listener;
 use crate::store::support::tls;
 
-/// The shortest lease that etcd gives, with its usual election time-out.
+/// The shortest lease that etcd grants with its default election timeout.
 const SHORTEST: Duration = Duration::from_secs(2);
 
 /// A store backed by etcd 3.4 or later.
@@ -142,7 +142,7 @@ impl Cells for Etcd {
             return None;
         }
         let (connection, codec) = (Arc::clone(&self.records.connection), self.records.codec.clone());
-        self.listener.watch(move |hints| watch::listen(Arc::clone(&connection), codec.clone(), hints))
+        self.listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), codec.clone(), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -1,6 +1,6 @@
 //! Reads and replaces a key's record and its marker.
 //!
-//! Invariant: record and mark are read in one transaction, and change in one that compares the record's revision.
+//! Invariant: record and marker are read in one transaction, and written in one that compares the record's revision.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::adapter::cells::{Cell, Change};
 
-/// The most bytes that one answer may have. A page of records has some hundred thousand.
+/// The size limit of one response. A page of records has a few hundred kilobytes.
 const LARGEST_ANSWER: usize = 64 << 20;
 
-/// What etcd has of a key.
+/// The version of a key's record and marker in etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
-    /// The one in which the record was written; 0 if there is none.
+    /// The revision in which the record was written; 0 if there is none.
     record: i64,
     is_marked: bool,
     /// The lease of the marker; 0 if there is none, or if etcd did not report it.
     lease: i64,
-    /// Which of its two names the mark has.
+    /// Which of its two names the marker has.
     mark: u8,
 }
 
@@ -51,7 +51,8 @@ impl Records {
             Some(span) => self.connection.lease(span).await?,
             None => 0,
         };
-        // Waiters are told when a mark goes. So the mark gets its other name if it stays though a place is free.
+        // Waiters are notified when a marker is deleted. So if a write frees capacity but keeps the marker, the marker
+        // switches to its other name.
         let mark = if change.frees() && seen.is_marked { 1 - seen.mark } else { seen.mark };
         let (record, name) = (self.codec.record(key), |mark| self.codec.mark(key, mark));
         let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record);
@@ -66,16 +67,16 @@ impl Records {
         if seen.is_marked && (lease == 0 || mark != seen.mark) {
             changes.push(TxnOp::delete(name(seen.mark), None));
         }
-        let answer =
+        let response =
             self.change(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
                 if !error.is_unknown() {
                     self.connection.end(lease);
                 }
             })?;
-        let is_done = answer.succeeded();
-        // What has no mark any more would only be counted by the server.
+        let is_done = response.succeeded();
+        // Revokes the etcd lease that has no marker now, which would only burden the server.
         self.connection.end(if is_done { seen.lease } else { lease });
-        let revision = answer.header().ok_or_else(unexpected)?.revision();
+        let revision = response.header().ok_or_else(unexpected)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
         Ok(is_done.then_some(Revision { record, is_marked: lease != 0, lease, mark }))
     }
@@ -87,7 +88,7 @@ impl Records {
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        // Marks stand in the order of their records, and no record has two. So the first of them belong to this page.
+        // Markers sort like their records, and no record has two. So the first `limit` markers cover this page.
         let [records, marks] = self
             .codec
             .page(prefix, after)
@@ -95,15 +96,15 @@ impl Records {
         self.look(records, marks).await
     }
 
-    /// Reads records and marks in one step.
+    /// Reads records and markers in one transaction.
     async fn look(&self, records: TxnOp, marks: TxnOp) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let txn = Txn::new().and_then([records, marks]);
         let read = move |client: Arc<etcd_client::Client>| {
             let txn = txn.clone();
             async move { client.kv_client().max_decoding_message_size(LARGEST_ANSWER).txn(txn).await }
         };
-        let answer = self.connection.read(read).await?;
-        let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &answer.op_responses()[..] else {
+        let response = self.connection.read(read).await?;
+        let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &response.op_responses()[..] else {
             return Err(unexpected());
         };
         let is_truncated = marks.more();
@@ -120,7 +121,7 @@ impl Records {
         for record in records.kvs() {
             let Some(key) = self.codec.recorded(record.key()) else { continue };
             let is_marked = marks.contains_key(key);
-            // No bytes would mean a free key. Unreadable ones are an error for this key alone.
+            // An empty value would mean a free key. An unreadable one is an error for this key alone.
             let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
             let (lease, mark) = marks.get(key).copied().unwrap_or_default();
             let cell = Cell::new(bytes, Revision { record: record.mod_revision(), is_marked, lease, mark });
@@ -140,8 +141,8 @@ impl Records {
         self.connection.write(write).await
     }
 
-    /// Sends a change that no record can allow, since etcd checks the rights before it compares. Only a reading looks for a
-    /// member that answers, and waits for a slow login.
+    /// Checks permissions with a write whose condition never holds, since etcd checks them before it compares. Reads
+    /// first, because only a read searches for a responsive member and waits for a slow login.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         self.scan("", None, 1).await?;
         let (record, mark) = (self.codec.record("check"), self.codec.mark("check", 0));

@@ -1,4 +1,4 @@
-//! The driver with a member that reads everything, and says nothing or one thing.
+//! Tests the driver against a fake member that reads everything, and sends either nothing or one fixed response.
 
 use std::io::{self, Read, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -24,8 +24,8 @@ struct Member {
 }
 
 impl Member {
-    /// Gives this answer to the first request of a connection, and then ends that.
-    fn start(answer: Option<Vec<u8>>) -> Self {
+    /// Sends `response` to the first request of each connection, and then closes the connection.
+    fn start(response: Option<Vec<u8>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let member = Self { address, frames: Arc::default() };
@@ -33,7 +33,7 @@ impl Member {
         thread::spawn(move || {
             for stream in listener.incoming() {
                 // The client may end it at any time.
-                serve(stream.unwrap(), &frames, answer.as_deref()).ok();
+                serve(stream.unwrap(), &frames, response.as_deref()).ok();
             }
         });
         member
@@ -51,8 +51,8 @@ impl Member {
     }
 }
 
-fn serve(mut stream: TcpStream, frames: &Mutex<Vec<u8>>, answer: Option<&[u8]>) -> io::Result<()> {
-    // The client begins with a text of this length, and the server with its settings, of which it has none.
+fn serve(mut stream: TcpStream, frames: &Mutex<Vec<u8>>, response: Option<&[u8]>) -> io::Result<()> {
+    // Reads the client's 24-byte preface, and sends an empty `SETTINGS` frame.
     stream.read_exact(&mut [0; 24])?;
     stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])?;
     loop {
@@ -61,10 +61,10 @@ fn serve(mut stream: TcpStream, frames: &Mutex<Vec<u8>>, answer: Option<&[u8]>) 
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         io::copy(&mut Read::take(&stream, length.into()), &mut io::sink())?;
         frames.lock().unwrap().push(head[3]);
-        if let Some(answer) = answer.filter(|_| head[3] == HEADERS) {
-            stream.write_all(answer)?;
+        if let Some(response) = response.filter(|_| head[3] == HEADERS) {
+            stream.write_all(response)?;
             stream.shutdown(Shutdown::Write)?;
-            // With something unread, the connection would break before the answer is there.
+            // Closing with unread data would reset the connection before the response arrives.
             return io::copy(&mut stream, &mut io::sink()).map(drop);
         }
     }
@@ -72,14 +72,14 @@ fn serve(mut stream: TcpStream, frames: &Mutex<Vec<u8>>, answer: Option<&[u8]>) 
 
 #[tokio::test]
 async fn a_connection_that_breaks_is_no_refusal() {
-    // Of the first request, as a server does that finds its client too busy, or not secure enough.
+    // The HTTP/2 error codes `ENHANCE_YOUR_CALM` and `INADEQUATE_SECURITY`, in response to the first request.
     for reason in [11, 12] {
-        for answer in [
+        for response in [
             vec![0, 0, 4, RESET, 0, 0, 0, 0, 1, 0, 0, 0, reason],
             vec![0, 0, 8, GO_AWAY, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, reason],
             vec![0, 0, 8, GO_AWAY, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, reason],
         ] {
-            let member = Member::start(Some(answer));
+            let member = Member::start(Some(response));
             let mut client = Client::connect([&member.address], None).await.unwrap();
             let error = client.put("a", "", None).await.unwrap_err();
             assert_eq!(meaning(&error), Meaning::Unknown, "{error:?}");
@@ -87,9 +87,9 @@ async fn a_connection_that_breaks_is_no_refusal() {
     }
 }
 
-/// The answer to the first request of a connection with which etcd refuses it.
+/// The frame with which etcd rejects the first request of a connection.
 fn refusal(code: &str, message: &str) -> Vec<u8> {
-    // The status 200, and then fields as they are, each with its length.
+    // HPACK: status 200, and then literal fields, each with its length.
     let mut block = vec![0x88];
     for (name, value) in
         [("content-type", "application/grpc"), ("grpc-status", code), ("grpc-message", message)]
@@ -117,7 +117,7 @@ async fn a_member_that_does_not_vote_is_left_for_the_next() {
     }
 }
 
-/// etcd looks at its quota before a transaction and once more while it applies it, and says the same in both cases.
+/// etcd checks its quota both before a transaction and while applying it, and returns the same error in both cases.
 #[tokio::test]
 async fn a_full_database_is_no_refusal() {
     let member = Member::start(Some(refusal("8", "etcdserver: mvcc: database space exceeded")));
@@ -127,18 +127,18 @@ async fn a_full_database_is_no_refusal() {
     assert!(text(&error).contains("--auto-compaction-retention"), "{error:?}");
 }
 
-/// etcd closes a connection that is tested while nothing is asked on it.
+/// etcd closes a connection that is pinged while it has no request in flight.
 #[tokio::test]
 async fn only_a_connection_that_waits_for_an_answer_is_tested() {
     let member = Member::start(None);
     let client = Connector::new(None, None).unwrap().connect(&member.address).await.unwrap();
-    let ask = || {
+    let send = || {
         let mut client = Client::clone(&client);
         tokio::spawn(async move { client.get("a", None).await.map(drop) })
     };
-    let given_up = ask();
+    let cancelled = send();
     member.gets(HEADERS).await;
-    given_up.abort();
+    cancelled.abort();
     member.gets(RESET).await;
     // A minute passes at once.
     tokio::time::pause();
@@ -146,6 +146,6 @@ async fn only_a_connection_that_waits_for_an_answer_is_tested() {
     tokio::time::resume();
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!member.has(PING));
-    let _waits = ask();
+    let _waits = send();
     member.gets(PING).await;
 }

@@ -1,6 +1,6 @@
-//! Hears when marks go, by a watch on all of them.
+//! Watches all markers for deletions.
 //!
-//! Invariant: the server sends only removals, so that renewals and new holders disturb nobody.
+//! Invariant: the server sends only deletions, so that renewals and new holders wake nobody.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::error::text;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
-/// Sends hints until the stream fails, and returns the reason.
-pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, hints: Broadcast) -> StoreError {
+/// Sends wakeups until the stream fails, and returns the reason.
+pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: Broadcast) -> StoreError {
     let member = connection.current();
-    let ended = receive(&connection, member, &codec, &hints).await;
+    let ended = receive(&connection, member, &codec, &wakeups).await;
     connection.leave(member);
     StoreError::refused(match ended {
         Ok(reason) => reason,
@@ -27,7 +27,7 @@ async fn receive(
     connection: &Connection,
     member: usize,
     codec: &Codec,
-    hints: &Broadcast,
+    wakeups: &Broadcast,
 ) -> Result<String, Error> {
     let client = connection.client(member).await?;
     let (first, end) = codec.all_marks();
@@ -35,14 +35,14 @@ async fn receive(
     let mut stream = client.watch_client().watch(first, Some(options)).await?;
     while let Some(message) = stream.message().await? {
         if message.created() {
-            // The stream does not report earlier releases. This makes every waiter ask once.
-            hints.miss();
+            // The stream does not report earlier releases. This makes every waiter poll once.
+            wakeups.miss();
         }
         if message.canceled() {
             return Ok(format!("etcd cancelled the watch: {}", message.cancel_reason()));
         }
         let removed = message.events().iter().filter_map(|event| codec.marked(event.kv()?.key()));
-        removed.for_each(|(key, _)| hints.send(&Arc::from(key)));
+        removed.for_each(|(key, _)| wakeups.send(&Arc::from(key)));
     }
     Ok("the watch stream closed".to_owned())
 }

@@ -8,11 +8,11 @@ use etcd_client::{Client, ConnectOptions, Error};
 use crate::store::support::tls::Tls;
 
 const CONNECT: Duration = Duration::from_secs(2);
-/// How often a connection that waits for an answer is tested. etcd closes one that is tested more often than every five
-/// seconds, or while it waits for nothing.
+/// How often a connection with a request in flight is pinged. etcd closes one that is pinged more often than every five
+/// seconds, or while it is idle.
 const TEST: Duration = Duration::from_secs(6);
 const TEST_ANSWER: Duration = Duration::from_secs(3);
-/// How often the system says something on any other, so that no firewall forgets it.
+/// How often TCP probes an idle connection, so that firewalls do not drop it.
 const SIGN: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
@@ -30,7 +30,7 @@ impl Connector {
             .with_keep_alive(TEST, TEST_ANSWER)
             .with_keep_alive_while_idle(false)
             .with_tcp_keepalive(SIGN)
-            // A member without a leader then refuses instead of waiting for one.
+            // A member without a leader then rejects requests instead of waiting for one.
             .with_require_leader(true)
             .with_auto_token_refresh(true);
         let connector = Self {

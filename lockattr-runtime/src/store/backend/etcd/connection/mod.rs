@@ -1,8 +1,7 @@
-//! The way to the members of a cluster.
+//! The connections to a cluster's members.
 //!
-//! Invariant: everything that the driver does runs on the keeper, and a request that was sent goes on to its end even if its
-//! caller has gone. No request waits for ever, and none that changes something is sent twice, unless etcd has
-//! refused it.
+//! Invariant: all of the driver's work runs on the keeper, and a request that was sent runs to completion even if its
+//! caller has gone. Every request has a timeout, and no write is sent twice unless etcd has rejected it.
 
 mod connector;
 #[cfg(feature = "etcd-tls-no-provider")]
@@ -24,11 +23,11 @@ use crate::error::StoreError;
 use crate::rt::keeper::Keeper;
 use crate::store::dispatch::{self, Dispatcher, Limits};
 
-/// How long an answer may take. It is more than the core's own five seconds.
+/// How long a response may take. It exceeds the locker's own timeout of five seconds.
 const ANSWER: Duration = Duration::from_secs(8);
-/// After this time without an answer, later requests go to the next member, and so does a reading.
+/// After this long without a response, later requests go to the next member, and a read is retried there.
 const SLOW: Duration = Duration::from_millis(400);
-/// The limit to which [`SLOW`] grows for a distant cluster.
+/// The limit to which [`MIN_HEDGE_DELAY`] grows for a distant cluster.
 const MAX_SLOW: Duration = Duration::from_secs(3);
 /// How many unused leases are revoked at a time. Any others expire by themselves.
 const MAX_REVOCATIONS: usize = 1_024;
@@ -38,7 +37,7 @@ pub(super) struct Connection {
     connector: Connector,
     /// How long the last successful read took.
     latency_ms: AtomicU64,
-    /// The member that is asked.
+    /// The index of the member that requests go to.
     current: AtomicUsize,
     pub(super) dispatcher: Dispatcher,
     revocations: Arc<Semaphore>,
@@ -47,9 +46,9 @@ pub(super) struct Connection {
 struct Member {
     address: String,
     client: OnceCell<Arc<Client>>,
-    /// Stands in for `client` until authentication is enabled.
+    /// Used instead of `client` until authentication is enabled.
     anonymous: OnceCell<Arc<Client>>,
-    /// When the last login began that was made because the one before had become too old.
+    /// When the last refresh of an outdated token began.
     login: Mutex<Option<Instant>>,
 }
 
@@ -62,7 +61,7 @@ impl Member {
         self.client.get_or_try_init(|| connector.connect(&self.address)).await.cloned()
     }
 
-    /// Sends a request, and once more if etcd wants a new login first, which the driver does not see to.
+    /// Sends a request, and resends it if etcd requires a new login first, which the driver does not handle.
     async fn ask<T, W>(
         &self,
         connector: &Connector,
@@ -72,17 +71,17 @@ impl Member {
     where
         W: Future<Output = Result<T, Error>>,
     {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         match Box::pin(request(Arc::clone(&client))).await {
             Err(error) if is_outdated(&error) => {}
             Err(error) if is_login_required(&error) && self.anonymous.initialized() => {
                 return Box::pin(request(self.log_in(connector).await?)).await;
             }
-            answer => return answer,
+            response => return response,
         }
         let mut login = self.login.lock().await;
-        // One login is enough for all requests that were refused.
-        if login.is_none_or(|began| began < asked) {
+        // One login is enough for all requests that were rejected.
+        if login.is_none_or(|began| began < sent_at) {
             let began = Instant::now();
             client.refresh_token().await?;
             *login = Some(began);
@@ -93,7 +92,7 @@ impl Member {
 }
 
 impl Connection {
-    /// Connects nothing yet.
+    /// Does not connect yet.
     pub(super) fn new(addresses: Vec<String>, connector: Connector) -> Self {
         let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
         Self::of_members(members, connector)
@@ -110,7 +109,7 @@ impl Connection {
         }
     }
 
-    /// Uses a client of the application, which knows its members itself.
+    /// Uses the application's client, which chooses among the members itself.
     pub(super) fn of_client(client: Client) -> Self {
         let client = OnceCell::new_with(Some(Arc::new(client)));
         let member = Member::new("the client's members".to_owned(), client);
@@ -129,7 +128,7 @@ impl Connection {
         self.current.load(Ordering::Relaxed) % self.members.len()
     }
 
-    /// Has later requests go to the next member, unless another request has seen to that.
+    /// Sends later requests to the next member, unless another request has already switched.
     pub(super) fn leave(&self, member: usize) {
         let next = (member + 1) % self.members.len();
         self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
@@ -155,7 +154,7 @@ impl Connection {
         (Duration::from_millis(self.latency_ms.load(Ordering::Relaxed)) * 6).clamp(SLOW, MAX_SLOW)
     }
 
-    /// Sends a request that may be repeated, to one member after the other until one answers.
+    /// Sends an idempotent request to one member after another, until one responds.
     pub(super) async fn read<T, W>(
         self: &Arc<Self>,
         request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
@@ -165,22 +164,22 @@ impl Connection {
         W: Future<Output = Result<T, Error>> + Send,
     {
         let this = Arc::clone(self);
-        let asked = async move {
+        let operation = async move {
             let (mut why, members) = (String::new(), this.members.len());
             let mut misconfigured = vec![false; members];
             for round in 0..2 * members {
                 dispatch::check_caller()?;
-                let (member, asked) = (this.current(), Instant::now());
-                // If none has answered, one that can be reached gets its time.
-                let patience = if round < members { this.slow() } else { ANSWER };
-                let answer = async {
+                let (member, sent_at) = (this.current(), Instant::now());
+                // If no member responded in the first pass, the second allows the full timeout.
+                let limit = if round < members { this.slow() } else { ANSWER };
+                let response = async {
                     this.members[member].ask(&this.connector, this.client(member).await?, &request).await
                 };
-                match timeout(patience, answer).await {
-                    Ok(Ok(answer)) => {
-                        let latency = u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX);
+                match timeout(limit, response).await {
+                    Ok(Ok(response)) => {
+                        let latency = u64::try_from(sent_at.elapsed().as_millis()).unwrap_or(u64::MAX);
                         this.latency_ms.store(latency.max(1), Ordering::Relaxed);
-                        return Ok(answer);
+                        return Ok(response);
                     }
                     Ok(Err(error)) if meaning(&error) == Meaning::Refused => {
                         return Err(of_request(&error));
@@ -190,22 +189,22 @@ impl Connection {
                         why = format!("{}: {}", this.members[member].address, text(&error));
                     }
                     Err(_) => {
-                        why = format!("{}: no response within {patience:?}", this.members[member].address);
+                        why = format!("{}: no response within {limit:?}", this.members[member].address);
                     }
                 }
                 this.leave(member);
                 // Until the latency is known, the first pass may have been too short for every member.
                 let knows_latency = this.latency_ms.load(Ordering::Relaxed) > 0;
-                if knows_latency && round >= members && asked.elapsed() >= MAX_SLOW / 2 {
+                if knows_latency && round >= members && sent_at.elapsed() >= MAX_SLOW / 2 {
                     break;
                 }
             }
             Err(StoreError::refused(why).not_retryable_if(!misconfigured.contains(&false)))
         };
-        self.dispatcher.send(asked).await
+        self.dispatcher.send(operation).await
     }
 
-    /// Sends a request that may be done once at most.
+    /// Sends a request that must be applied at most once.
     pub(super) async fn write<T, W>(
         self: &Arc<Self>,
         request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
@@ -215,38 +214,38 @@ impl Connection {
         W: Future<Output = Result<T, Error>> + Send,
     {
         let this = Arc::clone(self);
-        let asked = async move {
-            let (member, slow) = (this.current(), this.slow());
-            let client = timeout(slow, this.client(member)).await;
+        let operation = async move {
+            let (member, hedge_delay) = (this.current(), this.slow());
+            let client = timeout(hedge_delay, this.client(member)).await;
             let Ok(Ok(client)) = client else {
                 this.leave(member);
                 let why = client.map(|failed| failed.err().as_ref().map(text).unwrap_or_default());
-                let why = why.unwrap_or_else(|_| format!("no response within {slow:?}"));
+                let why = why.unwrap_or_else(|_| format!("no response within {hedge_delay:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
             dispatch::check_caller()?;
-            let mut answer = Box::pin(this.members[member].ask(&this.connector, client, &request));
-            let answer = if let Ok(answer) = timeout(slow, &mut answer).await {
-                answer
+            let mut response = Box::pin(this.members[member].ask(&this.connector, client, &request));
+            let response = if let Ok(response) = timeout(hedge_delay, &mut response).await {
+                response
             } else {
                 this.leave(member);
                 if this.members.len() > 1 {
                     dispatch::yield_slot();
                 }
-                let silent = |_| StoreError::unknown(format!("etcd did not respond within {ANSWER:?}"));
-                timeout(ANSWER, answer).await.map_err(silent)?
+                let timed_out = |_| StoreError::unknown(format!("etcd did not respond within {ANSWER:?}"));
+                timeout(ANSWER, response).await.map_err(timed_out)?
             };
-            answer.map_err(|error| {
+            response.map_err(|error| {
                 if meaning(&error) != Meaning::Refused {
                     this.leave(member);
                 }
                 of_request(&error)
             })
         };
-        self.dispatcher.send(asked).await
+        self.dispatcher.send(operation).await
     }
 
-    /// A lease that lasts for at least `span`, without a key yet.
+    /// Creates an etcd lease that lasts for at least `span`, with no key attached yet.
     pub(super) async fn lease(self: &Arc<Self>, span: Duration) -> Result<i64, StoreError> {
         let seconds = i64::try_from(span.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let granted =
@@ -262,7 +261,7 @@ impl Connection {
         Ok(granted.id())
     }
 
-    /// Ends a lease in the background. If that fails, it ends by itself.
+    /// Revokes an etcd lease in the background. If that fails, the lease expires.
     pub(super) fn end(self: &Arc<Self>, lease: i64) {
         let Some(keeper) = Keeper::get().ok().filter(|_| lease != 0) else { return };
         let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
@@ -279,7 +278,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.is_forked() {
-            // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.
+            // The driver's tasks stayed in the parent process. Their queues may be locked forever here.
             std::mem::forget(std::mem::take(&mut self.members));
         }
     }
