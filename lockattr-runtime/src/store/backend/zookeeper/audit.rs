@@ -20,15 +20,15 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
     Ok(Audit::new(Level::P2, findings))
 }
 
-/// How many servers vote; `None` if this user may not know it.
+/// How many servers vote; `None` if this user may not read the configuration.
 async fn members(connection: &Connection) -> Result<Option<usize>, StoreError> {
-    let ask = |client: Client| async move {
+    let request = |client: Client| async move {
         match client.get_config().await {
             Err(Error::NoAuth | Error::NoNode | Error::Unimplemented) => Ok(None),
             config => config.map(|(text, _)| Some(text)),
         }
     };
-    let config = connection.read(ask).await?;
+    let config = connection.read(request).await?;
     let votes = |line: &&str| line.starts_with("server.") && !line.contains(":observer");
     Ok(config.map(|text| String::from_utf8_lossy(&text).lines().filter(votes).count()))
 }

@@ -1,8 +1,8 @@
-//! The paths of records and marks in ZooKeeper.
+//! The paths of records and markers in ZooKeeper.
 //!
 //! The percent-encoding is a stored format, so it is implemented here and cannot change with a dependency.
 //!
-//! Invariant: a key is one part of a path, of characters that ZooKeeper and its shell take, and is read back as it was.
+//! Invariant: a key is encoded reversibly as one path segment, in characters that ZooKeeper and its shell accept.
 
 use std::fmt::Write as _;
 
@@ -10,14 +10,14 @@ use sha2::{Digest as _, Sha256};
 
 use crate::store::support::url::decoded;
 
-/// The node under which all others are, and those directly below it.
+/// Builds the paths below the store's root.
 #[derive(Clone, Debug)]
 pub(super) struct Codec {
     root: String,
 }
 
 impl Codec {
-    /// `Err` says what is wrong with the name.
+    /// The error explains why `root` is invalid.
     pub(super) fn new(root: &str) -> Result<Self, &'static str> {
         let root = root.trim_matches('/');
         let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_refused);
@@ -49,7 +49,7 @@ impl Codec {
         format!("{}/record", self.root)
     }
 
-    /// The directory of a key's record. There are 256 of them: nobody can list a node that has too many below it.
+    /// The directory of a key's record. There are 256 of them, because a znode with too many children cannot be listed.
     pub(super) fn directory(&self, key: &str) -> String {
         format!("{}/{:02x}", self.records(), Sha256::digest(key)[0])
     }
@@ -59,7 +59,7 @@ impl Codec {
     }
 }
 
-/// The key of which this is the last part of a path.
+/// Decodes the last segment of a path into a key.
 pub(super) fn key(name: &str) -> Option<String> {
     decoded(name)
 }
@@ -78,7 +78,7 @@ fn encoded(key: &str) -> String {
     name
 }
 
-/// ZooKeeper counts in UTF-16, so it also refuses what that writes as two halves.
+/// ZooKeeper validates UTF-16 code units, so it also rejects characters that need a surrogate pair.
 fn is_refused(c: char) -> bool {
     c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }

@@ -1,12 +1,13 @@
-//! What an error of ZooKeeper or of the way to it means.
+//! Classifies the errors of ZooKeeper and of the connection to it.
 //!
-//! Invariant: an error is only said to have changed nothing if the request was not sent, or if ZooKeeper refused it.
+//! Invariant: an error is reported as having had no effect only if the request was not sent, or if ZooKeeper rejected
+//! it.
 
 use zookeeper_client::{Error, MultiWriteError};
 
 use crate::error::StoreError;
 
-/// Whether the request may have been done though its answer is missing.
+/// Whether the request may have been applied although its response is missing.
 pub(super) fn is_unknown(error: &Error) -> bool {
     matches!(
         error,
@@ -38,14 +39,14 @@ pub(super) fn of(error: &Error) -> StoreError {
     }
 }
 
-/// Why ZooKeeper did not do a change that depends on what was seen.
+/// Why ZooKeeper rejected a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conflict {
     /// Some record of the same directory was removed.
     Directory,
-    /// Something that was to be changed is not there, perhaps the directory.
+    /// A znode that the write needs is missing, perhaps the directory.
     Missing,
-    /// The record or its mark is another.
+    /// The record or its marker has changed since it was read.
     Overtaken,
 }
 

@@ -1,7 +1,7 @@
-//! The ZooKeeper store: each key's record, and beside it a mark that ZooKeeper removes when a session has ended.
+//! The ZooKeeper store: a record for each key, and a liveness marker that ZooKeeper deletes when its session expires.
 //!
-//! Invariant: nothing is granted by what was read, but only by a change that ZooKeeper refuses if the key has been written
-//! since. So a member that lags behind, or a leader that has been replaced, gives no lock away.
+//! Invariant: a read never grants a lock; only a write does, which ZooKeeper rejects if the key has changed since the
+//! read. So a lagging member or a deposed leader cannot grant one.
 
 mod audit;
 mod codec;
@@ -122,7 +122,7 @@ impl Cells for ZooKeeper {
             return None;
         }
         let records = Arc::clone(&self.records);
-        self.listener.watch(move |hints| watch::listen(Arc::clone(&records), hints))
+        self.listener.watch(move |wakeups| watch::listen(Arc::clone(&records), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
@@ -134,7 +134,7 @@ impl Cells for ZooKeeper {
 impl Drop for ZooKeeper {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
-            // The driver's tasks stayed in the parent process. Their queues may be locked for ever here.
+            // The driver's tasks stayed in the parent process. Their queues may be locked forever here.
             std::mem::forget(Arc::clone(&self.records));
         }
     }

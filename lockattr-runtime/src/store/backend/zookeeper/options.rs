@@ -17,7 +17,7 @@ use crate::rt::fork::Process;
 use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::support::listener::Listener;
 
-/// How long it may take to learn why a server cannot be reached.
+/// The timeout for finding out why a server is unreachable.
 const REASON: Duration = Duration::from_secs(1);
 
 /// Options for opening a [`ZooKeeperStore`].
@@ -89,7 +89,7 @@ impl ZooKeeperOptions {
             connector = tls::configure(connector, &tls).map_err(setup)?;
         }
         let codec = Codec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
-        let place = format!("{}, {}", hosts.join(","), codec.root());
+        let location = format!("{}, {}", hosts.join(","), codec.root());
         let dispatcher = Dispatcher::new(Limits::MULTIPLEXED);
         match dispatcher.send(open(connector, hosts, codec)).await {
             Ok(records) => Ok(ZooKeeperStore::new(ZooKeeper {
@@ -98,13 +98,13 @@ impl ZooKeeperOptions {
                 dispatcher: dispatcher.clone(),
             })
             .dispatched_by(dispatcher.clone())),
-            Err(source) => Err(LockError::of_store(&place, Step::Connect, "zookeeper", source)),
+            Err(source) => Err(LockError::of_store(&location, Step::Connect, "zookeeper", source)),
         }
     }
 }
 
 async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<Records, StoreError> {
-    // What the driver's thread has opened is shared with a fork, which has no such thread.
+    // A forked child inherits the descriptors of the driver's thread, but not the thread.
     static FIRST: OnceLock<Process> = OnceLock::new();
     if FIRST.get_or_init(Process::this).is_forked() {
         return Err(StoreError::refused(
@@ -130,7 +130,7 @@ async fn unreachable(hosts: Vec<String>) -> Option<StoreError> {
                 .to_socket_addrs()
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| ErrorKind::NotFound.into()))
                 .and_then(|address| TcpStream::connect_timeout(&address, REASON));
-            // A server at its connection limit accepts and resets, which says nothing about the way there.
+            // A server at its connection limit accepts and then resets, so it is reachable.
             let was_accepted = |error: &io::Error| {
                 matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
             };

@@ -1,4 +1,4 @@
-//! Hears when marks go, by a watch on all of them.
+//! Watches all markers for deletions.
 
 use std::sync::Arc;
 
@@ -9,9 +9,10 @@ use super::records::Records;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
-/// Sends hints until the connection breaks, and returns the reason. The driver does not renew such a watch by itself.
-pub(super) async fn listen(records: Arc<Records>, hints: Broadcast) -> StoreError {
-    // It would keep the marks of a session that it shares.
+/// Sends wakeups until the connection breaks, and returns the reason. The driver does not restore a persistent watch by
+/// itself.
+pub(super) async fn listen(records: Arc<Records>, wakeups: Broadcast) -> StoreError {
+    // On a shared session, the watch would keep that session's markers alive.
     let client = match records.connection.apart().await {
         Ok(client) => client,
         Err(error) => return error,
@@ -21,8 +22,8 @@ pub(super) async fn listen(records: Arc<Records>, hints: Broadcast) -> StoreErro
         Ok(watch) => watch,
         Err(error) => return StoreError::refused(error),
     };
-    // The watch does not report earlier releases. This makes every waiter ask once.
-    hints.miss();
+    // The watch does not report earlier releases. This makes every waiter poll once.
+    wakeups.miss();
     loop {
         let event = watch.changed().await;
         match event.event_type {
@@ -30,7 +31,7 @@ pub(super) async fn listen(records: Arc<Records>, hints: Broadcast) -> StoreErro
             EventType::NodeDeleted => {
                 let name = event.path.strip_prefix(&marks).and_then(|path| path.strip_prefix('/'));
                 if let Some(key) = name.and_then(codec::key) {
-                    hints.send(&key.into());
+                    wakeups.send(&key.into());
                 }
             }
             _ => {}

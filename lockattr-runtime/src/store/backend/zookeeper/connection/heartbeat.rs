@@ -1,7 +1,8 @@
-//! Checks that the leader keeps hearing of a session.
+//! Checks that a session's heartbeats keep reaching the leader.
 //!
-//! Followers answer pings while the leader is paused. When it resumes, it may commit a new marker and then expire its
-//! session. Only the leader answers a `sync`, so a gap between those reveals its pauses, as well as this process's.
+//! Followers respond to pings while the leader is paused. When it resumes, it may commit a new marker and then expire
+//! its session. Only the leader responds to a `sync`, so a gap between those reveals its pauses, as well as this
+//! process's.
 //!
 //! Invariant: a session that was stale once stays stale.
 

@@ -1,8 +1,8 @@
-//! Sessions with ZooKeeper, each longer than the leases whose marks live by it.
+//! A pool of ZooKeeper sessions, each with a timeout longer than the leases whose markers it owns.
 //!
-//! Invariant: a session outlasts each lease that has its mark there, counted from that lease's last request, whatever
-//! becomes of this process and of the member that it talks to. None is closed, since a mark may also stand for other
-//! processes that share the key: a session ends by itself.
+//! Invariant: a session outlasts each lease whose marker it owns, counted from that lease's last request, whatever
+//! happens to this process and to the member that it talks to. Sessions are left to expire, never closed, since a
+//! marker may also cover other processes that share the key.
 
 pub(crate) mod heartbeat;
 #[cfg(test)]
@@ -28,17 +28,17 @@ use crate::time::Moment;
 
 /// The driver's prefix for a host that uses TLS.
 pub(super) const TLS: &str = "tcp+tls://";
-/// The shortest session of a server with the usual settings: two of its ticks.
+/// The minimum session timeout of a server with default settings: two ticks.
 const USUAL: Duration = Duration::from_secs(4);
-/// More than any server allows.
+/// More than any server allows, so requesting it reveals the server's maximum.
 const ENDLESS: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long it may take to find a member and to begin a session there.
+/// How long it may take to find a member and open a session there.
 const CONNECT: Duration = Duration::from_secs(5);
-/// How long an answer may take. It is more than the core's own five seconds.
+/// How long a response may take. It exceeds the locker's own timeout of five seconds.
 const ANSWER: Duration = Duration::from_secs(8);
-/// How long a request waits while the driver goes on to another member.
+/// How long a request waits while the driver switches to another member.
 const CHANGE: Duration = Duration::from_millis(700);
-/// How often a reading is sent if connections break.
+/// How many times a read is attempted if connections break.
 const ROUNDS: usize = 3;
 /// How many sessions are remembered: several times as many as are open at once.
 const KNOWN: usize = 64;
@@ -49,18 +49,18 @@ const MAX_PATH_BYTES: usize = 400_000;
 pub(super) struct Connection {
     connector: Connector,
     hosts: String,
-    /// The server's limits.
+    /// The server's limits on session timeouts.
     shortest: Duration,
     longest: Duration,
     open: Arc<Mutex<Open>>,
 }
 
-/// The sessions that may get further marks.
+/// The sessions that may get further markers.
 #[derive(Default)]
 struct Open {
     sessions: Vec<Session>,
-    /// The latest that have begun, those that were given up among them: where a server starts anew, their marks stay for
-    /// as long again.
+    /// The IDs of the most recent sessions, including abandoned ones: a server restart resets their timeouts, so their
+    /// markers stay that much longer.
     known: VecDeque<i64>,
 }
 
@@ -79,12 +79,13 @@ struct Session {
     lasts: Duration,
     client: Slot,
     used: Moment,
-    /// Of all markers that it was given. Deleted ones still count, so that this is an upper bound whatever responses are lost.
+    /// The total for all markers that it was given. Deleted ones still count, so that this is an upper bound even if
+    /// responses are lost.
     path_bytes: usize,
 }
 
 impl Session {
-    /// `None` if it has not begun.
+    /// `None` if it has not connected yet.
     fn state(&self) -> Option<SessionState> {
         self.client.get().map(|monitored| monitored.client.state())
     }
@@ -102,41 +103,41 @@ impl Session {
     }
 }
 
-fn lock(open: &Mutex<Open>) -> MutexGuard<'_, Open> {
+fn lock(pool: &Mutex<Open>) -> MutexGuard<'_, Open> {
     // Each use leaves the list consistent, so a panic elsewhere does not damage it.
-    open.lock()
+    pool.lock()
 }
 
-/// Disconnects the sessions that are over, even while there are no requests.
-async fn prune(open: Weak<Mutex<Open>>, interval: Duration) {
-    while let Some(open) = open.upgrade() {
-        lock(&open).sessions.retain(|session| !session.is_over(Moment::now()));
-        drop(open);
+/// Disconnects retired sessions, even while there are no requests.
+async fn prune(pool: Weak<Mutex<Open>>, interval: Duration) {
+    while let Some(pool) = pool.upgrade() {
+        lock(&pool).sessions.retain(|session| !session.is_over(Moment::now()));
+        drop(pool);
         sleep(interval).await;
     }
 }
 
 impl Connection {
-    /// Asks the server for its limits.
+    /// Connects, and determines the server's limits on session timeouts.
     pub(super) async fn new(connector: Connector, hosts: String) -> Result<Self, StoreError> {
-        let open = Arc::default();
-        let mut connection = Self { connector, hosts, shortest: USUAL, longest: USUAL, open };
+        let pool = Arc::default();
+        let mut connection = Self { connector, hosts, shortest: USUAL, longest: USUAL, open: pool };
         let first = connection.connect(USUAL, true).await?;
         connection.shortest = first.session_timeout();
         connection.know(&first);
         let first = Monitored::start(first, connection.longest_pause());
         // It is closed at once.
         connection.longest = connection.connect(ENDLESS, false).await?.session_timeout();
-        let used = Moment::now();
+        let now = Moment::now();
         let client = Arc::new(OnceCell::new_with(Some(first)));
-        connection.open().sessions.push(Session { lasts: connection.shortest, client, used, path_bytes: 0 });
+        connection.open().sessions.push(Session { lasts: connection.shortest, client, used: now, path_bytes: 0 });
         tokio::spawn(prune(Arc::downgrade(&connection.open), connection.longest_pause()));
         Ok(connection)
     }
 
-    /// By how much a session is longer than its leases. The leader hears of a request to another member half a tick later, and
-    /// if that member dies before it has told, knows only of one up to another half before. Together that is a tick, and so is
-    /// this where the shortest session has two, as it has by default.
+    /// How much longer a session's timeout is than its leases. The leader learns of a request to another member half a
+    /// tick later; if that member dies first, the leader's last sign of life is up to another half tick older. Together
+    /// that is one tick, which is half of the default minimum timeout.
     fn margin(&self) -> Duration {
         self.shortest / 2
     }
@@ -149,28 +150,28 @@ impl Connection {
         TtlRange::new(self.margin(), self.longest.saturating_sub(self.margin()))
     }
 
-    /// How long the session for a lease of `span` is: one of a few lengths, each about a quarter more than the one before.
-    /// What is left of the leases on a shared key differs each time, and each session has a connection.
+    /// The session timeout for a lease of `span`: one of a few steps, each about a quarter longer than the previous
+    /// one. The remaining time of a shared key's leases differs with each write, and each session costs a connection.
     fn length(&self, span: Duration) -> Duration {
-        let mut lasts = self.shortest;
-        while lasts < span + self.margin() {
-            lasts += self.margin().max(lasts / 4);
+        let mut session_timeout = self.shortest;
+        while session_timeout < span + self.margin() {
+            session_timeout += self.margin().max(session_timeout / 4);
         }
         // The protocol counts milliseconds.
-        let millis = lasts.as_micros().div_ceil(1_000);
+        let millis = session_timeout.as_micros().div_ceil(1_000);
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(self.longest)
     }
 
-    async fn connect(&self, lasts: Duration, stays: bool) -> Result<Client, StoreError> {
+    async fn connect(&self, session_timeout: Duration, is_detached: bool) -> Result<Client, StoreError> {
         let mut connector = self
             .connector
             .clone()
-            .with_session_timeout(lasts)
-            // After this time without an answer it goes on to the next member. It asks for a sign of life twice as often.
+            .with_session_timeout(session_timeout)
+            // After this long without a response, the driver switches to the next member. It pings twice as often.
             .with_connection_timeout(self.margin().min(USUAL / 2))
             .with_readonly(false)
             .with_fail_eagerly();
-        if stays {
+        if is_detached {
             connector = connector.with_detached();
         }
         match timeout(CONNECT, Box::pin(connector.connect(&self.hosts))).await {
@@ -184,10 +185,10 @@ impl Connection {
         }
     }
 
-    /// Begins a session that lasts as long as its leases need it.
-    async fn begin(&self, lasts: Duration) -> Result<Arc<Monitored>, StoreError> {
-        let client = self.connect(lasts, true).await?;
-        if client.session_timeout() < lasts {
+    /// Opens a session with a timeout of at least `min_timeout`.
+    async fn begin(&self, min_timeout: Duration) -> Result<Arc<Monitored>, StoreError> {
+        let client = self.connect(min_timeout, true).await?;
+        if client.session_timeout() < min_timeout {
             return Err(StoreError::refused(
                 "the ZooKeeper servers have different session limits; set the same `maxSessionTimeout` on \
                  all of them",
@@ -199,12 +200,12 @@ impl Connection {
     }
 
     fn know(&self, client: &Client) {
-        let mut open = self.open();
-        open.known.push_front(client.session_id().0);
-        open.known.truncate(KNOWN);
+        let mut pool = self.open();
+        pool.known.push_front(client.session_id().0);
+        pool.known.truncate(KNOWN);
     }
 
-    /// A session without marks, which is closed with its client.
+    /// Opens a session for no markers, which is closed when its client is dropped.
     pub(super) async fn apart(&self) -> Result<Client, StoreError> {
         self.connect(self.shortest, false).await
     }
@@ -234,11 +235,11 @@ impl Connection {
         self.open().known.contains(&session)
     }
 
-    /// A session with a member. It outlasts `marker` and has room for it, if that is given.
+    /// A connected session. If `marker` is given, the session outlasts it and has room for it.
     pub(super) async fn client(&self, marker: Option<Marker>) -> Result<Client, StoreError> {
         for _ in 0..2 {
-            let (client, lasts) = self.slot(marker);
-            let client = timeout(CONNECT, client.get_or_try_init(|| self.begin(lasts))).await;
+            let (client, session_timeout) = self.slot(marker);
+            let client = timeout(CONNECT, client.get_or_try_init(|| self.begin(session_timeout))).await;
             let session = client.map_err(|_| self.silent())??;
             if timeout(CHANGE, connected(&session.client)).await.is_ok() {
                 dispatch::check_caller()?;
@@ -247,51 +248,51 @@ impl Connection {
                 }
                 return Ok(session.client.clone());
             }
-            // The driver waits longer each time before it looks for a member again. A new session does not.
+            // The driver's reconnect backoff keeps growing, whereas a new session connects at once.
             self.open().sessions.retain(|session| session.state().is_none() || session.is_connected());
         }
         Err(self.silent())
     }
 
-    /// A session of the length that `marker` needs, or without one any that works.
+    /// A session with the timeout that `marker` needs or, without a marker, any connected one.
     fn slot(&self, marker: Option<Marker>) -> (Slot, Duration) {
         let wanted = marker.map_or(self.shortest, |marker| self.length(marker.span));
         // The transaction has four bytes of length before each path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
-        let mut open = self.open();
-        let Open { sessions, known } = &mut *open;
-        let used = Moment::now();
-        sessions.retain(|session| !session.is_over(used));
+        let mut pool = self.open();
+        let Open { sessions, known: recent_ids } = &mut *pool;
+        let now = Moment::now();
+        sessions.retain(|session| !session.is_over(now));
         let fits =
             |session: &&mut Session| session.lasts == wanted || marker.is_none() && session.is_connected();
         let order = |session: &&mut Session| (!session.is_connected(), session.lasts);
         if let Some(session) = sessions.iter_mut().filter(fits).min_by_key(order) {
-            session.used = used;
+            session.used = now;
             let id = session.client.get().map(|monitored| monitored.client.session_id().0);
             if id.is_none() || id != marker.and_then(|marker| marker.session) {
                 session.path_bytes += path_bytes;
             }
             if let Some(id) = id {
-                // To the front, so that those that are forgotten are out of use.
-                known.retain(|other| *other != id);
-                known.push_front(id);
+                // Moves it to the front, so that only unused IDs are evicted.
+                recent_ids.retain(|other| *other != id);
+                recent_ids.push_front(id);
             }
             return (Arc::clone(&session.client), session.lasts);
         }
         let client = Arc::default();
-        sessions.push(Session { lasts: wanted, client: Arc::clone(&client), used, path_bytes });
+        sessions.push(Session { lasts: wanted, client: Arc::clone(&client), used: now, path_bytes });
         (client, wanted)
     }
 
-    /// Sends what may be repeated, until a member answers.
-    pub(super) async fn read<T, W>(&self, ask: impl Fn(Client) -> W + Send + Sync) -> Result<T, StoreError>
+    /// Sends an idempotent request, and retries it if the connection breaks.
+    pub(super) async fn read<T, W>(&self, request: impl Fn(Client) -> W + Send + Sync) -> Result<T, StoreError>
     where
         W: Future<Output = Result<T, Error>> + Send,
     {
         let mut round = 1;
         loop {
-            match timeout(ANSWER, ask(self.client(None).await?)).await {
-                Ok(Ok(answer)) => return Ok(answer),
+            match timeout(ANSWER, request(self.client(None).await?)).await {
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) if !is_unknown(&error) => return Err(of(&error)),
                 Ok(Err(_)) if round < ROUNDS => round += 1,
                 Ok(Err(error)) => return Err(StoreError::refused(error)),
@@ -300,10 +301,10 @@ impl Connection {
         }
     }
 
-    /// Waits for the answer to a change.
+    /// Waits for the response to a write.
     pub(super) async fn answer<T>(&self, change: impl Future<Output = T>) -> Result<T, StoreError> {
-        let silent = |_| StoreError::unknown(format!("ZooKeeper did not respond within {ANSWER:?}"));
-        timeout(ANSWER, change).await.map_err(silent)
+        let timed_out = |_| StoreError::unknown(format!("ZooKeeper did not respond within {ANSWER:?}"));
+        timeout(ANSWER, change).await.map_err(timed_out)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sessions with a member that does nothing but begin them.
+//! Tests sessions against a fake member that does nothing but open them.
 
 use std::collections::BTreeSet;
 use std::error::Error as _;
@@ -10,7 +10,7 @@ use std::thread;
 use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// The limits of the member, in milliseconds.
+/// The member's limits on session timeouts, in milliseconds.
 const SHORTEST: i32 = 60_000;
 const LONGEST: i32 = 600_000;
 
@@ -44,23 +44,23 @@ impl Member {
     }
 }
 
-/// Begins a session, and says yes to everything. It takes up no session that began on another connection.
+/// Opens a session, and responds to every request with success. Does not resume sessions of earlier connections.
 fn serve(mut stream: TcpStream, number: i64, longest: i32) -> io::Result<()> {
-    // After the version of the protocol and the last change that the client has seen.
-    let asked = receive(&mut stream)?;
-    let (lasts, session) = (asked[12..16].try_into().unwrap(), &asked[16..24]);
+    // The timeout and session ID follow the protocol version and the last zxid that the client has seen.
+    let handshake = receive(&mut stream)?;
+    let (session_timeout, session) = (handshake[12..16].try_into().unwrap(), &handshake[16..24]);
     if session != [0; 8] {
         return Ok(());
     }
-    let lasts = i32::from_be_bytes(lasts).clamp(SHORTEST, longest);
+    let session_timeout = i32::from_be_bytes(session_timeout).clamp(SHORTEST, longest);
     let password = [&16_i32.to_be_bytes()[..], &[0; 16]].concat();
     send(
         &mut stream,
-        &[&[0; 4][..], &lasts.to_be_bytes(), &number.to_be_bytes(), &password[..], &[0]].concat(),
+        &[&[0; 4][..], &session_timeout.to_be_bytes(), &number.to_be_bytes(), &password[..], &[0]].concat(),
     )?;
     loop {
         let request = receive(&mut stream)?;
-        // Its number, the last change, and no error.
+        // The request's ID, the last zxid, and no error.
         send(&mut stream, &[&request[..4], &[0; 12]].concat())?;
     }
 }
@@ -160,9 +160,9 @@ async fn leases_of_all_lengths_share_a_dozen_sessions() {
     let mut lengths = BTreeSet::new();
     for seconds in min.as_secs()..=max.as_secs() {
         let span = Duration::from_secs(seconds);
-        let lasts = connection.length(span);
-        assert!(lasts >= span + connection.margin(), "{span:?}: {lasts:?}");
-        lengths.insert(lasts);
+        let session_timeout = connection.length(span);
+        assert!(session_timeout >= span + connection.margin(), "{span:?}: {session_timeout:?}");
+        lengths.insert(session_timeout);
     }
     assert!(lengths.len() <= 12, "{lengths:?}");
 }

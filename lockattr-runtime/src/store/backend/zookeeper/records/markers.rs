@@ -1,7 +1,7 @@
-//! The marks that this process has to remove itself. A session goes on after a lease whose holder has not given it back, so
+//! Deletes this process's markers when they expire. A session outlives a lease that its holder never released, so
 //! without this nobody else would get the key.
 //!
-//! Invariant: a mark is removed no earlier than its time after the last write that this process knows to have made it.
+//! Invariant: a marker is deleted no earlier than its TTL after the last write that this process knows to have set it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
@@ -14,9 +14,9 @@ use super::{Node, Records};
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// When to try again.
+/// The delay before a failed deletion is retried.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A session that could not be reached for as many seconds is over, and its marks with it.
+/// A session that has been unreachable for this many seconds has expired, and its markers with it.
 const TRIES: u32 = 120;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Markers {
 #[derive(Default)]
 struct Ends {
     of: HashMap<String, End>,
-    /// When the task looks at them again. Without marks there is no task.
+    /// When the expiry task next wakes up. Without markers there is no task.
     next: Option<Moment>,
 }
 
@@ -45,53 +45,53 @@ impl Markers {
         self.ends.lock()
     }
 
-    /// After a write that gave the key a mark for `span`, or left it without one.
+    /// Records a write that gave the key a marker for `span`, or left it without one.
     pub(crate) fn note(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
-        let mut ends = self.ends();
-        // The answers to two writes may be looked at in the wrong order.
-        if ends.of.get(key).is_some_and(|end| end.last.made == written.made && end.last.is_after(written)) {
+        let mut expiries = self.ends();
+        // The responses to two writes may be handled out of order.
+        if expiries.of.get(key).is_some_and(|expiry| expiry.last.made == written.made && expiry.last.is_after(written)) {
             return;
         }
         match span {
             Some(span) => {
-                self.set(ends, records, key, End { at: Moment::now() + span, last: written, tries: 0 });
+                self.set(expiries, records, key, End { at: Moment::now() + span, last: written, tries: 0 });
             }
-            None => drop(ends.of.remove(key)),
+            None => drop(expiries.of.remove(key)),
         }
     }
 
-    /// After a write that may have been done.
+    /// Records a write whose outcome is unknown.
     pub(crate) fn doubt(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
-        let ends = self.ends();
-        let before = ends.of.get(key).map(|end| end.at);
+        let expiries = self.ends();
+        let before = expiries.of.get(key).map(|expiry| expiry.at);
         let Some(at) = span.map(|span| Moment::now() + span).max(before) else { return };
-        self.set(ends, records, key, End { at, last: written, tries: 0 });
+        self.set(expiries, records, key, End { at, last: written, tries: 0 });
     }
 
-    fn set(&self, mut ends: MutexGuard<'_, Ends>, records: &Arc<Records>, key: &str, end: End) {
-        ends.of.insert(key.to_owned(), end);
-        match ends.next {
+    fn set(&self, mut expiries: MutexGuard<'_, Ends>, records: &Arc<Records>, key: &str, expiry: End) {
+        expiries.of.insert(key.to_owned(), expiry);
+        match expiries.next {
             None => {
-                ends.next = Some(end.at);
+                expiries.next = Some(expiry.at);
                 tokio::spawn(look_after(Arc::clone(records)));
             }
-            Some(next) if end.at < next => {
-                ends.next = Some(end.at);
+            Some(next) if expiry.at < next => {
+                expiries.next = Some(expiry.at);
                 self.sooner.notify_one();
             }
             Some(_) => {}
         }
     }
 
-    /// The marks whose time is over, or how long to wait for the next; `None` if there are no more.
+    /// Removes and returns the expired markers, or how long until the next one expires; `None` if there are none left.
     fn over(&self, now: Moment) -> Option<Result<Vec<(String, End)>, Duration>> {
-        let mut ends = self.ends();
-        ends.next = ends.of.values().map(|end| end.at).min();
-        let wait = now.until(ends.next?);
+        let mut expiries = self.ends();
+        expiries.next = expiries.of.values().map(|expiry| expiry.at).min();
+        let wait = now.until(expiries.next?);
         if !wait.is_zero() {
             return Some(Err(wait));
         }
-        Some(Ok(ends.of.extract_if(|_, end| end.at <= now).collect()))
+        Some(Ok(expiries.of.extract_if(|_, expiry| expiry.at <= now).collect()))
     }
 }
 
@@ -100,11 +100,11 @@ async fn look_after(records: Arc<Records>) {
         match over {
             Err(wait) => drop(timeout(wait, records.markers.sooner.notified()).await),
             Ok(over) => {
-                for (key, end) in over {
-                    let is_settled = matches!(records.unmark(&key, end.last).await, Ok(true));
-                    if !is_settled && end.tries < TRIES {
-                        let again = End { at: Moment::now() + PAUSE, tries: end.tries + 1, ..end };
-                        records.markers.ends().of.entry(key).or_insert(again);
+                for (key, expiry) in over {
+                    let is_settled = matches!(records.unmark(&key, expiry.last).await, Ok(true));
+                    if !is_settled && expiry.tries < TRIES {
+                        let retry = End { at: Moment::now() + PAUSE, tries: expiry.tries + 1, ..expiry };
+                        records.markers.ends().of.entry(key).or_insert(retry);
                     }
                 }
             }

@@ -1,7 +1,7 @@
-//! A key's nodes in ZooKeeper: its record, and beside it a mark that ends with a session.
+//! A key's znodes: its record, and a liveness marker that expires with a session.
 //!
-//! Invariant: both change in one step, which ZooKeeper only does if the record is still the one that was seen. All of this
-//! runs on the keeper.
+//! Invariant: both change in one transaction, which succeeds only if the record is unchanged since it was read. All of
+//! this runs on the keeper.
 
 mod acl;
 pub(crate) mod markers;
@@ -21,46 +21,46 @@ use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::Cell;
 
-/// ZooKeeper takes a request of 1,048,575 bytes, and closes the connection of whoever sends a longer one.
+/// ZooKeeper accepts requests of up to 1,048,575 bytes, and closes the connection after a longer one.
 const LARGEST: usize = 1_000_000;
-/// How often a change starts again because other records of its directory were removed.
+/// How many times a write is attempted if other records of its directory keep being removed.
 const ROUNDS: usize = 16;
-/// Stands for a mark that lives by no session.
+/// The session ID of a persistent marker, which belongs to no session.
 const NO_SESSION: i64 = 0;
-/// ZooKeeper takes this version for any.
+/// ZooKeeper's wildcard, which matches any version.
 const ANY: i32 = -1;
 
-/// What ZooKeeper has of a key.
+/// The version of a key's record and marker in ZooKeeper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
-    /// How many records were removed from the same directory. A record that is made again counts its versions anew, so
-    /// its version alone does not tell it from the one before.
+    /// How many records were removed from the same directory. A recreated record's version restarts at zero, so the
+    /// version alone cannot distinguish it from its predecessor.
     pub(super) removals: i32,
     pub(super) record: Option<Node>,
-    /// The session by which the mark lives.
+    /// The session that owns the marker.
     pub(super) mark: Option<i64>,
 }
 
-/// By what a record is known again.
+/// Identifies one version of a record's znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Node {
-    /// The change that made it; 0 if that is not known.
+    /// The ID of the transaction that created it; 0 if unknown.
     pub(super) made: i64,
     pub(super) version: i32,
 }
 
 impl Node {
-    /// Whether it was written, or made, after `other`.
+    /// Whether it was written or created after `other`.
     pub(super) fn is_after(self, other: Self) -> bool {
         let is_same = other.made == 0 || self.made == other.made;
         !is_same || self.version > other.version
     }
 }
 
-/// What is to be put under a key.
+/// The new contents of a key.
 #[derive(Debug)]
 pub(super) struct Write {
-    /// None: the record is removed.
+    /// If empty, the record is removed.
     pub(super) bytes: Vec<u8>,
     pub(super) mark: Option<Duration>,
     pub(super) frees: bool,
@@ -71,19 +71,20 @@ pub(super) struct Records {
     pub(super) codec: Codec,
     pub(super) markers: Markers,
     pub(super) rests: Mutex<Vec<Rest>>,
-    /// Whose the nodes are.
+    /// The ACL of new znodes.
     acls: Vec<Acl>,
 }
 
-/// What was found under a key.
+/// Builds a cell from what was read under a key.
 pub(super) fn cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     let cell = Cell::new(bytes, revision);
-    // A mark that lives by no session does not end with its time.
+    // A persistent marker never expires, so it says nothing about the lease.
     if revision.mark == Some(NO_SESSION) { cell.untimed() } else { cell.marked(revision.mark.is_some()) }
 }
 
 impl Records {
-    /// Makes the nodes for records and marks if they are missing, and checks that this user may write below them.
+    /// Creates the parent znodes of records and markers if they are missing, and checks that this user may write below
+    /// them.
     pub(super) async fn new(connection: Connection, codec: Codec) -> Result<Self, StoreError> {
         let acls = connection.read(|client| acl::choose(client, &codec)).await?;
         let records = Self { connection, codec, acls, markers: Markers::default(), rests: Mutex::default() };
@@ -116,21 +117,21 @@ impl Records {
 
     pub(super) async fn read(&self, key: &str) -> Result<(Vec<u8>, Revision), StoreError> {
         let paths = [self.codec.directory(key), self.codec.record(key), self.codec.mark(key)];
-        let ask = |client: Client| {
+        let request = |client: Client| {
             let [directory, record, mark] = paths.clone();
             async move {
-                // All are sent at once, and answered in this order. What the member has missed comes with the first.
-                let missed = client.sync("/");
+                // The requests are pipelined and handled in order. `sync` first brings the member up to date.
+                let synced = client.sync("/");
                 let (directory, record, mark) =
                     (client.check_stat(&directory), client.get_data(&record), client.check_stat(&mark));
-                missed.await?;
+                synced.await?;
                 let removals = directory.await?.map_or(0, |stat| stat.version);
                 let (bytes, record) = found(record.await)?.unzip();
                 let mark = mark.await?.map(|stat| stat.ephemeral_owner);
                 Ok((bytes.unwrap_or_default(), Revision { removals, record, mark }))
             }
         };
-        self.connection.read(ask).await
+        self.connection.read(request).await
     }
 
     /// `None` if the key has been written since it was `seen`.
@@ -145,7 +146,7 @@ impl Records {
                 "the key's record would exceed ZooKeeper's 1 MB limit; use fewer holders per key",
             ));
         }
-        // Nobody holds a key for longer than a session can last. This is the end of a minimum hold.
+        // No lease is longer than the longest session, so a longer span is a minimum hold.
         let is_long = write.mark.is_some_and(|span| span > self.connection.ttl_range().max);
         let span = write.mark.filter(|_| !is_long);
         let marker =
@@ -154,7 +155,7 @@ impl Records {
         let mark = write.mark.map(|_| if is_long { NO_SESSION } else { client.session_id().0 });
         for _ in 0..ROUNDS {
             let mut changes = self.changes(&client, key, &seen, write, mark).map_err(|error| of(&error))?;
-            let answer = match self.connection.answer(changes.commit()).await {
+            let response = match self.connection.answer(changes.commit()).await {
                 Ok(Ok(done)) => {
                     let is_removal = write.bytes.is_empty();
                     let record = done.iter().rev().find_map(written).filter(|_| !is_removal);
@@ -165,7 +166,7 @@ impl Records {
                 Ok(Err(error)) => conflict(error),
                 Err(error) => Err(error),
             };
-            match answer {
+            match response {
                 Ok(Conflict::Directory) => {
                     let (_, now) = self.read(key).await?;
                     if now.record != seen.record {
@@ -191,7 +192,7 @@ impl Records {
         Ok(None)
     }
 
-    /// The first of the changes is the one that looks at the directory.
+    /// Builds the transaction for a write. Its first operation checks the directory's version.
     fn changes<'a>(
         &self,
         client: &'a Client,
@@ -215,7 +216,7 @@ impl Records {
                 changes.add_create(&record, b"", &CreateMode::Persistent.with_acls(Acls::new(&self.acls)))?;
                 version = Some(0);
             } else if version == Some(ANY - 1) {
-                // The next version would be the one that stands for any.
+                // The next version would equal the wildcard, so skip it.
                 changes.add_set_data(&record, b"", version)?;
                 version = Some(ANY);
             }
@@ -225,7 +226,8 @@ impl Records {
             changes.add_check_version(&path, ANY)?;
             return Ok(changes);
         }
-        // Waiters are told when a mark goes. So it is made anew if it stays though a place is free.
+        // Waiters are notified when a marker is deleted. So if a write frees capacity but keeps the marker, the marker
+        // is recreated.
         if seen.mark.is_some() {
             changes.add_delete(&path, None)?;
         }
@@ -236,7 +238,7 @@ impl Records {
         Ok(changes)
     }
 
-    /// Makes a node, and those above it.
+    /// Creates a znode and its ancestors.
     pub(super) async fn make(&self, path: String) -> Result<(), StoreError> {
         let options = CreateMode::Persistent.with_acls(Acls::new(&self.acls));
         let make = |client: Client| {
@@ -246,8 +248,8 @@ impl Records {
         self.connection.read(make).await
     }
 
-    /// Removes the mark of a key if it lives by a session of this store, and the record was not written after `last`.
-    /// Returns whether that is settled.
+    /// Deletes a key's marker if a session of this store owns it, and the record was not written after `last`. Returns
+    /// `false` if this has to be retried.
     pub(super) async fn unmark(&self, key: &str, last: Node) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
         let is_ours = seen.mark.is_some_and(|session| self.connection.has(session));
@@ -269,8 +271,8 @@ impl Records {
 }
 
 /// The record and its bytes, if there is one.
-pub(super) fn found(answer: Result<(Vec<u8>, Stat), Error>) -> Result<Option<(Vec<u8>, Node)>, Error> {
-    match answer {
+pub(super) fn found(response: Result<(Vec<u8>, Stat), Error>) -> Result<Option<(Vec<u8>, Node)>, Error> {
+    match response {
         Ok((bytes, stat)) => Ok(Some((bytes, Node { made: stat.czxid, version: stat.version }))),
         Err(Error::NoNode) => Ok(None),
         Err(error) => Err(error),

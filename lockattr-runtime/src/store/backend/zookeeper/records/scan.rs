@@ -1,4 +1,4 @@
-//! Lists of records.
+//! Lists records in pages.
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -12,13 +12,13 @@ use crate::error::StoreError;
 use crate::store::adapter::cells::Cell;
 use crate::store::backend::zookeeper::codec;
 
-/// How long a list may wait for the next of its pages.
+/// How long a cursor is kept for the next page.
 const FRESH: Duration = Duration::from_secs(5);
 
-/// The keys that follow a page. Each page would otherwise list all directories anew.
+/// The keys that follow a page. Without it, each page would list all directories again.
 ///
-/// What has changed since does no harm. Records are read with their page, ZooKeeper refuses to remove one that was written
-/// meanwhile, and a list in pages cannot have all keys that come while it is read.
+/// Stale keys do no harm: records are read with their page, ZooKeeper rejects the removal of one that was written
+/// meanwhile, and a paged list cannot include all keys that are added while it is read anyway.
 pub(crate) struct Rest {
     prefix: String,
     /// The last key of the page.
@@ -34,19 +34,19 @@ impl Records {
     }
 
     fn rest(&self, prefix: &str, after: &str) -> Option<IntoIter<(String, i32)>> {
-        let mut rests = self.rests();
-        let latest = rests.iter().rposition(|rest| rest.prefix == prefix && rest.after == after)?;
-        Some(rests.remove(latest).keys)
+        let mut cursors = self.rests();
+        let latest = cursors.iter().rposition(|cursor| cursor.prefix == prefix && cursor.after == after)?;
+        Some(cursors.remove(latest).keys)
     }
 
-    /// Keeps a rest for a while. Nobody may want the next page.
-    fn keep(self: &Arc<Self>, rest: Rest) {
-        self.rests().push(rest);
+    /// Keeps a cursor for a limited time, since the next page may never be requested.
+    fn keep(self: &Arc<Self>, cursor: Rest) {
+        self.rests().push(cursor);
         let records = Arc::downgrade(self);
         tokio::spawn(async move {
             sleep(FRESH).await;
             if let Some(records) = records.upgrade() {
-                records.rests().retain(|rest| rest.since.elapsed() < FRESH);
+                records.rests().retain(|cursor| cursor.since.elapsed() < FRESH);
             }
         });
     }
@@ -58,8 +58,8 @@ impl Records {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
-        let mut keys = if let Some(rest) = after.and_then(|after| self.rest(prefix, after)) {
-            rest
+        let mut keys = if let Some(cursor) = after.and_then(|after| self.rest(prefix, after)) {
+            cursor
         } else {
             let mut keys = self.keys().await?;
             keys.retain(|(key, _)| key.starts_with(prefix) && after.is_none_or(|after| **key > *after));
@@ -67,14 +67,14 @@ impl Records {
             keys.into_iter()
         };
         let mut page = Vec::new();
-        // Some may have gone meanwhile.
+        // Some records may have been removed meanwhile.
         while page.len() < limit && keys.len() > 0 {
-            let some: Arc<[_]> = keys.by_ref().take(limit - page.len()).collect();
-            let ask = |client: Client| {
-                let (records, some) = (Arc::clone(self), Arc::clone(&some));
-                async move { records.cells(&client, &some).await }
+            let chunk: Arc<[_]> = keys.by_ref().take(limit - page.len()).collect();
+            let request = |client: Client| {
+                let (records, chunk) = (Arc::clone(self), Arc::clone(&chunk));
+                async move { records.cells(&client, &chunk).await }
             };
-            page.extend(self.connection.read(ask).await?);
+            page.extend(self.connection.read(request).await?);
         }
         if let Some((last, _)) = page.last() {
             self.keep(Rest { prefix: prefix.to_owned(), after: last.clone(), keys, since: Instant::now() });
@@ -85,12 +85,12 @@ impl Records {
     /// The keys that have a record, each with the number of removals from its directory.
     async fn keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
         let records = self.codec.records();
-        let ask = |client: Client| {
+        let request = |client: Client| {
             let records = records.clone();
             async move {
-                let missed = client.sync("/");
+                let synced = client.sync("/");
                 let directories = client.list_children(&records);
-                missed.await?;
+                synced.await?;
                 let directories = match directories.await {
                     Err(Error::NoNode) => Vec::new(),
                     directories => directories?,
@@ -108,7 +108,7 @@ impl Records {
                 Ok(keys)
             }
         };
-        self.connection.read(ask).await
+        self.connection.read(request).await
     }
 
     async fn cells(
@@ -116,11 +116,11 @@ impl Records {
         client: &Client,
         keys: &[(String, i32)],
     ) -> Result<Vec<(String, Cell<Revision>)>, Error> {
-        let asked = keys.iter().map(|(key, _)| {
+        let requests = keys.iter().map(|(key, _)| {
             (client.get_data(&self.codec.record(key)), client.check_stat(&self.codec.mark(key)))
         });
         let mut cells = Vec::new();
-        for ((key, removals), (record, mark)) in keys.iter().zip(asked.collect::<Vec<_>>()) {
+        for ((key, removals), (record, mark)) in keys.iter().zip(requests.collect::<Vec<_>>()) {
             let (record, mark) = (found(record.await)?, mark.await?);
             if let Some((bytes, record)) = record {
                 let mark = mark.map(|stat| stat.ephemeral_owner);
