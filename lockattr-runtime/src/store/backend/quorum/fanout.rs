@@ -1,4 +1,4 @@
-//! Asks all nodes at once, and explains the failure if too few have answered.
+//! Sends a request to all nodes at once, and builds the error if too few respond.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::lease::{Lease, Released, Renewed};
 use crate::rt::queue_timeout;
 use crate::store::dispatch::check_fork;
 
-/// How long a node may take to answer a request that concerns no lease.
+/// How long a node may take to respond to a request that concerns no lease.
 const LOOK: Limit = Limit { majority: Duration::from_millis(4_500), stragglers: Duration::from_secs(1) };
 
 impl Quorum {
@@ -19,46 +19,46 @@ impl Quorum {
         majority(self.nodes.len())
     }
 
-    /// How long a node may take to answer about a lease of `ttl`.
+    /// The timeouts for a request about a lease of `ttl`.
     pub(super) fn limit(&self, ttl: Duration) -> Limit {
         options::limit(self.node_timeout, ttl)
     }
 
-    /// How long a node may take to answer a request that concerns no lease.
+    /// The timeouts for a request that concerns no lease.
     pub(super) fn look(&self) -> Limit {
         self.node_timeout.map_or(LOOK, Limit::fixed)
     }
 
-    /// Asks all nodes, and waits for any response from a majority.
+    /// Sends a request to all nodes, and waits for any response from a majority.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
-        limit: Limit,
-        late: Late<T>,
+        timeouts: Limit,
+        on_abandon: Late<T>,
         request: impl Fn(Node) -> Request<T>,
     ) -> Result<Vec<Result<T, StoreError>>, StoreError> {
-        Ok(self.round(late, request)?.answers(limit, self.majority(), |_| true).await)
+        Ok(self.round(on_abandon, request)?.answers(timeouts, self.majority(), |_| true).await)
     }
 
     /// A round with a request to each node.
     pub(super) fn round<T: Send + 'static>(
         &self,
-        late: Late<T>,
+        on_abandon: Late<T>,
         request: impl Fn(Node) -> Request<T>,
     ) -> Result<Round<T>, StoreError> {
         check_fork(self.env.is_forked())?;
-        let mut round = Round::new(&self.env, late);
+        let mut round = Round::new(&self.env, on_abandon);
         for node in self.nodes.iter() {
             round.add(node, &request);
         }
         Ok(round)
     }
 
-    /// The failure of a request if too few nodes have answered, or too few as needed.
-    pub(super) fn failure<T>(&self, answers: &Answers<T>, what: &str) -> StoreError {
+    /// The error for a request to which too few nodes responded, or responded as needed.
+    pub(super) fn failure<T>(&self, responses: &Answers<T>, what: &str) -> StoreError {
         let mut text = format!("{} of the {} stores must {what}", self.majority(), self.nodes.len());
         let (mut is_unknown, mut lasting, mut permanent) = (false, 0, 0);
-        for (number, (node, answer)) in (1_usize..).zip(self.nodes.iter().zip(answers)) {
-            if let Err(error) = answer {
+        for (number, (node, response)) in (1_usize..).zip(self.nodes.iter().zip(responses)) {
+            if let Err(error) = response {
                 is_unknown |= error.is_unknown();
                 lasting += usize::from(error.is_lasting());
                 permanent += usize::from(!error.is_retryable());
@@ -66,21 +66,21 @@ impl Quorum {
             }
         }
         let error = if is_unknown { StoreError::unknown(text) } else { StoreError::refused(text) };
-        // The others are no majority.
+        // If more nodes than this fail, the others are not a majority.
         let spare = self.nodes.len() - self.majority();
         if lasting > spare { error.lasting() } else { error.not_retryable_if(permanent > spare) }
     }
 
-    /// The answers, if a majority has answered.
-    pub(super) fn enough<T>(&self, answers: Vec<Result<T, StoreError>>) -> Result<Vec<T>, StoreError> {
-        if answers.iter().filter(|answer| answer.is_ok()).count() < self.majority() {
-            return Err(self.failure(&answers, "respond"));
+    /// The successful responses, if they are a majority.
+    pub(super) fn enough<T>(&self, responses: Vec<Result<T, StoreError>>) -> Result<Vec<T>, StoreError> {
+        if responses.iter().filter(|response| response.is_ok()).count() < self.majority() {
+            return Err(self.failure(&responses, "respond"));
         }
-        Ok(answers.into_iter().flatten().collect())
+        Ok(responses.into_iter().flatten().collect())
     }
 }
 
-/// The reason alone, without the sentence in front of it.
+/// The error's cause, without the generic message in front of it.
 pub(super) fn why(error: &StoreError) -> String {
     error.source().map_or_else(String::new, ToString::to_string)
 }

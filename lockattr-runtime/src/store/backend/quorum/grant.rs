@@ -1,5 +1,4 @@
-//! An acquisition: the first round asks for the lease, and a second one writes the token back or gives the lease
-//! back.
+//! An acquisition: the first round requests the lease, and a second one writes the token back or releases the lease.
 
 use std::time::Duration;
 
@@ -16,36 +15,36 @@ impl Quorum {
             return Err(StoreError::refused("a quorum supports only exclusive locks without `once_per`")
                 .not_retryable());
         }
-        // A node may remark that a holder has not given the key back, who could not reach this node alone.
+        // Discards the nodes' remarks: one may report a takeover from a holder whose release only missed that node.
         let lease = &Lease { remarks: Remarks::default(), ..lease.clone() };
         let sent = self.env.now();
-        let late = Late::GiveBack { until: sent + lease.ttl, lease: lease.clone(), if_it: votes::may_hold };
-        let answers = self
-            .ask(self.limit(lease.ttl), late, |node| {
+        let on_abandon = Late::GiveBack { until: sent + lease.ttl, lease: lease.clone(), if_it: votes::may_hold };
+        let responses = self
+            .ask(self.limit(lease.ttl), on_abandon, |node| {
                 let lease = lease.clone();
                 Box::pin(async move { node.acquire(&lease).await })
             })
             .await?;
-        let refusal = match votes::acquired(&answers) {
+        let outcome = match votes::acquired(&responses) {
             Verdict::Granted { token, remaining } => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
                 return Ok(Acquired::Granted { token, remaining });
             }
-            Verdict::WriteBack { token } => match self.write_back(lease, token, &answers).await {
+            Verdict::WriteBack { token } => match self.write_back(lease, token, &responses).await {
                 Ok(remaining) => return Ok(Acquired::Granted { token, remaining }),
                 Err(failure) => Err(failure),
             },
             Verdict::Taken { remaining, holder } => Ok(Acquired::Taken { remaining, holder, queued: false }),
             Verdict::Spent => Ok(Acquired::Spent),
             Verdict::Failed => {
-                let failure = self.failure(&answers, "grant the lock");
-                // If no node did anything, the same owner may ask again.
-                let did_any = answers.iter().any(votes::may_hold);
+                let failure = self.failure(&responses, "grant the lock");
+                // If the request had no effect on any node, the same owner may retry.
+                let did_any = responses.iter().any(votes::may_hold);
                 Err(if did_any { StoreError::unknown(why(&failure)).retried_like(&failure) } else { failure })
             }
         };
-        self.undo(lease, &answers).await;
-        refusal
+        self.undo(lease, &responses).await;
+        outcome
     }
 
     /// Writes `token` to the nodes that granted the lease, if they still hold it. Returns how long a majority of
@@ -54,25 +53,25 @@ impl Quorum {
         &self,
         lease: &Lease,
         token: FencingToken,
-        answers: &Answers<Acquired>,
+        responses: &Answers<Acquired>,
     ) -> Result<Duration, StoreError> {
-        let shortest = answers.iter().flatten().filter_map(|answer| match answer {
+        let shortest = responses.iter().flatten().filter_map(|response| match response {
             Acquired::Granted { remaining, .. } => Some(*remaining),
             _ => None,
         });
-        // This moves no expiry: an owner that asks twice must not get more time.
+        // The short TTL extends no expiry: an owner that retries must not get more time.
         let ttl = shortest.min().unwrap_or(lease.ttl) / 2;
         let raised = Lease { ttl, token_floor: Some(token.get()), ..lease.clone() };
         let sent = self.env.now();
         let mut round = Round::new(&self.env, Late::Forget);
-        for (node, answer) in self.nodes.iter().zip(answers) {
-            if matches!(answer, Ok(Acquired::Granted { .. })) {
+        for (node, response) in self.nodes.iter().zip(responses) {
+            if matches!(response, Ok(Acquired::Granted { .. })) {
                 round.add(node, |node| renew(node, raised.clone()));
             }
         }
         let raised = round.answers(self.limit(lease.ttl), self.majority(), |one| *one != Renewed::Lost).await;
-        let lasts = votes::confirmed(&raised, self.majority());
-        let left = lasts.map(|lasts| lasts.saturating_sub(self.env.now().since(sent)));
+        let validity = votes::confirmed(&raised, self.majority());
+        let left = validity.map(|validity| validity.saturating_sub(self.env.now().since(sent)));
         left.filter(|left| !left.is_zero()).ok_or_else(|| {
             StoreError::unknown(format!(
                 "{} of the {} stores granted the lock, but no majority confirmed it in time, so it was released",
@@ -82,17 +81,17 @@ impl Quorum {
         })
     }
 
-    /// Gives back what the nodes may hold for an acquisition that came to nothing.
-    async fn undo(&self, lease: &Lease, answers: &Answers<Acquired>) {
+    /// Releases whatever the nodes may hold for a failed acquisition.
+    async fn undo(&self, lease: &Lease, responses: &Answers<Acquired>) {
         let mut round = Round::new(&self.env, Late::Finish { until: self.env.now() + lease.ttl });
-        for (node, answer) in self.nodes.iter().zip(answers) {
-            if votes::may_hold(answer) {
+        for (node, response) in self.nodes.iter().zip(responses) {
+            if votes::may_hold(response) {
                 round.add(node, |node| release(node, lease.clone(), None));
             }
         }
-        let granted = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Granted { .. }))).count();
+        let granted = responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
         let released = round.answers(self.limit(lease.ttl), granted, |_| true).await;
-        for failure in released.iter().filter_map(|answer| answer.as_ref().err()) {
+        for failure in released.iter().filter_map(|response| response.as_ref().err()) {
             tracing::debug!(
                 error = why(failure),
                 "failed to undo a grant on a quorum store; it remains until it expires"

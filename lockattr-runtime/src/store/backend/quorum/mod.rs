@@ -5,10 +5,10 @@
 //! Two majorities have a node in common. On that node, one of two grants of a key came after the other, so its token
 //! is larger than the one that the first holder had written there while it still held the key.
 //!
-//! Invariants: the nodes have all the state. A majority is always a majority of all nodes. If an acquisition comes
-//! to nothing, every node gets back what it may have granted, even if its answer comes late. For that, an owner
-//! whose acquisition failed or was refused is never used again (see [`Feature::OneStep`]): requests that are still
-//! on their way give back whatever that owner holds.
+//! Invariants: the nodes have all the state. A majority is always a majority of all nodes. If an acquisition fails, the
+//! lease is released on every node that may have granted it, even if its response is late. Therefore an owner whose
+//! acquisition failed or was rejected is never used again (see [`Feature::OneStep`]): requests that are still in flight
+//! release whatever that owner holds.
 
 mod fanout;
 mod grant;
@@ -35,7 +35,7 @@ use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, R
 use crate::rt::env::Env;
 use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange};
 
-/// How long a node may take to go through many keys.
+/// How long a node may take to scan many keys.
 const SWEEP: Duration = Duration::from_secs(30);
 
 /// Holds locks on a majority of independent stores (Redlock). It works while fewer than half of them are down.
@@ -91,13 +91,13 @@ impl Quorum {
         stores.into_iter().fold(QuorumOptions::new(), QuorumOptions::store).open()
     }
 
-    /// The same quorum with the clock, tasks and chance of another machine.
+    /// The same quorum with another environment's clock, tasks and randomness.
     #[cfg(feature = "testing")]
     pub(crate) fn on(self, env: Env) -> Self {
         Self { env, ..self }
     }
 
-    /// Each node's record of a key, or why the node did not answer.
+    /// Each node's record of a key, or the node's error.
     async fn records(&self, key: &Arc<str>) -> Result<Vec<Result<Option<Record>, StoreError>>, StoreError> {
         self.ask(self.look(), Late::Forget, |node| {
             let key = Arc::clone(key);
@@ -109,12 +109,12 @@ impl Quorum {
     fn agreed(
         &self,
         key: &Arc<str>,
-        answers: &Answers<Option<Record>>,
+        responses: &Answers<Option<Record>>,
     ) -> Result<Option<Record>, StoreError> {
-        let seen: Vec<_> = answers.iter().flatten().map(Option::as_ref).collect();
+        let seen: Vec<_> = responses.iter().flatten().map(Option::as_ref).collect();
         match records::agreed(key, &seen, self.nodes.len()) {
-            _ if seen.len() < self.majority() => Err(self.failure(answers, "respond")),
-            Agreed::Unclear => Err(self.failure(answers, "agree on the holder")),
+            _ if seen.len() < self.majority() => Err(self.failure(responses, "respond")),
+            Agreed::Unclear => Err(self.failure(responses, "agree on the holder")),
             Agreed::Nothing => Ok(None),
             Agreed::Record(record) => Ok(Some(record)),
         }
@@ -159,29 +159,29 @@ impl Store for Quorum {
         let sent = self.env.now();
         let request = |node| renew(node, lease.clone());
         let round = self.round(Late::Forget, request)?;
-        let answers =
+        let responses =
             round.answers(self.limit(lease.ttl), self.majority(), |one| *one != Renewed::Lost).await;
-        match votes::renewed(&answers) {
+        match votes::renewed(&responses) {
             Some(Renewed::Renewed { remaining }) => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
                 Ok(Renewed::Renewed { remaining })
             }
             Some(Renewed::Lost) => Ok(Renewed::Lost),
-            None => Err(self.failure(&answers, "renew the lock")),
+            None => Err(self.failure(&responses, "renew the lock")),
         }
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let late = Late::Finish { until: self.env.now() + lease.ttl };
+        let on_abandon = Late::Finish { until: self.env.now() + lease.ttl };
         let request = |node| release(node, lease.clone(), keep);
-        let answers = self.ask(self.limit(lease.ttl), late, request).await?;
-        votes::released(&answers).ok_or_else(|| self.failure(&answers, "release the lock"))
+        let responses = self.ask(self.limit(lease.ttl), on_abandon, request).await?;
+        votes::released(&responses).ok_or_else(|| self.failure(&responses, "release the lock"))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key = Arc::from(key);
-        let answers = self.records(&key).await?;
-        self.agreed(&key, &answers)
+        let responses = self.records(&key).await?;
+        self.agreed(&key, &responses)
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -189,13 +189,13 @@ impl Store for Quorum {
         let (is_whole, mut unclear) = (after.is_none(), Vec::new());
         let mut records = Vec::new();
         while records.len() < limit {
-            let answers = self
+            let responses = self
                 .ask(Limit::fixed(SWEEP), Late::Forget, |node| {
                     let (prefix, after) = (Arc::clone(&prefix), after.clone());
                     Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
                 })
                 .await?;
-            let page = records::page(&self.enough(answers)?, limit, self.nodes.len());
+            let page = records::page(&self.enough(responses)?, limit, self.nodes.len());
             records.extend(page.records);
             unclear.extend(page.unclear);
             if page.next.is_none() {
@@ -208,7 +208,7 @@ impl Store for Quorum {
             && records.is_empty()
             && let Some(key) = unclear.next()
         {
-            // An empty list would say that nothing is locked.
+            // An empty list would imply that nothing is locked.
             records.extend(self.inspect(&key).await?.filter(|record| record.state != RecordState::Free));
         }
         records.truncate(limit);
@@ -219,28 +219,28 @@ impl Store for Quorum {
     /// a majority agrees.
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
-        let answers = self.records(&key).await?;
-        let record = self.agreed(&key, &answers)?;
+        let responses = self.records(&key).await?;
+        let record = self.agreed(&key, &responses)?;
         if record.is_none_or(|record| record.token != token) {
             return Ok(Forced::Changed);
         }
         // Each node compares its own token, and a node that the write-back did not reach has a smaller one.
         let mut round = Round::new(&self.env, Late::Finish { until: self.env.now() + SWEEP });
-        for (node, answer) in self.nodes.iter().zip(answers) {
-            // An expired lease looks free, and still keeps out those who have a lock delay.
-            if let Ok(Some(record)) = answer
+        for (node, response) in self.nodes.iter().zip(responses) {
+            // An expired lease looks free, but still blocks callers that have a lock delay.
+            if let Ok(Some(record)) = response
                 && record.token <= token
             {
                 let key = Arc::clone(&key);
                 round.add(node, |node| Box::pin(async move { node.force_release(&key, record.token).await }));
             }
         }
-        let answers = round.answers(self.look(), self.majority(), |_| true).await;
-        let forced = answers.iter().filter(|answer| matches!(answer, Ok(Forced::Released))).count();
+        let responses = round.answers(self.look(), self.majority(), |_| true).await;
+        let forced = responses.iter().filter(|response| matches!(response, Ok(Forced::Released))).count();
         if forced >= self.majority() {
             return Ok(Forced::Released);
         }
-        if forced == 0 && answers.iter().all(Result::is_ok) {
+        if forced == 0 && responses.iter().all(Result::is_ok) {
             return Ok(Forced::Changed);
         }
         Err(StoreError::unknown(format!(
@@ -252,16 +252,16 @@ impl Store for Quorum {
 
     /// Returns how many records the busiest node removed. Other nodes may have removed others, so there may be more.
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let answers = self
+        let responses = self
             .ask(Limit::fixed(SWEEP), Late::Forget, |node| {
                 Box::pin(async move { node.collect(retention, limit).await })
             })
             .await?;
-        Ok(self.enough(answers)?.into_iter().max().unwrap_or_default())
+        Ok(self.enough(responses)?.into_iter().max().unwrap_or_default())
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        let answers =
+        let responses =
             self.ask(self.look(), Late::Forget, |node| Box::pin(async move { node.audit().await })).await?;
         let mut findings = vec![Finding::new(
             Level::P1,
@@ -272,22 +272,22 @@ impl Store for Quorum {
             ),
         )];
         let mut level = Level::P1;
-        for (number, (node, answer)) in (1..).zip(self.nodes.iter().zip(&answers)) {
-            let of = format!("store {number} of the quorum ({})", node.name());
-            match answer {
+        for (number, (node, response)) in (1..).zip(self.nodes.iter().zip(&responses)) {
+            let label = format!("store {number} of the quorum ({})", node.name());
+            match response {
                 Ok(audit) => {
                     level = level.min(audit.level);
                     let findings_here = audit.findings.iter();
                     findings
-                        .extend(findings_here.map(|f| Finding { text: format!("{of}: {}", f.text), ..*f }));
+                        .extend(findings_here.map(|f| Finding { text: format!("{label}: {}", f.text), ..*f }));
                 }
                 Err(error) => {
                     findings
-                        .push(Finding::new(Level::P1, format!("{of} could not be audited: {}", why(error))));
+                        .push(Finding::new(Level::P1, format!("{label} could not be audited: {}", why(error))));
                 }
             }
         }
-        self.enough(answers)?;
+        self.enough(responses)?;
         findings.retain(|finding| finding.level >= level);
         Ok(Audit::new(level, findings))
     }

@@ -1,4 +1,4 @@
-//! How a quorum is made: from which stores, and how long it waits for each.
+//! How a quorum is built: from which stores, and how long it waits for each.
 
 use std::fmt;
 use std::sync::Arc;
@@ -118,7 +118,7 @@ fn check(nodes: &[Node]) -> Result<(), String> {
     Ok(())
 }
 
-/// The ttls that all nodes can keep.
+/// The TTLs that all nodes support.
 pub(super) fn ttl_range(nodes: &[Node]) -> TtlRange {
     let ranges = || nodes.iter().map(|node| node.ttl_range());
     let all = TtlRange::default();
@@ -128,11 +128,11 @@ pub(super) fn ttl_range(nodes: &[Node]) -> TtlRange {
     )
 }
 
-/// How long a node may take to answer about a lease of `ttl`.
+/// The timeouts for a request about a lease of `ttl`.
 pub(super) fn limit(wanted: Option<Duration>, ttl: Duration) -> Limit {
     let usual = (ttl / 20).min(Duration::from_millis(50));
     let attempt = (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
-    // One attempt of the core must fit two rounds, and preferably a third that undoes them.
+    // One attempt of the locker must fit two rounds, and preferably a third that undoes them.
     match wanted {
         Some(wanted) => Limit::fixed(wanted.min(attempt / 3).min(ttl / 4)),
         None => Limit { majority: (attempt * 9 / 20).min(ttl / 4), stragglers: usual },

@@ -1,6 +1,7 @@
 //! Combines the nodes' records of a key, for `inspect`, `list` and `force_release`.
 //!
-//! Invariant: a key is shown as held or kept only if a majority of all nodes say so with the same token.
+//! Invariant: a key is shown as held or in a minimum hold only if a majority of all nodes reports that with the same
+//! token.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,18 +15,18 @@ pub(super) enum Agreed {
     /// A majority of the nodes has no record.
     Nothing,
     Record(Record),
-    /// Some nodes say that the key is not free, and with those that did not answer they may be a majority.
+    /// Some nodes report that the key is not free, and with those that did not respond they may be a majority.
     Unclear,
 }
 
-/// Combines the records that the nodes have answered. `nodes` is the number of all nodes.
+/// Combines the records that the nodes returned. `nodes` is the number of all nodes.
 pub(super) fn agreed(key: &Arc<str>, seen: &[Option<&Record>], nodes: usize) -> Agreed {
     let majority = majority(nodes);
     let records = || seen.iter().copied().flatten();
     let alike = |one: &Record| records().filter(|other| is_same(one, other)).count();
-    let most =
+    let most_common =
         records().filter(|record| record.state != RecordState::Free).max_by_key(|record| alike(record));
-    if let Some(record) = most {
+    if let Some(record) = most_common {
         let count = alike(record);
         if count >= majority {
             return Agreed::Record(lasting(record, records(), majority));
@@ -59,12 +60,12 @@ fn lasting<'a>(record: &Record, all: impl Iterator<Item = &'a Record>, majority:
     alike.get(majority - 1).copied().unwrap_or(record).clone()
 }
 
-/// One page of a list, combined from the pages of the nodes that answered.
+/// One page of a list, combined from the pages of the nodes that responded.
 pub(super) struct Page {
     pub(super) records: Vec<Record>,
     /// The key after which the next page begins; `None` at the end.
     pub(super) next: Option<Arc<str>>,
-    /// The keys of which too few nodes say who has them.
+    /// The keys whose holder too few nodes agree on.
     pub(super) unclear: Vec<Arc<str>>,
 }
 
@@ -81,8 +82,8 @@ pub(super) fn page(pages: &[Vec<Record>], limit: usize, nodes: usize) -> Page {
         .collect();
     let (mut records, mut unclear) = (Vec::new(), Vec::new());
     for key in keys {
-        let of = |page: &'_ Vec<Record>| page.binary_search_by(|record| record.key.cmp(key)).ok();
-        let seen: Vec<_> = pages.iter().map(|page| of(page).map(|place| &page[place])).collect();
+        let position = |page: &'_ Vec<Record>| page.binary_search_by(|record| record.key.cmp(key)).ok();
+        let seen: Vec<_> = pages.iter().map(|page| position(page).map(|index| &page[index])).collect();
         match agreed(key, &seen, nodes) {
             Agreed::Record(record) if record.state != RecordState::Free => records.push(record),
             Agreed::Unclear => unclear.push(Arc::clone(key)),

@@ -1,7 +1,7 @@
 //! Sends one request to each of several nodes, all at once, and waits for a limited time.
 //!
-//! Invariant: a request that takes or gives back a lease is never dropped on its way. If its caller stops
-//! waiting, the keeper goes on with it. A node may cancel an acquisition that it has not sent yet.
+//! Invariant: a request that acquires or releases a lease is never dropped in flight. If its caller stops waiting, the
+//! keeper finishes it. A node may cancel an acquisition that it has not sent yet.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -39,9 +39,9 @@ impl Limit {
 pub(super) enum Late<T> {
     /// It is dropped, because it only reads, or because nothing depends on it.
     Forget,
-    /// It goes on, until this time at the latest.
+    /// It continues, until this time at the latest.
     Finish { until: Moment },
-    /// It goes on likewise, and if `if_it` says so about its answer, the lease is given back.
+    /// It continues likewise, and the lease is released if `predicate` accepts its response.
     GiveBack { until: Moment, lease: Lease, if_it: Judge<T> },
 }
 
@@ -61,14 +61,14 @@ pub(super) struct Round<T: Send + 'static> {
 
 impl<T: Send + 'static> Round<T> {
     /// A round without requests.
-    pub(super) fn new(env: &Env, late: Late<T>) -> Self {
-        Self { env: Arc::clone(env), flights: Vec::new(), late }
+    pub(super) fn new(env: &Env, on_abandon: Late<T>) -> Self {
+        Self { env: Arc::clone(env), flights: Vec::new(), late: on_abandon }
     }
 
-    /// Adds a request. It is sent when [`answers`](Self::answers) is polled.
+    /// Adds a request. It is sent when [`responses`](Self::responses) is polled.
     pub(super) fn add(&mut self, node: &Node, request: impl FnOnce(Node) -> Request<T>) {
-        let (place, request) = (self.flights.len(), request(Arc::clone(node)));
-        self.flights.push(Flight { place, node: Arc::clone(node), request });
+        let (index, request) = (self.flights.len(), request(Arc::clone(node)));
+        self.flights.push(Flight { place: index, node: Arc::clone(node), request });
     }
 
     /// The responses in request order. The outcome of a request that times out is unknown.
@@ -76,18 +76,18 @@ impl<T: Send + 'static> Round<T> {
     /// Slow nodes are cut off once `needed` responses satisfy `counts`, or once that has become impossible.
     pub(super) async fn answers(
         mut self,
-        limit: Limit,
+        timeouts: Limit,
         needed: usize,
         counts: fn(&T) -> bool,
     ) -> Vec<Result<T, StoreError>> {
-        let mut answers: Vec<_> = self.flights.iter().map(|_| None).collect();
-        let (mut over, started) = (None, self.env.now());
-        let (mut counted, mut is_decided, mut timeout) = (0, false, limit.majority);
+        let mut responses: Vec<_> = self.flights.iter().map(|_| None).collect();
+        let (mut timer, started) = (None, self.env.now());
+        let (mut counted, mut is_decided, mut timeout) = (0, false, timeouts.majority);
         poll_fn(|cx| {
             self.flights.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
-                Poll::Ready(answer) => {
-                    counted += usize::from(answer.as_ref().is_ok_and(counts));
-                    answers[flight.place] = Some(answer);
+                Poll::Ready(response) => {
+                    counted += usize::from(response.as_ref().is_ok_and(counts));
+                    responses[flight.place] = Some(response);
                     false
                 }
                 Poll::Pending => true,
@@ -97,14 +97,14 @@ impl<T: Send + 'static> Round<T> {
             }
             if !is_decided && (counted >= needed || counted + self.flights.len() < needed) {
                 // Nodes that are about as far away as the majority still take part.
-                timeout = timeout.min(limit.stragglers.max(self.env.now().since(started) * 3 / 2));
-                (is_decided, over) = (true, None);
+                timeout = timeout.min(timeouts.stragglers.max(self.env.now().since(started) * 3 / 2));
+                (is_decided, timer) = (true, None);
             }
-            over.get_or_insert_with(|| self.env.sleep_until(started + timeout)).as_mut().poll(cx)
+            timer.get_or_insert_with(|| self.env.sleep_until(started + timeout)).as_mut().poll(cx)
         })
         .await;
         let missing = || Err(StoreError::unknown(format!("no response within {timeout:?}")));
-        answers.into_iter().map(|answer| answer.unwrap_or_else(missing)).collect()
+        responses.into_iter().map(|response| response.unwrap_or_else(missing)).collect()
     }
 }
 
@@ -113,14 +113,14 @@ impl<T: Send + 'static> Drop for Round<T> {
         let (until, lease) = match &self.late {
             Late::Forget => return,
             Late::Finish { until } => (*until, None),
-            Late::GiveBack { until, lease, if_it } => (*until, Some((lease, *if_it))),
+            Late::GiveBack { until, lease, if_it: predicate } => (*until, Some((lease, *predicate))),
         };
         // In a forked child nothing would run them.
         if self.env.is_forked() {
             return;
         }
         for flight in self.flights.drain(..) {
-            let (env, lease) = (Arc::clone(&self.env), lease.map(|(lease, if_it)| (lease.clone(), if_it)));
+            let (env, lease) = (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
                 let rest = pin!(finish(flight, lease));
                 either(env.sleep_until(until), rest).await;
@@ -130,10 +130,10 @@ impl<T: Send + 'static> Drop for Round<T> {
 }
 
 async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
-    let answer =
+    let response =
         if undo.is_some() { dispatch::abandoned(flight.request).await } else { flight.request.await };
-    if let Some((lease, if_it)) = undo
-        && if_it(&answer)
+    if let Some((lease, predicate)) = undo
+        && predicate(&response)
         && let Err(error) = flight.node.release(&lease, None).await
     {
         tracing::debug!(

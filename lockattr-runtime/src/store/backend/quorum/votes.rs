@@ -1,7 +1,7 @@
-//! Decides what the answers of the nodes mean. No I/O.
+//! Tallies the nodes' responses. No I/O.
 //!
 //! Invariant: only a majority of all nodes can grant, renew, lose or release a lease, however many nodes have
-//! answered. Too few answers never mean "taken".
+//! responded. Too few responses never mean that the key is held.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,7 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Holder, Released, Renewed};
 
-/// The answers of the nodes that were asked, in the order of the nodes. A node that did not answer in time has an
-/// error.
+/// The responses to one round, in the order of the nodes. A node that timed out has an error.
 pub(crate) type Answers<T> = [Result<T, StoreError>];
 
 /// How many of `nodes` are a majority. Two majorities have a node in common.
@@ -18,7 +17,7 @@ pub(crate) const fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// What the nodes' answers to `acquire` mean together.
+/// The combined result of the nodes' responses to `acquire`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// A majority granted it, and its records carry this token.
@@ -36,15 +35,15 @@ pub(crate) enum Verdict {
         holder: Option<Arc<Holder>>,
     },
     Spent,
-    /// Fewer than a majority answered.
+    /// Fewer than a majority responded.
     Failed,
 }
 
-pub(crate) fn acquired(answers: &Answers<Acquired>) -> Verdict {
-    let majority = majority(answers.len());
+pub(crate) fn acquired(responses: &Answers<Acquired>) -> Verdict {
+    let majority = majority(responses.len());
     let (mut granted, mut taken, mut spent) = (Vec::new(), Vec::new(), 0);
-    for answer in answers.iter().flatten() {
-        match answer {
+    for response in responses.iter().flatten() {
+        match response {
             Acquired::Granted { token, remaining } => granted.push((*token, *remaining)),
             Acquired::Taken { remaining, holder, .. } => taken.push((*remaining, holder.clone())),
             Acquired::OtherMode { holder, .. } => taken.push((Duration::ZERO, holder.clone())),
@@ -92,49 +91,49 @@ fn lasting(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option
 /// The holder on most nodes. Among holders with equally many nodes, the first.
 fn most_frequent(taken: &[(Duration, Option<Arc<Holder>>)]) -> Option<Arc<Holder>> {
     let frequency = |holder: &Option<Arc<Holder>>| taken.iter().filter(|(_, other)| other == holder).count();
-    let most = taken.iter().map(|(_, holder)| frequency(holder)).max()?;
-    taken.iter().find(|(_, holder)| frequency(holder) == most)?.1.clone()
+    let max_count = taken.iter().map(|(_, holder)| frequency(holder)).max()?;
+    taken.iter().find(|(_, holder)| frequency(holder) == max_count)?.1.clone()
 }
 
-/// What the nodes' answers to `renew` mean together; `None` if there is no majority for a renewal nor for a loss.
-pub(crate) fn renewed(answers: &Answers<Renewed>) -> Option<Renewed> {
-    let majority = majority(answers.len());
-    if let Some(remaining) = confirmed(answers, majority) {
+/// Tallies the responses to `renew`; `None` if there is a majority for neither a renewal nor a loss.
+pub(crate) fn renewed(responses: &Answers<Renewed>) -> Option<Renewed> {
+    let majority = majority(responses.len());
+    if let Some(remaining) = confirmed(responses, majority) {
         return Some(Renewed::Renewed { remaining });
     }
-    let lost = answers.iter().filter(|answer| matches!(answer, Ok(Renewed::Lost))).count();
+    let lost = responses.iter().filter(|response| matches!(response, Ok(Renewed::Lost))).count();
     (lost >= majority).then_some(Renewed::Lost)
 }
 
-/// How long a majority of nodes keeps the lease; `None` if too few of those that were asked have renewed it.
-pub(crate) fn confirmed(answers: &Answers<Renewed>, majority: usize) -> Option<Duration> {
-    let remaining = answers.iter().flatten().filter_map(|answer| match answer {
+/// How long a majority of nodes keeps the lease; `None` if too few have renewed it.
+pub(crate) fn confirmed(responses: &Answers<Renewed>, majority: usize) -> Option<Duration> {
+    let remaining = responses.iter().flatten().filter_map(|response| match response {
         Renewed::Renewed { remaining } => Some(*remaining),
         Renewed::Lost => None,
     });
     lasting(remaining, majority)
 }
 
-/// What the nodes' answers to `release` mean together; `None` if fewer than a majority answered.
-pub(crate) fn released(answers: &Answers<Released>) -> Option<Released> {
-    let majority = majority(answers.len());
-    let count = |wanted| answers.iter().flatten().filter(|answer| **answer == wanted).count();
+/// Tallies the responses to `release`; `None` if fewer than a majority responded.
+pub(crate) fn released(responses: &Answers<Released>) -> Option<Released> {
+    let majority = majority(responses.len());
+    let count = |wanted| responses.iter().flatten().filter(|response| **response == wanted).count();
     let (released, already, not_held) =
         (count(Released::Released), count(Released::AlreadyReleased), count(Released::NotHeld));
-    let silent = answers.len() - released - already - not_held;
+    let silent = responses.len() - released - already - not_held;
     if silent >= majority {
         return None;
     }
-    // The nodes that did not answer may have held the lease as well.
+    // The nodes that did not respond may have held the lease as well.
     if released > 0 && released + silent >= majority {
         return Some(Released::Released);
     }
     Some(if already >= not_held { Released::AlreadyReleased } else { Released::NotHeld })
 }
 
-/// Whether a node that gave this answer to `acquire` may hold the lease.
-pub(crate) fn may_hold(answer: &Result<Acquired, StoreError>) -> bool {
-    match answer {
+/// Whether a node that gave this response to `acquire` may hold the lease.
+pub(crate) fn may_hold(response: &Result<Acquired, StoreError>) -> bool {
+    match response {
         Ok(Acquired::Granted { .. }) => true,
         Ok(Acquired::Taken { .. } | Acquired::OtherMode { .. } | Acquired::Spent) => false,
         Err(error) => error.is_unknown(),
@@ -213,10 +212,10 @@ mod tests {
 
     #[test]
     fn it_lasts_as_long_as_a_majority_does() {
-        let answers = [renewal(9), renewal(2), renewal(5), Ok(Renewed::Lost), dead()];
-        assert_eq!(renewed(&answers), Some(Renewed::Renewed { remaining: 2 * SECOND }));
-        let answers = [renewal(9), renewal(2), renewal(5), renewal(7), dead()];
-        assert_eq!(renewed(&answers), Some(Renewed::Renewed { remaining: 5 * SECOND }));
+        let responses = [renewal(9), renewal(2), renewal(5), Ok(Renewed::Lost), dead()];
+        assert_eq!(renewed(&responses), Some(Renewed::Renewed { remaining: 2 * SECOND }));
+        let responses = [renewal(9), renewal(2), renewal(5), renewal(7), dead()];
+        assert_eq!(renewed(&responses), Some(Renewed::Renewed { remaining: 5 * SECOND }));
     }
 
     #[test]
@@ -229,7 +228,7 @@ mod tests {
     #[test]
     fn a_release_is_what_the_majority_says_and_the_silent_are_not_counted_against_it() {
         use Released::{AlreadyReleased as Already, NotHeld, Released as Done};
-        for (answers, wanted) in [
+        for (responses, wanted) in [
             ([Some(Done), Some(Done), Some(Done), Some(NotHeld), Some(NotHeld)], Some(Done)),
             ([Some(Done), Some(Done), Some(Already), Some(Already), None], Some(Done)),
             ([Some(Done), Some(Done), Some(Already), Some(Already), Some(Already)], Some(Already)),
@@ -238,8 +237,8 @@ mod tests {
             ([Some(Already), Some(Already), Some(Already), None, None], Some(Already)),
             ([Some(Done), Some(Done), None, None, None], None),
         ] {
-            let given: Vec<_> = answers.iter().map(|answer| answer.map_or_else(dead, Ok)).collect();
-            assert_eq!(released(&given), wanted, "{answers:?}");
+            let given: Vec<_> = responses.iter().map(|response| response.map_or_else(dead, Ok)).collect();
+            assert_eq!(released(&given), wanted, "{responses:?}");
         }
     }
 }

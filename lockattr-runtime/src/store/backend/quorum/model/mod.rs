@@ -1,20 +1,20 @@
 //! A model of a quorum's tokens. It tries every order of events within bounds, for clients of one key on three nodes.
 //!
-//! **Real code** are the votes (`votes.rs`) and the rules of a node (`rules::ops`). **Written again** for the
-//! model is what `grant.rs` does with a verdict: what it asks next, and what it gives back.
+//! **Real code**: the votes (`votes.rs`) and the rules of a node (`rules::ops`). **Reimplemented** for the model: what
+//! `grant.rs` does with a verdict, that is, what it requests next and what it releases.
 //!
-//! Requests arrive in any order, at any time or never. A client may stop waiting at any moment, with all the answers
-//! that it has or any part of them; later answers are given back. A lease may expire at any moment, and at a
-//! different one on each node. A client may stop for ever. The nodes get nothing from clocks: their tokens are
-//! counters that begin with one, unless [`Rules`] says otherwise.
+//! Requests arrive in any order, at any time or never. A client may stop waiting at any moment, with all or some of the
+//! responses that it has; later grants are released. A lease may expire at any moment, independently on each node. A
+//! client may stop forever. The nodes do not use clocks: their tokens are counters that start at one, unless the
+//! [`Variant`] differs.
 //!
-//! The property to hold is about clients that were told that they have the lock. For any two of them there is a node
-//! that both counted, and the client that had the lock there first has the smaller token.
+//! The property is about clients that acquired the lock. For any two of them there is a node that both counted, and the
+//! client that had the lock there first has the smaller token.
 //!
-//! **Not in the model**: whether two clients believe at once that they hold the lock, which depends on the nodes'
-//! clocks; renewals, minimum holds, blocks of tokens, requests that arrive twice; more than three nodes. The unit
-//! tests, the suite and the torture cover those. `LOCKATTR_MODEL_DEPTH=1` lets the clients ask once more, which
-//! makes too many states to exhaust, so `ci/full.sh` limits them with `LOCKATTR_MODEL_STATES`.
+//! **Not in the model**: whether two clients consider their leases valid at once, which depends on the nodes' clocks;
+//! renewals, minimum holds, blocks of tokens, duplicate requests; more than three nodes. The unit, conformance and
+//! torture tests cover those. `LOCKATTR_MODEL_DEPTH=1` allows one more attempt, which makes too many states to exhaust,
+//! so `ci/full.sh` limits them with `LOCKATTR_MODEL_STATES`.
 
 mod client;
 mod nodes;
@@ -24,12 +24,12 @@ use self::nodes::Rules;
 use self::system::{LEFT_OVER, System, TOKENS};
 use crate::rt::model_check::{assert_holds, assert_violates, extra_depth};
 
-fn holds(rules: Rules, attempts: u8) {
-    assert_holds(rules, System { rules, attempts: attempts + extra_depth() });
+fn holds(variant: Rules, attempts: u8) {
+    assert_holds(variant, System { rules: variant, attempts: attempts + extra_depth() });
 }
 
-fn breaks(rules: Rules, property: &'static str) {
-    assert_violates(rules, System { rules, attempts: 2 }, property);
+fn breaks(variant: Rules, property: &'static str) {
+    assert_violates(variant, System { rules: variant, attempts: 2 }, property);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The nodes, each with a record on which the real rules of `rules::ops` run; and the rules, most of which
-//! break the algorithm in one place.
+//! The model's nodes, each with a record on which the real `rules::ops` run; and the variants of the algorithm, most of
+//! which have one deliberate bug.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const KEY: &str = "key";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rules {
-    /// The rules of the real quorum.
+    /// The real algorithm.
     Sound,
     /// The client gets the largest token although only the nodes that granted it have it.
     NoWriteBack,
@@ -32,9 +32,9 @@ pub(super) enum Rules {
     WriteBackToAnyone,
     /// One confirmation of the token is enough.
     OneConfirmation,
-    /// A majority of the answers that came in time decides.
+    /// A majority of the responses that arrived in time decides.
     MajorityOfAnswers,
-    /// A grant that comes too late is not given back.
+    /// A grant that arrives too late is not released.
     LateAnswersForgotten,
     /// One node may restart without its records.
     NodeForgetsItsCounter,
@@ -47,21 +47,21 @@ impl Rules {
         matches!(self, Self::NodeForgetsItsCounter | Self::NodeForgets)
     }
 
-    /// The verdict on these answers. A node that did not answer in time has an error.
-    pub(super) fn verdict(self, answers: Vec<Result<Acquired, StoreError>>) -> votes::Verdict {
+    /// The verdict on these responses. A node that timed out has an error.
+    pub(super) fn verdict(self, responses: Vec<Result<Acquired, StoreError>>) -> votes::Verdict {
         match self {
             Self::MajorityOfAnswers => {
-                let in_time: Vec<_> = answers.into_iter().flatten().map(Ok).collect();
+                let in_time: Vec<_> = responses.into_iter().flatten().map(Ok).collect();
                 votes::acquired(&in_time)
             }
-            _ => votes::acquired(&answers),
+            _ => votes::acquired(&responses),
         }
     }
 
     /// Whether enough nodes have confirmed the token of a grant.
-    pub(super) fn confirmed(self, answers: &votes::Answers<Renewed>) -> bool {
+    pub(super) fn confirmed(self, responses: &votes::Answers<Renewed>) -> bool {
         let needed = if self == Self::OneConfirmation { 1 } else { votes::majority(NODES) };
-        votes::confirmed(answers, needed).is_some()
+        votes::confirmed(responses, needed).is_some()
     }
 
     /// The wall clock of a node. After a restart it is ahead of all tokens that were given out before.
@@ -70,7 +70,7 @@ impl Rules {
     }
 }
 
-/// An owner, which the model names by the number of the attempt.
+/// An owner, identified by the number of its attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Name(pub(super) u8);
 
@@ -80,25 +80,25 @@ impl Name {
     }
 }
 
-/// The clocks stand still. A lease expires when the model says so.
+/// The clocks are frozen. A lease expires only by an action of the model.
 fn now() -> Moment {
     Moment::from_nanos(1_000_000_000_000)
 }
 
-/// A node, and the requests and answers on their way to and from it.
+/// A node, and the requests and responses in flight to and from it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
     record: Entry,
     /// The clients' attempts that got the key on this node, in this order.
     pub(super) had: Vec<Name>,
-    /// The attempts that counted this node when they were told that they have the lock.
+    /// The successful attempts that counted this node towards their majority.
     pub(super) counted: BTreeSet<Name>,
     pub(super) requests: BTreeSet<Request>,
-    /// The answers that the clients have from this node since they last asked.
+    /// Each client's response from this node to its latest request.
     pub(super) heard: [Option<Heard>; CLIENTS],
 }
 
-/// A request that is on its way to a node.
+/// A request in flight to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Request {
     Acquire(Name),
@@ -107,23 +107,23 @@ pub(super) enum Request {
     Release(Name),
 }
 
-/// An answer that a client waits for.
+/// A response that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Heard {
     Granted(u64),
     Taken,
     Spent,
-    /// The answer to a write-back: whether the lease was still the client's.
+    /// The response to a write-back: whether the lease was still the client's.
     Raised(bool),
 }
 
 impl Node {
-    pub(super) fn acquire(&mut self, rules: Rules, name: Name, after_restart: bool) -> Heard {
-        let at = Reading { now: now(), wall: rules.wall(after_restart) };
-        let answer = step(&mut self.record, Acquire(&name.lease()), at);
-        match answer.expect("a token below the largest").0 {
+    pub(super) fn acquire(&mut self, variant: Rules, attempt: Name, after_restart: bool) -> Heard {
+        let at = Reading { now: now(), wall: variant.wall(after_restart) };
+        let response = step(&mut self.record, Acquire(&attempt.lease()), at);
+        match response.expect("a token below the largest").0 {
             Acquired::Granted { token, .. } => {
-                self.had.push(name);
+                self.had.push(attempt);
                 Heard::Granted(token.get())
             }
             Acquired::Taken { .. } | Acquired::OtherMode { .. } => Heard::Taken,
@@ -132,19 +132,19 @@ impl Node {
     }
 
     /// Raises the token. Returns whether that counts as a confirmation.
-    pub(super) fn raise(&mut self, rules: Rules, name: Name, token: u64) -> bool {
-        if rules == Rules::WriteBackToAnyone {
+    pub(super) fn raise(&mut self, variant: Rules, attempt: Name, token: u64) -> bool {
+        if variant == Rules::WriteBackToAnyone {
             self.record.token = self.record.token.max(token);
             return true;
         }
         let at = Reading { now: now(), wall: Duration::ZERO };
-        let raised = Lease { ttl: TTL / 2, token_floor: Some(token), ..name.lease() };
+        let raised = Lease { ttl: TTL / 2, token_floor: Some(token), ..attempt.lease() };
         matches!(step(&mut self.record, Renew(&raised), at), Ok((Renewed::Renewed { .. }, _)))
     }
 
-    pub(super) fn release(&mut self, name: Name) {
+    pub(super) fn release(&mut self, attempt: Name) {
         let at = Reading { now: now(), wall: Duration::ZERO };
-        step(&mut self.record, Release(&name.lease(), None), at).expect("a release does not fail");
+        step(&mut self.record, Release(&attempt.lease(), None), at).expect("a release does not fail");
     }
 
     /// The owner whose lease the node keeps.
@@ -152,8 +152,8 @@ impl Node {
         self.record.owner.filter(|_| self.record.expires > Some(now()))
     }
 
-    pub(super) fn is_held_by(&self, name: Name) -> bool {
-        self.holder() == Some(name.lease().owner)
+    pub(super) fn is_held_by(&self, attempt: Name) -> bool {
+        self.holder() == Some(attempt.lease().owner)
     }
 
     pub(super) fn run_out(&mut self) {
@@ -199,9 +199,9 @@ impl Hash for Node {
 }
 
 impl Heard {
-    /// The answer as the votes take it. A missing one is an error.
-    pub(super) fn acquired(heard: Option<Self>) -> Result<Acquired, StoreError> {
-        match heard {
+    /// Converts a response for `votes`. A missing one is an error.
+    pub(super) fn acquired(response: Option<Self>) -> Result<Acquired, StoreError> {
+        match response {
             Some(Self::Granted(token)) => {
                 Ok(Acquired::Granted { token: FencingToken::new(token), remaining: TTL })
             }
@@ -211,8 +211,8 @@ impl Heard {
         }
     }
 
-    pub(super) fn renewed(heard: Option<Self>) -> Result<Renewed, StoreError> {
-        match heard {
+    pub(super) fn renewed(response: Option<Self>) -> Result<Renewed, StoreError> {
+        match response {
             Some(Self::Raised(true)) => Ok(Renewed::Renewed { remaining: TTL }),
             Some(Self::Raised(false)) => Ok(Renewed::Lost),
             _ => Err(StoreError::unknown("no answer in time")),

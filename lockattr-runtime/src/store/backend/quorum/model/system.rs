@@ -26,7 +26,7 @@ pub(super) struct State {
     forgot: bool,
 }
 
-/// An attempt whose client was told that it has the lock.
+/// An attempt that acquired the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Told {
     name: Name,
@@ -39,27 +39,26 @@ struct Told {
 pub(super) enum Action {
     Begin(usize),
     Arrive(usize, Request),
-    /// A client goes on with these answers.
+    /// A client proceeds with the responses of these nodes.
     GoOn(usize, Nodes),
     RunOut(usize),
     Forget(usize),
 }
 
 impl State {
-    /// Whether the tokens of all clients told that they have the lock grow in the order in which they had
-    /// it.
+    /// Whether the tokens of all successful attempts increase in the order in which they held the lock.
     fn is_in_order(&self) -> bool {
         let had_before = |one: &Told, other: &Told| {
             let both = self
                 .nodes
                 .iter()
-                .filter(|node| [one, other].iter().all(|told| node.counted.contains(&told.name)));
-            let place = |node: &Node, told: &Told| node.had.iter().position(|name| *name == told.name);
-            both.into_iter().any(|node| place(node, one) < place(node, other))
+                .filter(|node| [one, other].iter().all(|success| node.counted.contains(&success.name)));
+            let position = |node: &Node, success: &Told| node.had.iter().position(|attempt| *attempt == success.name);
+            both.into_iter().any(|node| position(node, one) < position(node, other))
         };
         let pairs = self.told.iter().flat_map(|one| self.told.iter().map(move |other| (one, other)));
         let mut pairs = pairs.filter(|(one, other)| one.name != other.name);
-        self.told.iter().all(|told| told.token > told.floor)
+        self.told.iter().all(|success| success.token > success.floor)
             && pairs.all(|(one, other)| {
                 one.token < other.token || one.token > other.token && !had_before(one, other)
             })
@@ -68,38 +67,38 @@ impl State {
     /// Whether each lease belongs to a client that knows of it, or is being released.
     fn is_looked_after(&self) -> bool {
         let mut names = (0..self.attempts).map(Name);
-        names.all(|name| {
-            // A client that was told that it has the lock releases it itself.
+        names.all(|attempt| {
+            // A client that acquired the lock releases it itself.
             let is_known =
-                self.clients.iter().any(|client| client.name == name && client.phase != Phase::Idle)
-                    || self.told.iter().any(|told| told.name == name);
+                self.clients.iter().any(|client| client.name == attempt && client.phase != Phase::Idle)
+                    || self.told.iter().any(|success| success.name == attempt);
             is_known
                 || self
                     .nodes
                     .iter()
-                    .all(|node| !node.is_held_by(name) || node.requests.contains(&Request::Release(name)))
+                    .all(|node| !node.is_held_by(attempt) || node.requests.contains(&Request::Release(attempt)))
         })
     }
 
-    fn arrive(&mut self, rules: Rules, index: usize, request: Request) {
+    fn arrive(&mut self, variant: Rules, index: usize, request: Request) {
         let node = &mut self.nodes[index];
         node.requests.remove(&request);
         let waiting = self.clients.iter().find(|client| client.waits_for(request));
         match request {
-            Request::Acquire(name) => {
-                let heard = node.acquire(rules, name, self.forgot);
+            Request::Acquire(attempt) => {
+                let response = node.acquire(variant, attempt, self.forgot);
                 match waiting {
-                    Some(client) => node.heard[client.me] = Some(heard),
-                    None => hear_late(rules, name, heard, node),
+                    Some(client) => node.heard[client.me] = Some(response),
+                    None => hear_late(variant, attempt, response, node),
                 }
             }
-            Request::Raise(name, token) => {
-                let is_ours = node.raise(rules, name, token);
+            Request::Raise(attempt, token) => {
+                let is_ours = node.raise(variant, attempt, token);
                 if let Some(client) = waiting {
                     node.heard[client.me] = Some(Heard::Raised(is_ours));
                 }
             }
-            Request::Release(name) => node.release(name),
+            Request::Release(attempt) => node.release(attempt),
         }
     }
 }
@@ -122,7 +121,7 @@ impl Model for System {
         // The clients are alike, so the first to begin is always client 0.
         let begun = if state.attempts > 0 { CLIENTS } else { 1 };
         for client in &state.clients[..begun] {
-            // A holder may stop for ever at any moment. Then it asks no more, or begins anew.
+            // A holder may stop forever at any moment. Then it sends nothing more, or starts a new attempt.
             if matches!(client.phase, Phase::Idle | Phase::Holding) && state.attempts < self.attempts {
                 actions.push(Action::Begin(client.me));
             }
@@ -151,10 +150,10 @@ impl Model for System {
         let mut state = state.clone();
         match action {
             Action::Begin(index) => {
-                let floor = state.told.iter().map(|told| told.token).max().unwrap_or_default();
-                let name = Name(state.attempts);
+                let floor = state.told.iter().map(|success| success.token).max().unwrap_or_default();
+                let attempt = Name(state.attempts);
                 state.attempts += 1;
-                state.clients[index].begin(name, floor, &mut state.nodes);
+                state.clients[index].begin(attempt, floor, &mut state.nodes);
             }
             Action::Arrive(node, request) => state.arrive(self.rules, node, request),
             Action::GoOn(index, with) => {

@@ -1,8 +1,8 @@
 use super::*;
 use crate::{LockError, Locker};
 
-fn refusal(made: Result<Quorum, LockError>) -> String {
-    match made {
+fn refusal(result: Result<Quorum, LockError>) -> String {
+    match result {
         Err(LockError::Setup { reason }) => reason,
         other => panic!("{other:?}"),
     }
@@ -11,8 +11,8 @@ fn refusal(made: Result<Quorum, LockError>) -> String {
 #[test]
 fn it_takes_an_odd_number_of_at_least_three() {
     for count in [0, 1, 2, 4, 6] {
-        let made = Quorum::new((0..count).map(|_| MemoryStore::new()));
-        assert!(refusal(made).contains(&format!("but has {count}")));
+        let result = Quorum::new((0..count).map(|_| MemoryStore::new()));
+        assert!(refusal(result).contains(&format!("but has {count}")));
     }
     for count in [3, 5, 7] {
         assert!(Quorum::new((0..count).map(|_| MemoryStore::new())).is_ok());

@@ -1,4 +1,4 @@
-//! Nodes that are dead, slow, late, or have forgotten.
+//! Nodes that are dead, slow or late, or have lost their data.
 
 use super::lease as another;
 use super::*;
@@ -8,9 +8,9 @@ async fn it_goes_on_without_a_minority_however_that_fails() {
     for (fault, waits) in
         [(Fault::Refuse, 0), (Fault::LoseRequest, 0), (Fault::Hang, 1), (Fault::LateAnswer(LATE), 1)]
     {
-        let five = Five::with_clocks([2, 4, 1, 0, 3]);
-        five.all_go(&[0, 3], fault);
-        let (quorum, lease, started) = (five.quorum(), lease("k"), tokio::time::Instant::now());
+        let fixture = Five::with_clocks([2, 4, 1, 0, 3]);
+        fixture.all_go(&[0, 3], fault);
+        let (quorum, lease, started) = (fixture.quorum(), lease("k"), tokio::time::Instant::now());
         take(&quorum, &lease).await;
         // Only the first round waits for the nodes that hang.
         assert!(
@@ -34,29 +34,29 @@ async fn it_goes_on_without_a_minority_however_that_fails() {
 #[tokio::test(start_paused = true)]
 async fn without_a_majority_everything_fails_and_nothing_is_taken_or_lost() {
     for fault in [Fault::Refuse, Fault::LoseRequest, Fault::Hang, Fault::LateAnswer(LATE)] {
-        let five = Five::new();
-        let (quorum, held) = (five.quorum(), lease("held"));
+        let fixture = Five::new();
+        let (quorum, held) = (fixture.quorum(), lease("held"));
         take(&quorum, &held).await;
-        five.all_go(&[0, 2, 4], fault);
+        fixture.all_go(&[0, 2, 4], fault);
         assert!(quorum.acquire(&lease("k")).await.is_err(), "{fault:?}");
         assert!(quorum.acquire(&lease("held")).await.is_err(), "{fault:?}");
         assert!(quorum.renew(&held).await.is_err(), "{fault:?}");
         assert!(quorum.inspect("k").await.is_err() || fault == Fault::LateAnswer(LATE), "{fault:?}");
         assert!(quorum.release(&lease("k"), None).await.is_err(), "{fault:?}");
         tokio::time::sleep(LATE * 4).await;
-        assert_eq!(five.holding("k").await, [0; 0], "{fault:?}");
-        assert_eq!(five.holding("held").await, [0, 1, 2, 3, 4], "{fault:?}");
-        five.heal();
+        assert_eq!(fixture.holding("k").await, [0; 0], "{fault:?}");
+        assert_eq!(fixture.holding("held").await, [0, 1, 2, 3, 4], "{fault:?}");
+        fixture.heal();
         assert!(matches!(quorum.renew(&held).await, Ok(Renewed::Renewed { .. })), "{fault:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_says_which_nodes_failed_and_why() {
-    let five = Five::new();
-    five.all_go(&[1], Fault::Refuse);
-    five.all_go(&[2, 3], Fault::Hang);
-    let error = five.quorum().acquire(&lease("secret-key")).await.expect_err("two are too few");
+    let fixture = Five::new();
+    fixture.all_go(&[1], Fault::Refuse);
+    fixture.all_go(&[2, 3], Fault::Hang);
+    let error = fixture.quorum().acquire(&lease("secret-key")).await.expect_err("two are too few");
     let text = format!("{error}: {}", why(&error));
     for part in [
         "3 of the 5 stores must grant the lock",
@@ -71,86 +71,86 @@ async fn a_failure_says_which_nodes_failed_and_why() {
 
 #[tokio::test(start_paused = true)]
 async fn where_nothing_was_done_the_failure_says_so() {
-    let five = Five::new();
-    five.all_go(&[0, 1, 2, 3, 4], Fault::Refuse);
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    fixture.all_go(&[0, 1, 2, 3, 4], Fault::Refuse);
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     assert!(!quorum.acquire(&lease).await.expect_err("all refuse").is_unknown());
-    five.heal();
+    fixture.heal();
     take(&quorum, &lease).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_lands_after_it_was_given_up_is_given_back() {
     for fault in [Fault::LateRequest(LATE), Fault::LateAnswer(LATE)] {
-        let five = Five::new();
-        for node in &five.nodes[1..4] {
+        let fixture = Five::new();
+        for node in &fixture.nodes[1..4] {
             node.faults().once(Verb::Acquire, fault);
         }
-        let (quorum, first) = (five.quorum(), lease("k"));
+        let (quorum, first) = (fixture.quorum(), lease("k"));
         assert!(quorum.acquire(&first).await.expect_err("two are too few").is_unknown());
         tokio::time::sleep(LATE * 2).await;
-        assert_eq!(five.holding("k").await, [0; 0], "{fault:?}");
+        assert_eq!(fixture.holding("k").await, [0; 0], "{fault:?}");
         take(&quorum, &lease("k")).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_grants_too_late_is_no_part_of_it() {
-    let five = Five::new();
-    five.nodes[4].faults().once(Verb::Acquire, Fault::LateRequest(LATE));
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    fixture.nodes[4].faults().once(Verb::Acquire, Fault::LateRequest(LATE));
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     let token = take(&quorum, &lease).await;
     // Released now, because the late grant must not stay on its node when nobody would release it any more.
     quorum.release(&lease, None).await.unwrap();
     tokio::time::sleep(LATE * 2).await;
-    assert_eq!(five.holding("k").await, [0; 0]);
+    assert_eq!(fixture.holding("k").await, [0; 0]);
     assert!(take(&quorum, &another("k")).await > token);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_is_on_its_way_when_the_caller_goes_is_given_back() {
-    let five = Five::new();
-    for node in &five.nodes {
+    let fixture = Five::new();
+    for node in &fixture.nodes {
         node.faults().once(Verb::Acquire, Fault::LateRequest(LATE));
     }
-    let (quorum, first) = (five.quorum(), lease("k"));
+    let (quorum, first) = (fixture.quorum(), lease("k"));
     assert!(tokio::time::timeout(LIMIT / 2, quorum.acquire(&first)).await.is_err());
     tokio::time::sleep(LATE * 2).await;
-    assert_eq!(five.holding("k").await, [0; 0]);
+    assert_eq!(fixture.holding("k").await, [0; 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_release_reaches_a_slow_node_although_nobody_waits_for_it() {
-    let five = Five::new();
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     take(&quorum, &lease).await;
-    five.nodes[0].faults().once(Verb::Release, Fault::LateRequest(LATE));
+    fixture.nodes[0].faults().once(Verb::Release, Fault::LateRequest(LATE));
     assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released);
-    assert_eq!(five.holding("k").await, [0]);
+    assert_eq!(fixture.holding("k").await, [0]);
     tokio::time::sleep(LATE * 2).await;
-    assert_eq!(five.holding("k").await, [0; 0]);
+    assert_eq!(fixture.holding("k").await, [0; 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_minority_that_restarted_empty_neither_frees_nor_loses_it() {
-    let five = Five::new();
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     let token = take(&quorum, &lease).await;
-    five.nodes[1].inner().forget_all();
-    five.nodes[2].inner().forget_all();
+    fixture.nodes[1].inner().forget_all();
+    fixture.nodes[2].inner().forget_all();
     assert!(is_taken(&quorum, "k").await);
     assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })));
-    assert_eq!(five.holding("k").await, [0, 3, 4], "a renewal makes no record");
+    assert_eq!(fixture.holding("k").await, [0, 3, 4], "a renewal makes no record");
     assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released);
     assert!(take(&quorum, &another("k")).await > token);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_majority_that_restarted_empty_is_a_loss_and_tokens_still_grow() {
-    let five = Five::new();
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     let token = take(&quorum, &lease).await;
-    for node in &five.nodes[..3] {
+    for node in &fixture.nodes[..3] {
         node.inner().forget_all();
     }
     tokio::time::sleep(Duration::from_millis(1)).await;
@@ -160,32 +160,32 @@ async fn a_majority_that_restarted_empty_is_a_loss_and_tokens_still_grow() {
 
 #[tokio::test(start_paused = true)]
 async fn a_renewal_that_too_few_answered_is_no_loss() {
-    let five = Five::new();
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     take(&quorum, &lease).await;
-    five.nodes[0].inner().forget_all();
-    five.nodes[1].inner().forget_all();
-    five.nodes[2].faults().once(Verb::Renew, Fault::LoseRequest);
+    fixture.nodes[0].inner().forget_all();
+    fixture.nodes[1].inner().forget_all();
+    fixture.nodes[2].faults().once(Verb::Renew, Fault::LoseRequest);
     assert!(quorum.renew(&lease).await.expect_err("two renewed it, two lost it").is_unknown());
     assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })));
 }
 
 #[tokio::test(start_paused = true)]
 async fn distant_nodes_all_take_part() {
-    let five = Five::with_clocks([2, 4, 1, 0, 3]);
-    five.all_go(&[0, 1, 2], Fault::LateAnswer(Duration::from_millis(400)));
-    five.all_go(&[3, 4], Fault::LateAnswer(Duration::from_millis(500)));
-    take(&five.quorum(), &lease("k")).await;
+    let fixture = Five::with_clocks([2, 4, 1, 0, 3]);
+    fixture.all_go(&[0, 1, 2], Fault::LateAnswer(Duration::from_millis(400)));
+    fixture.all_go(&[3, 4], Fault::LateAnswer(Duration::from_millis(500)));
+    take(&fixture.quorum(), &lease("k")).await;
     tokio::time::sleep(LATE).await;
-    assert_eq!(five.holding("k").await, [0, 1, 2, 3, 4]);
+    assert_eq!(fixture.holding("k").await, [0, 1, 2, 3, 4]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_renewal_waits_for_the_deciding_vote() {
-    let five = Five::new();
-    let (quorum, lease) = (five.quorum(), lease("k"));
+    let fixture = Five::new();
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
     take(&quorum, &lease).await;
-    five.nodes[0].inner().forget_all();
-    five.all_go(&[3, 4], Fault::LateAnswer(Duration::from_millis(400)));
+    fixture.nodes[0].inner().forget_all();
+    fixture.all_go(&[3, 4], Fault::LateAnswer(Duration::from_millis(400)));
     assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })));
 }

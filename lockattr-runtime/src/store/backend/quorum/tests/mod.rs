@@ -1,4 +1,4 @@
-//! Tests with five memory stores that fail as a script says, on paused time.
+//! Tests with five memory stores and injected faults, on paused time.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const NODES: usize = 5;
 const LONG: Duration = Duration::from_secs(60);
 /// How long the quorum waits for a minority.
 const LIMIT: Duration = Duration::from_millis(50);
-/// An answer after this time is too late.
+/// A response after this delay is too late.
 const LATE: Duration = Duration::from_secs(3);
 
 type Stand = FaultStore<MemoryStore>;
@@ -49,7 +49,7 @@ impl Five {
         Quorum::new(self.nodes.clone()).expect("five stores").simulated(&self.machine)
     }
 
-    /// Every request to these nodes meets this fault.
+    /// Makes every request to these nodes fail with `fault`.
     fn all_go(&self, nodes: &[usize], fault: Fault) {
         for node in nodes {
             self.nodes[*node].faults().cut_with(fault);
