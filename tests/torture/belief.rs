@@ -1,7 +1,8 @@
-//! Records what a client believes, from the answer to its request for as long as its handle would say "held".
+//! Records the intervals in which a client considers a lock valid: from the grant for as long as `is_held` would be
+//! true.
 //!
-//! Invariant: an interval in the history is never longer than the real one. So if two overlap there, they have really
-//! overlapped. Each end is therefore read before the step that it stands for.
+//! Invariant: a recorded interval is never longer than the real one, so two that overlap in the history really
+//! overlapped. Each end time is therefore read before the event that it records.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::Failure;
 use crate::history::{Event, History, now};
 use crate::register::Client;
 
-/// How often the recorder asks the handles.
+/// How often the recorder polls the `Held` handles.
 const TICK: Duration = Duration::from_millis(5);
 const MILLI: u64 = 1_000_000;
 /// A tick that comes this much late counts as a stall.
@@ -59,7 +60,7 @@ impl Recorder {
         self.believers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records stalls, and renewals that moved the end of a belief.
+    /// Records stalls, and renewals that extended a lock's validity.
     fn tick(&self) {
         let mut last = now();
         loop {
@@ -69,12 +70,12 @@ impl Recorder {
                 self.write(&Event::Stall { from: last, to: before });
             }
             last = before;
-            for (op, (held, known)) in self.believers().iter_mut() {
-                // Do not ask a handle shortly before its end, because the question itself could then notice the loss.
-                if before + 20 * MILLI < *known
-                    && let Some(until) = until(held).filter(|until| *until > *known + MILLI)
+            for (op, (held, recorded)) in self.believers().iter_mut() {
+                // Do not poll a handle shortly before it expires, because the poll itself could then detect the loss.
+                if before + 20 * MILLI < *recorded
+                    && let Some(until) = until(held).filter(|until| *until > *recorded + MILLI)
                 {
-                    *known = until;
+                    *recorded = until;
                     self.write(&Event::Until { op: *op, until });
                 }
             }
@@ -82,15 +83,15 @@ impl Recorder {
     }
 }
 
-/// Until when the lock counts as held; `None` if it is lost. The process may have been stopped since it last looked, and
-/// then the time of the question is no time at which anybody believed.
+/// When the lock's validity ends, or `None` if it is lost. The current time cannot serve as the end of a lost lock: the
+/// process may have been paused since long before.
 fn until(held: &Held) -> Option<u64> {
-    let asked = now();
+    let polled_at = now();
     let remaining = held.remaining();
-    (!remaining.is_zero()).then(|| asked + u64::try_from(remaining.as_nanos()).unwrap_or_default())
+    (!remaining.is_zero()).then(|| polled_at + u64::try_from(remaining.as_nanos()).unwrap_or_default())
 }
 
-/// A body under a lock, from its first step to its end, in whatever way it ends.
+/// Records the start of a body under a lock and, on drop, its end.
 pub(crate) struct Belief {
     recorder: Arc<Recorder>,
     register: Client,

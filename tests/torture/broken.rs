@@ -10,25 +10,25 @@ use lockattr::store::{Feature, Store, StoreError};
 /// The fault of a broken store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Some requests for a taken key are granted, with the holder's token.
+    /// Some requests for a held key are granted, with the holder's token.
     GrantsTwice,
     /// Some tokens are smaller than the one before.
     TokensGoBack,
-    /// Some releases are confirmed, but not done.
+    /// Some releases are acknowledged, but not applied.
     ForgetsReleases,
-    /// Renewals are confirmed, but not done.
+    /// Renewals are acknowledged, but not applied.
     ForgetsRenewals,
-    /// Leases end after half the time that the store has promised.
+    /// Leases expire after half the time that the store reports.
     EndsEarly,
-    /// The lease of a dead holder keeps others out for three seconds too long.
+    /// The lease of a dead holder blocks the key for three seconds too long.
     EndsLate,
-    /// Some holders are told that they have lost a lease that they still have.
+    /// Some renewals report a loss although the lease is still held.
     SaysLost,
-    /// Some requests are refused.
+    /// Some requests are rejected.
     Refuses,
     /// Some requests panic.
     Panics,
-    /// A request for a key alone is granted while others share the key.
+    /// An exclusive request is granted while others share the key.
     LetsAnybodyIn,
     /// One holder too many gets a permit.
     CountsWrong,
@@ -66,24 +66,24 @@ impl<S: Store> Broken<S> {
         Self { inner: Arc::new(inner), fault, requests: Arc::default() }
     }
 
-    /// Whether this request goes wrong. One of `often` does.
-    fn now(&self, fault: Fault, often: u64) -> bool {
-        self.fault == fault && self.requests.fetch_add(1, Ordering::Relaxed) % often == often - 1
+    /// Whether `fault` is injected into this request, which is true for one in `period`.
+    fn now(&self, fault: Fault, period: u64) -> bool {
+        self.fault == fault && self.requests.fetch_add(1, Ordering::Relaxed) % period == period - 1
     }
 
-    /// `lease` as the broken store changes it.
+    /// `lease` as the fault alters it.
     fn bent(&self, lease: &Lease) -> Lease {
         let mut lease = lease.clone();
         match (self.fault, lease.mode) {
             (Fault::EndsEarly, _) => lease.ttl /= 2,
             (Fault::EndsLate, _) => lease.lock_delay += Duration::from_secs(3),
-            (Fault::CountsWrong, Mode::Permits(most)) => lease.mode = Mode::Permits(most.saturating_add(1)),
+            (Fault::CountsWrong, Mode::Permits(permits)) => lease.mode = Mode::Permits(permits.saturating_add(1)),
             _ => {}
         }
         lease
     }
 
-    /// Whether the store grants `lease` although the key is taken.
+    /// Whether the store grants `lease` although the key is held.
     async fn gives_anyway(&self, lease: &Lease) -> Result<bool, StoreError> {
         if self.fault != Fault::LetsAnybodyIn || lease.mode != Mode::Exclusive {
             return Ok(self.now(Fault::GrantsTwice, 5));
@@ -104,7 +104,7 @@ impl<S: Store> Store for Broken<S> {
         "broken"
     }
 
-    // Several keys are taken one by one, with the trait's default method, so that each may go wrong.
+    // Several keys are acquired one by one, with the trait's default method, so that a fault can hit each.
     fn supports(&self, feature: Feature) -> bool {
         feature != Feature::AtomicMany && self.inner.supports(feature)
     }
@@ -126,7 +126,7 @@ impl<S: Store> Store for Broken<S> {
             Acquired::Granted { token, remaining } => {
                 Acquired::Granted { token, remaining: self.doubled(remaining) }
             }
-            answer => answer,
+            response => response,
         })
     }
 
@@ -137,7 +137,7 @@ impl<S: Store> Store for Broken<S> {
         Ok(match self.inner.renew(&self.bent(lease)).await? {
             Renewed::Renewed { .. } if self.now(Fault::SaysLost, 3) => Renewed::Lost,
             Renewed::Renewed { remaining } => Renewed::Renewed { remaining: self.doubled(remaining) },
-            answer => answer,
+            response => response,
         })
     }
 

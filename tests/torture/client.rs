@@ -1,4 +1,4 @@
-//! A client locks, works and releases at random until its time is over, and records what it believes.
+//! A client process: acquires, works and releases at random until its deadline, and records its history.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ use crate::share::Share;
 use crate::stores;
 use crate::ways::{Call, Tools, Way, perform};
 
-/// The instructions for a client, which are its only argument.
+/// A client's configuration, passed to its process as a JSON argument.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Part {
     pub(crate) directory: PathBuf,
@@ -41,60 +41,60 @@ pub(crate) struct Part {
     pub(crate) lock_delay: Duration,
     pub(crate) until: u64,
     pub(crate) keys: usize,
-    /// The number of lockers, each on a thread and runtime of its own, and the number of tasks of each.
+    /// The number of lockers, each on a dedicated thread and runtime, and the number of tasks per locker.
     pub(crate) lockers: usize,
     pub(crate) tasks: usize,
     pub(crate) parent: u32,
 }
 
-/// Runs the process of a client.
-pub(crate) fn run(part: &str) -> Result<(), Failure> {
-    let part: Part = serde_json::from_str(part)?;
-    // End with the coordinator in any case, even while this client is stopped.
+/// The entry point of a client process.
+pub(crate) fn run(config: &str) -> Result<(), Failure> {
+    let config: Part = serde_json::from_str(config)?;
+    // Always die with the coordinator, even while this client is paused.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    if getppid().is_none_or(|parent| parent.as_raw_nonzero().get().unsigned_abs() != part.parent) {
+    if getppid().is_none_or(|parent| parent.as_raw_nonzero().get().unsigned_abs() != config.parent) {
         return Ok(());
     }
     quiet();
     let lockers = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?
-        .block_on(stores::lockers(&part.store, part.lockers, part.lock_delay))?;
-    // The coordinator disturbs nothing before this file exists.
-    let recorder = Recorder::start(&part.directory.join(format!("client-{}.jsonl", part.name)))?;
-    let watched = monitor::is_inside(&part.store).then(|| {
-        let (locker, directory, ttl) = (lockers[0].clone(), part.directory.clone(), part.ttl);
+        .block_on(stores::lockers(&config.store, config.lockers, config.lock_delay))?;
+    // The coordinator injects no faults before this file exists.
+    let recorder = Recorder::start(&config.directory.join(format!("client-{}.jsonl", config.name)))?;
+    let monitored = monitor::is_inside(&config.store).then(|| {
+        let (locker, directory, ttl) = (lockers[0].clone(), config.directory.clone(), config.ttl);
         monitor::start(&directory, ttl, move || async move { Ok(locker) })
     });
     thread::scope(|scope| {
         for (number, locker) in lockers.iter().enumerate() {
-            let (part, recorder) = (&part, &recorder);
+            let (config, recorder) = (&config, &recorder);
             scope.spawn(move || {
-                if let Err(error) = work(part, number as u64, locker, recorder) {
+                if let Err(error) = work(config, number as u64, locker, recorder) {
                     recorder.wrong(format!("a client failed: {error}"));
                 }
             });
         }
     });
-    if let Some(watched) = watched {
-        watched?.finish()?;
+    if let Some(monitored) = monitored {
+        monitored?.finish()?;
     }
     Ok(())
 }
 
 /// One locker's tasks, from start to shutdown.
-fn work(part: &Part, number: u64, locker: &Locker, recorder: &Arc<Recorder>) -> Result<(), Failure> {
+fn work(config: &Part, number: u64, locker: &Locker, recorder: &Arc<Recorder>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let tasks = LocalSet::new();
-    let mut random = Random::new(part.seed ^ (number + 1).wrapping_mul(0x5851_F42D_4C95_7F2D));
-    for _ in 0..part.tasks {
-        let tools = Tools {
+    let mut random = Random::new(config.seed ^ (number + 1).wrapping_mul(0x5851_F42D_4C95_7F2D));
+    for _ in 0..config.tasks {
+        let context = Tools {
             locker: locker.clone(),
             recorder: Arc::clone(recorder),
-            register: Client::connect(part.register)?,
-            ttl: part.ttl,
+            register: Client::connect(config.register)?,
+            ttl: config.ttl,
         };
-        let mut worker = Worker { tools, part: part.clone(), random: Random::new(random.next()) };
+        let mut worker = Worker { tools: context, part: config.clone(), random: Random::new(random.next()) };
         tasks.spawn_local(async move {
             while now() < worker.part.until {
                 worker.call().await;
@@ -117,13 +117,13 @@ struct Worker {
 
 impl Worker {
     async fn call(&mut self) {
-        let (call, cut) = (self.draw(), self.draw_cut());
+        let (call, cancel_point) = (self.draw(), self.draw_cut());
         let recorder = Arc::clone(&self.tools.recorder);
-        let (op, keys, way, share) = (call.op, call.keys.clone(), format!("{:?}", call.way), call.share);
-        recorder.write(&Event::Ask { op, at: now(), keys, way, share });
+        let (op, keys, api, mode) = (call.op, call.keys.clone(), format!("{:?}", call.way), call.share);
+        recorder.write(&Event::Ask { op, at: now(), keys, way: api, share: mode });
         let work = caught(perform(&self.tools, &call));
-        let ended = match cut {
-            Some(cut) => cut_off(work, cut).await,
+        let ended = match cancel_point {
+            Some(cancel_point) => cut_off(work, cancel_point).await,
             None => Some(work.await),
         };
         let outcome = match ended {
@@ -142,30 +142,30 @@ impl Worker {
         let first = random.below(self.part.keys);
         let mut keys = vec![first];
         if random.percent(20) {
-            // Do not sort the keys, so that two such calls may ask in opposite orders.
+            // Do not sort the keys, so that two such calls may request them in opposite orders.
             keys.push((first + 1 + random.below(self.part.keys - 1)) % self.part.keys);
         }
-        let share = if self.part.shares { Share::draw(random, &keys) } else { Share::Alone };
+        let mode = if self.part.shares { Share::draw(random, &keys) } else { Share::Alone };
         let keys = keys.iter().map(|key| format!("k{key}")).collect();
         let usual = [Way::Attribute, Way::Run, Way::Guard][random.below(3)];
-        let way = match self.part.nemesis {
+        let api = match self.part.nemesis {
             Nemesis::NoRuntime => [Way::DroppedElsewhere, Way::OutlivesItsRuntime, usual][random.below(3)],
             Nemesis::Fork if random.percent(20) => Way::Forked,
             _ => usual,
         };
         let wait = match random.below(10) {
             // Do not wait long, because other calls of this client need this thread before they can end.
-            _ if way == Way::OutlivesItsRuntime => random.micros(0..20_000),
+            _ if api == Way::OutlivesItsRuntime => random.micros(0..20_000),
             0..2 => Duration::ZERO,
             2..4 => random.micros(0..500_000),
             _ => Duration::from_secs(5),
         };
         let (ttl, blocking) = (self.part.ttl, random.percent(50));
-        let long = if self.part.store.starts_with("broken:") { 10 } else { 1 };
-        let think = match self.part.nemesis {
+        let long_hold_percent = if self.part.store.starts_with("broken:") { 10 } else { 1 };
+        let work_time = match self.part.nemesis {
             // Block the thread for longer than the lease, so that nothing else can run on it.
             Nemesis::Busy if random.percent(10) => random.share(ttl, 150..250),
-            // Think across a restart of the server, and across the time until others ask it again.
+            // Hold the lock across a restart of the server, and until other clients retry.
             Nemesis::ServerForgets if random.percent(30) => random.share(ttl, 20..60),
             // Nothing can stop a body that blocks its thread when the lock is lost.
             nemesis if (nemesis == Nemesis::Pause || nemesis.takes_away()) && random.percent(30) => {
@@ -173,17 +173,17 @@ impl Worker {
             }
             Nemesis::ClockForwardDelay if random.percent(30) => random.share(ttl, 5..60),
             Nemesis::Kill if random.percent(30) && !blocking => random.share(ttl, 5..60),
-            // Think across a few renewals. Some of the broken stores only fail there.
-            Nemesis::Calm | Nemesis::Kill if random.percent(long) && !blocking => random.share(ttl, 100..130),
+            // Hold the lock across a few renewals. Some of the broken stores only fail there.
+            Nemesis::Calm | Nemesis::Kill if random.percent(long_hold_percent) && !blocking => random.share(ttl, 100..130),
             nemesis if nemesis.is_of_servers() && random.percent(1) && !blocking => {
                 random.share(ttl, 100..130)
             }
-            // Think for long enough that others come meanwhile.
-            _ if share != Share::Alone => random.micros(10_000..60_000),
+            // Hold the lock for long enough that others join it.
+            _ if mode != Share::Alone => random.micros(10_000..60_000),
             _ => random.micros(0..8_000),
         };
         let panics = self.part.nemesis == Nemesis::Panic && random.percent(40);
-        Call { op: self.tools.recorder.next_op(), keys, way, share, wait, think, blocking, panics }
+        Call { op: self.tools.recorder.next_op(), keys, way: api, share: mode, wait, think: work_time, blocking, panics }
     }
 
     fn draw_cut(&mut self) -> Option<Cut> {
@@ -209,9 +209,9 @@ fn declared(error: &LockError) -> Outcome {
 }
 
 /// Starts a client's process. Its output goes to a file beside its history.
-pub(crate) fn start(part: &Part) -> Result<Process, Failure> {
-    let printed = File::create(part.directory.join(format!("client-{}.txt", part.name)))?;
+pub(crate) fn start(config: &Part) -> Result<Process, Failure> {
+    let log = File::create(config.directory.join(format!("client-{}.txt", config.name)))?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("client").arg(serde_json::to_string(part)?);
-    Process::start(command.stdin(Stdio::null()).stdout(printed.try_clone()?).stderr(printed))
+    command.arg("client").arg(serde_json::to_string(config)?);
+    Process::start(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))
 }

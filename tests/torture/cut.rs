@@ -1,4 +1,4 @@
-//! Futures that are dropped before their end, or that panic.
+//! Cancels futures, and catches their panics.
 
 use std::any::Any;
 use std::future::Future;
@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-/// The payload of a panic that the body was told to have.
+/// The payload of a panic that a body raises on purpose.
 pub(crate) struct Told;
 
 /// When to drop a future.
@@ -18,21 +18,21 @@ pub(crate) enum Cut {
     Polls(usize),
 }
 
-/// Polls `work` until it is ready or cut off, and then drops it at once.
-pub(crate) async fn cut_off<T>(work: impl Future<Output = T>, cut: Cut) -> Option<T> {
+/// Polls `work` until it is ready or reaches the cancellation point, and then drops it at once.
+pub(crate) async fn cut_off<T>(work: impl Future<Output = T>, point: Cut) -> Option<T> {
     let mut work = Some(Box::pin(work));
-    let (limit, mut left) = match cut {
+    let (limit, mut remaining) = match point {
         Cut::After(limit) => (limit, usize::MAX),
         Cut::Polls(polls) => (Duration::MAX, polls),
     };
     let mut end = pin!(tokio::time::sleep(limit));
     let done = std::future::poll_fn(|cx| {
-        let Some(running) = work.as_mut().filter(|_| left > 0) else { return Poll::Ready(None) };
-        left -= 1;
+        let Some(running) = work.as_mut().filter(|_| remaining > 0) else { return Poll::Ready(None) };
+        remaining -= 1;
         if let Poll::Ready(done) = running.as_mut().poll(cx) {
             return Poll::Ready(Some(done));
         }
-        if left == 0 {
+        if remaining == 0 {
             return Poll::Ready(None);
         }
         end.as_mut().poll(cx).map(|()| None)
@@ -58,12 +58,12 @@ pub(crate) async fn caught<T>(work: impl Future<Output = T>) -> Result<T, Box<dy
     done
 }
 
-/// Keeps the panics that bodies are told to have out of the output.
+/// Keeps injected panics out of the output.
 pub(crate) fn quiet() {
-    let before = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         if !info.payload().is::<Told>() {
-            before(info);
+            previous_hook(info);
         }
     }));
 }

@@ -1,4 +1,4 @@
-//! The coordinator's part in a run: it starts clients, disturbs them, and waits for their end.
+//! The coordinator of a run: it starts the clients, injects faults, and waits for the clients to exit.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -17,10 +17,10 @@ use crate::random::Random;
 use crate::register::Register;
 use crate::stores;
 
-/// How long clients may take to end.
+/// How long clients may take to start or to exit.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The clients of a run.
+/// Owns the client processes of a run.
 pub(crate) struct Field<'a> {
     pub(crate) part: Part,
     pub(crate) register: &'a Register,
@@ -34,23 +34,23 @@ pub(crate) struct Field<'a> {
 
 impl<'a> Field<'a> {
     pub(crate) fn new(
-        part: Part,
+        config: Part,
         register: &'a Register,
         history: &'a History,
-        ground: &'a mut Ground,
+        fixture: &'a mut Ground,
         random: Random,
     ) -> Self {
-        Self { part, register, history, ground, random, clients: Vec::new(), stopped: Vec::new(), started: 0 }
+        Self { part: config, register, history, ground: fixture, random, clients: Vec::new(), stopped: Vec::new(), started: 0 }
     }
 
     pub(crate) fn start(&mut self) -> Result<(), Failure> {
-        let part = Part { name: self.started.to_string(), seed: self.random.next(), ..self.part.clone() };
+        let config = Part { name: self.started.to_string(), seed: self.random.next(), ..self.part.clone() };
         self.started += 1;
-        self.clients.push(client::start(&part)?);
+        self.clients.push(client::start(&config)?);
         Ok(())
     }
 
-    /// Disturbs until the run's time is over.
+    /// Injects faults until the run's deadline.
     pub(crate) fn disturb(&mut self) -> Result<(), Failure> {
         self.wait_for_clients();
         while now() < self.part.until {
@@ -71,7 +71,7 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// Waits until the clients run. A client that cannot connect at its start ends, and a run is not about that.
+    /// Waits until the clients have connected. A client exits if its first connection fails, which is not under test.
     fn wait_for_clients(&self) {
         let has_begun = |number: u64| {
             let file = self.part.directory.join(format!("client-{number}.jsonl"));
@@ -83,13 +83,13 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Sleeps, and continues stopped clients when their time has come.
+    /// Sleeps, and resumes paused clients when their pause is over.
     fn sleep(&mut self, time: Duration) -> Result<(), Failure> {
         let end = Instant::now() + time;
         while Instant::now() < end {
             let over = now() >= self.part.until;
-            if let Some(place) = self.stopped.iter().position(|(_, at)| over || *at <= now()) {
-                let (pid, _) = self.stopped.swap_remove(place);
+            if let Some(index) = self.stopped.iter().position(|(_, at)| over || *at <= now()) {
+                let (pid, _) = self.stopped.swap_remove(index);
                 self.history.write(&Event::Continued { pid, at: now() });
                 if let Some(client) = self.clients.iter().find(|client| client.id() == pid) {
                     client.signal(Signal::CONT)?;
@@ -102,9 +102,9 @@ impl<'a> Field<'a> {
 
     /// A client that is between its read and its write. If `blocking` is set, its body must block its thread.
     fn victim(&mut self, blocking: bool) -> Option<usize> {
-        let mut inside = self.register.inside();
-        inside.retain(|inside| !blocking || inside.blocking);
-        let pid = inside.get(self.random.below(inside.len())).map(|inside| inside.pid);
+        let mut active = self.register.inside();
+        active.retain(|active| !blocking || active.blocking);
+        let pid = active.get(self.random.below(active.len())).map(|active| active.pid);
         let index = pid.and_then(|pid| self.clients.iter().position(|client| client.id() == pid));
         index.filter(|index| !self.is_stopped(*index))
     }
@@ -131,8 +131,8 @@ impl<'a> Field<'a> {
         if self.stopped.len() >= 2 {
             return Ok(());
         }
-        let (index, share) = match self.random.below(10) {
-            // Stop the client for long enough that the next holder can come and go.
+        let (index, ttl_percent) = match self.random.below(10) {
+            // Pause the client for long enough that the next holder can acquire and release.
             0..6 => (self.victim(true), 130..300),
             6..9 => (self.victim(false), 20..300),
             _ => {
@@ -143,7 +143,7 @@ impl<'a> Field<'a> {
         let Some(index) = index else { return Ok(()) };
         let client = &self.clients[index];
         let pid = client.id();
-        let time = self.random.share(self.part.ttl, share);
+        let time = self.random.share(self.part.ttl, ttl_percent);
         let from = now();
         client.signal(Signal::STOP)?;
         self.history.write(&Event::Stopped { pid, from, to: now() });
@@ -164,7 +164,7 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// Ends the leases that are held, like an operator who takes their holders for dead.
+    /// Force-releases all held leases, like an operator who assumes that their holders are dead.
     fn force(&mut self) -> Result<(), Failure> {
         let pause = self.random.share(self.part.ttl, 10..30);
         self.sleep(pause)?;
@@ -189,10 +189,10 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// Waits for the clients to end. Those that do not are killed and reported.
+    /// Waits for the clients to exit, and kills those that do not. Returns a message for each that failed or hung.
     pub(crate) fn end(&mut self) -> Result<Vec<String>, Failure> {
         let started = Instant::now();
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         while let Some(mut client) = self.clients.pop() {
             let status = loop {
                 match client.ended()? {
@@ -202,10 +202,10 @@ impl<'a> Field<'a> {
             };
             match status {
                 Some(status) if status.success() => {}
-                Some(status) => wrong.push(format!("process {} ended with {status}", client.id())),
-                None => wrong.push(format!("process {} did not end", client.id())),
+                Some(status) => violations.push(format!("process {} ended with {status}", client.id())),
+                None => violations.push(format!("process {} did not end", client.id())),
             }
         }
-        Ok(wrong)
+        Ok(violations)
     }
 }

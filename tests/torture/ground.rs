@@ -1,4 +1,4 @@
-//! Prepares what a store needs: nothing, a file, or servers of its own, each with a proxy before it.
+//! Sets up what a store needs: nothing, a file, or dedicated servers, each behind a proxy.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,25 +23,25 @@ use crate::servers::sentinel::Watched;
 use crate::servers::zookeeper::ZooKeeper;
 use crate::servers::{Program, Server};
 
-/// The place of a store. Everything that was started for the store ends with this.
+/// The store under test. Dropping it stops everything that was started for the store.
 pub(crate) struct Ground {
-    /// The store that clients open.
+    /// The URL that clients open.
     pub(crate) store: String,
-    /// The store that the monitor opens. It is the same, unless clients go through a proxy.
+    /// The URL that the monitor opens. It bypasses the proxy, if clients use one.
     pub(crate) direct: String,
-    /// The store's servers. The first of them is disturbed.
+    /// The store's servers. Faults are injected into the first.
     sites: Vec<Site>,
-    /// Servers that fail over when one is disturbed.
+    /// Set instead of `servers` for a store that fails over.
     group: Option<Group>,
 }
 
-/// Redis servers that replace each other.
+/// A Redis deployment with automatic failover.
 enum Group {
     Watched(Watched),
     Cluster(Cluster),
 }
 
-/// A server, and the means to disturb it.
+/// A server, with the proxy and the clock that inject faults into it.
 struct Site {
     server: Server,
     proxy: Proxy,
@@ -67,8 +67,8 @@ impl Ground {
             Kind::ZooKeeper => vec![Box::new(ZooKeeper::alone())],
             Kind::Kubernetes => vec![Box::new(Kubernetes::default())],
             Kind::Sentinel => {
-                let watched = Watched::start(1)?;
-                return Ok(Self::group(&watched.url(), Group::Watched(watched)));
+                let sentinel = Watched::start(1)?;
+                return Ok(Self::group(&sentinel.url(), Group::Watched(sentinel)));
             }
             Kind::Cluster => {
                 let cluster = Cluster::start(3, true)?;
@@ -95,18 +95,18 @@ impl Ground {
         std::fs::set_permissions(directory, Permissions::from_mode(0o755))?;
         let start =
             |(number, program)| Site::start(program, nemesis, &directory.join(format!("server-{number}")));
-        let sites: Vec<Site> = programs.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;
-        let direct = url(sites.iter().map(|site| site.server.url()).collect());
-        // Use the proxy only if it causes the disturbance, because it takes time of its own.
+        let servers: Vec<Site> = programs.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;
+        let direct = url(servers.iter().map(|server| server.server.url()).collect());
+        // Use the proxy only for network faults, because it adds latency.
         let store = if nemesis.is_of_the_proxy() {
-            url(sites.iter().map(|site| site.server.url_at(site.proxy.address)).collect())
+            url(servers.iter().map(|server| server.server.url_at(server.proxy.address)).collect())
         } else {
             direct.clone()
         };
-        Ok(Self { store, direct, sites, group: None })
+        Ok(Self { store, direct, sites: servers, group: None })
     }
 
-    /// Disturbs a server, or the way to it, once. Afterwards all is as it was before, except for a clock.
+    /// Injects one fault into a server or its network, and undoes it afterwards, except for a clock change.
     pub(crate) fn disturb(
         &mut self,
         nemesis: Nemesis,
@@ -121,7 +121,7 @@ impl Ground {
             history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
             return Ok(());
         }
-        let site = self.sites.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
+        let server = self.sites.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
         let pause = match nemesis {
             // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
             Nemesis::ClockForwardDelay => random.share(ttl, 220..260),
@@ -129,67 +129,67 @@ impl Ground {
         };
         std::thread::sleep(pause);
         let from = now();
-        site.disturb(nemesis, random, ttl)?;
+        server.disturb(nemesis, random, ttl)?;
         history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
         Ok(())
     }
 }
 
 impl Group {
-    /// Stops or kills a primary until another server has its place. When it is back it is one too, for a `moment` at least
-    /// or until its cluster tells it.
-    fn fail_over(&mut self, is_stopped: bool, moment: Duration) -> Result<(), Failure> {
+    /// Pauses or kills a primary until a replica is promoted. Once back, it also acts as a primary, for `overlap` or
+    /// until its cluster demotes it.
+    fn fail_over(&mut self, pause: bool, overlap: Duration) -> Result<(), Failure> {
         let former = match self {
-            Self::Watched(watched) => watched.primary()?,
+            Self::Watched(sentinel) => sentinel.primary()?,
             Self::Cluster(cluster) => cluster.primary()?,
         };
         let server = self.server(former);
-        if is_stopped {
+        if pause {
             server.pause()?;
         } else {
             server.kill()?;
         }
         let primary = match self {
-            Self::Watched(watched) => watched.promoted(former)?,
+            Self::Watched(sentinel) => sentinel.promoted(former)?,
             Self::Cluster(cluster) => cluster.promoted(former)?,
         };
         let server = self.server(former);
-        if is_stopped {
+        if pause {
             server.resume()?;
         } else {
             server.start_again()?;
         }
-        std::thread::sleep(moment);
+        std::thread::sleep(overlap);
         match self {
-            Self::Watched(watched) => watched.follow(former, primary),
+            Self::Watched(sentinel) => sentinel.follow(former, primary),
             Self::Cluster(cluster) => cluster.follows(former),
         }
     }
 
     fn server(&mut self, number: usize) -> &mut Server {
         match self {
-            Self::Watched(watched) => &mut watched.servers[number],
+            Self::Watched(sentinel) => &mut sentinel.servers[number],
             Self::Cluster(cluster) => &mut cluster.nodes[number],
         }
     }
 }
 
 /// The URL of the only server, or of the quorum of all.
-fn url(mut of: Vec<String>) -> String {
-    if of.len() > 1 { format!("quorum:{}", of.join(" ")) } else { of.pop().unwrap_or_default() }
+fn url(mut urls: Vec<String>) -> String {
+    if urls.len() > 1 { format!("quorum:{}", urls.join(" ")) } else { urls.pop().unwrap_or_default() }
 }
 
 impl Site {
-    /// Uses a directory of its own, because the server's files there may belong to another user.
-    fn start(program: Box<dyn Program>, nemesis: Nemesis, place: &Path) -> Result<Self, Failure> {
-        std::fs::create_dir(place)?;
+    /// Uses a dedicated directory, because the server's files there may belong to another user.
+    fn start(program: Box<dyn Program>, nemesis: Nemesis, directory: &Path) -> Result<Self, Failure> {
+        std::fs::create_dir(directory)?;
         let (server, clock) = if nemesis.is_of_the_clock() {
-            let clocks = place.with_extension("clock");
+            let clocks = directory.with_extension("clock");
             std::fs::create_dir(&clocks)?;
             let (program, clock) = Clocked::new(program, &clocks)?;
-            (Server::start_in(program, place)?, Some(clock))
+            (Server::start_in(program, directory)?, Some(clock))
         } else {
-            (Server::start_in(program, place)?, None)
+            (Server::start_in(program, directory)?, None)
         };
         let proxy = Proxy::start(server.place.address())?;
         Ok(Self { server, proxy, clock })

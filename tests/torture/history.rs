@@ -1,8 +1,8 @@
 //! The events of a run as JSON lines, in one file for each client, one for the coordinator and one for the monitor.
 //!
-//! Invariant: every time is in nanoseconds of the boot-time clock, which all processes of a machine share. So times
-//! from different files can be compared directly. A line is written whole and at once. After a kill the last line may
-//! be missing or incomplete, and is then left out.
+//! Invariant: every time is in nanoseconds of the boot-time clock, which all processes of a machine share, so times
+//! from different files are comparable. Each line is a single write. After a kill the last line may be missing or
+//! incomplete, and is then skipped.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -37,7 +37,7 @@ pub(crate) enum Event {
         way: String,
         share: Share,
     },
-    /// The body runs. Between `from` and `to` it asked whether the lock is held. It may believe so until `until`.
+    /// The body has started. It called `is_held` between `from` and `to`, and considers the lock valid until `until`.
     Got {
         op: u64,
         from: u64,
@@ -46,19 +46,19 @@ pub(crate) enum Event {
         until: u64,
         tokens: Vec<(String, u64)>,
     },
-    /// A renewal moved the end of the belief.
+    /// A renewal extended the lock's validity.
     Until {
         op: u64,
         until: u64,
     },
-    /// The body is over, and nothing of it acts after this. This is written before anything is released.
+    /// The body has ended, and has no effects after this. Written before the lock is released.
     Left {
         op: u64,
         at: u64,
         finished: bool,
         blocking: bool,
     },
-    /// The call is over.
+    /// The call has returned or was dropped.
     End {
         op: u64,
         at: u64,
@@ -74,7 +74,7 @@ pub(crate) enum Event {
         at: u64,
         held: usize,
     },
-    /// The client itself saw something that must not happen.
+    /// The client itself detected a violation.
     Wrong {
         text: String,
     },
@@ -93,7 +93,7 @@ pub(crate) enum Event {
         pid: u32,
         at: u64,
     },
-    /// The store or the way to it was disturbed.
+    /// A fault was injected into the store or the network.
     Disturbed {
         how: String,
         from: u64,
@@ -131,7 +131,7 @@ pub(crate) enum Outcome {
     ShuttingDown,
     /// The client dropped the call's future.
     Cut,
-    /// The call's body panicked, as it was told to.
+    /// The call's body panicked on purpose.
     Panicked,
     /// The call ended in any other way.
     Undeclared {
@@ -153,13 +153,13 @@ impl History {
         line.push(b'\n');
         let mut file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if file.write_all(&line).is_err() {
-            // Without its history a process cannot be judged.
+            // The checker cannot verify a process without its history.
             std::process::exit(3);
         }
     }
 }
 
-/// Reads the events of a file. An incomplete last line is left out.
+/// Reads the events of a file, skipping an incomplete last line.
 pub(crate) fn read(path: &Path) -> Result<VecDeque<Event>, Failure> {
     let text = fs::read_to_string(path)?;
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);

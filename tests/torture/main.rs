@@ -1,5 +1,5 @@
-//! Tries to break the locks. Real processes on real stores are killed, stopped and cut off, and a checker judges what
-//! they believed and what they did.
+//! Fault-injection tests. Real processes on real stores are killed, paused and disconnected, and a checker verifies
+//! when they considered their locks valid and what they wrote.
 //!
 //! ```text
 //! cargo test --all-features --test torture                 # each store and each kind of fault at least once
@@ -7,11 +7,12 @@
 //! cargo test --all-features --test torture -- --store sqlite --nemesis pause --seconds 25 --seed 7
 //! ```
 //!
-//! The program fails if a promise is broken, and also if a run that has to break one shows nothing. A failed run
-//! keeps its histories, and prints where they are. The seed decides all choices, but not how the machine carries them
-//! out. A failed row is rerun only after a measured stall of the machine, with the same seed, and the tables show both.
+//! The program fails if a guarantee is violated, and also if a run that must violate one does not. A failed run keeps
+//! its histories, and prints where they are. The seed fixes all random choices, but not the scheduling. A failed row
+//! (one store under one fault) is rerun only after a measured stall of the machine, with the same seed, and the tables
+//! show both runs.
 //!
-//! To add a store, say in `ground` what has to be started for it, and add its rows in `rows`.
+//! To add a store, start its servers in `fixture`, and add its rows in `rows`.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!(
@@ -52,11 +53,11 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let ended = match arguments.as_slice() {
-        [role, part] if role == "client" => client::run(part).map(|()| true),
+    let result = match arguments.as_slice() {
+        [role, config] if role == "client" => client::run(config).map(|()| true),
         arguments => Options::parse(arguments).and_then(|options| options.run()),
     };
-    match ended {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

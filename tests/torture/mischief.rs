@@ -11,13 +11,13 @@ use crate::ways::Tools;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The child's finding, as its exit code.
+/// The child's exit codes.
 const FINE: i32 = 0;
 const STILL_HELD: i32 = 10;
 const NOT_REFUSED: i32 = 11;
 
 /// Forks the process. The child drops its copy of `guard` and tries to lock `key`. Returns the parent's guard.
-pub(crate) fn fork(tools: &Tools, guard: Guard, key: &str) -> Guard {
+pub(crate) fn fork(context: &Tools, guard: Guard, key: &str) -> Guard {
     // SAFETY: the child continues with one thread, takes no lock that another thread may have had, and ends with
     // `_exit`, so that nothing of the parent's is flushed or torn down twice. glibc keeps its allocator usable.
     let child = unsafe { libc::fork() };
@@ -26,7 +26,7 @@ pub(crate) fn fork(tools: &Tools, guard: Guard, key: &str) -> Guard {
             STILL_HELD
         } else {
             drop(guard);
-            let mut acquire = pin!(tools.locker.lock(key).acquire());
+            let mut acquire = pin!(context.locker.lock(key).acquire());
             match acquire.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(Err(LockError::Forked { .. })) => FINE,
                 _ => NOT_REFUSED,
@@ -37,10 +37,10 @@ pub(crate) fn fork(tools: &Tools, guard: Guard, key: &str) -> Guard {
     }
     match wait(child) {
         Some(FINE) => {}
-        Some(STILL_HELD) => tools.recorder.wrong("a forked child believes in its parent's lock"),
-        Some(NOT_REFUSED) => tools.recorder.wrong("a forked child was not refused a lock"),
-        Some(code) => tools.recorder.wrong(format!("a forked child ended with {code}")),
-        None => tools.recorder.wrong("a forked child hung"),
+        Some(STILL_HELD) => context.recorder.wrong("a forked child believes in its parent's lock"),
+        Some(NOT_REFUSED) => context.recorder.wrong("a forked child was not refused a lock"),
+        Some(code) => context.recorder.wrong(format!("a forked child ended with {code}")),
+        None => context.recorder.wrong("a forked child hung"),
     }
     guard
 }

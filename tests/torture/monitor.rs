@@ -14,10 +14,10 @@ use crate::Failure;
 use crate::history::{Event, History, now};
 
 const TICK: Duration = Duration::from_millis(50);
-/// How much longer than its time a lease may last before the monitor stops waiting for its end.
+/// How long past the lease duration the monitor waits for the last leases to expire.
 const MORE: Duration = Duration::from_secs(2);
 
-/// Whether only the client's own process can see into this store.
+/// Whether the store is in the client's memory, where no other process can inspect it.
 pub(crate) fn is_inside(store: &str) -> bool {
     store.starts_with("memory:") || (store.starts_with("broken:") && store.ends_with(":memory:"))
 }
@@ -31,7 +31,7 @@ pub(crate) struct Monitor {
     thread: JoinHandle<Result<(), Failure>>,
 }
 
-/// Lists the keys that are held, again and again, until [`Monitor::finish`].
+/// Polls the store for held keys until [`Monitor::finish`].
 pub(crate) fn start<F>(
     directory: &Path,
     ttl: Duration,
@@ -47,11 +47,11 @@ where
     let thread = thread::spawn(move || {
         runtime.block_on(async move {
             let locker = connect().await?;
-            let mut last_look = None;
+            let mut deadline = None;
             loop {
                 let seen = look(&locker, &history).await;
                 if watching.load(Ordering::Acquire) {
-                    let until = *last_look.get_or_insert_with(|| std::time::Instant::now() + ttl + MORE);
+                    let until = *deadline.get_or_insert_with(|| std::time::Instant::now() + ttl + MORE);
                     if seen == Some(0) || std::time::Instant::now() > until {
                         return Ok(());
                     }
@@ -71,7 +71,7 @@ impl Monitor {
     }
 }
 
-/// The number of keys that are held; `None` if the store does not answer.
+/// Records the keys that are held, and returns their number, or `None` if the request fails.
 async fn look(locker: &Locker, history: &History) -> Option<usize> {
     let from = now();
     let records = locker.list("k", None, 100).await.ok()?;

@@ -1,8 +1,8 @@
-//! The disturbances that a run may have, and what each of them needs.
+//! The faults that a run can inject, and what each of them requires.
 
 use serde::{Deserialize, Serialize};
 
-/// A disturbance of a run.
+/// The kind of fault that a run injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Nemesis {
     Calm,
@@ -20,7 +20,7 @@ pub(crate) enum Nemesis {
     Busy,
     /// The database's files are deleted while it is used.
     FileDelete,
-    /// An operator ends leases that are held.
+    /// An operator force-releases held leases.
     Force,
     /// The server is stopped, and then continues.
     ServerPause,
@@ -40,7 +40,7 @@ pub(crate) enum Nemesis {
     ReplyLost,
     /// One direction of the connection is slow.
     Delay,
-    /// Nothing arrives, and nobody is told.
+    /// All packets are dropped silently.
     BlackHole,
     /// Connections are reset before or after a request got through.
     Reset,
@@ -134,12 +134,12 @@ impl Nemesis {
         )
     }
 
-    /// Whether it needs clients that are processes of their own.
+    /// Whether it needs clients that are separate processes.
     pub(crate) fn is_of_processes(self) -> bool {
         matches!(self, Self::Kill | Self::Pause)
     }
 
-    /// Whether keys go to others before their holders can know it.
+    /// Whether keys are granted to others before their holders can detect the loss.
     pub(crate) fn takes_away(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! The options of the command line, and the rows that they select, each with its time and its seed.
+//! Parses the command line, and runs the rows that it selects.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -15,7 +15,7 @@ use crate::run::run;
 use crate::{stall, table};
 
 const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --batched yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
-/// How many seeds are tried before a run that has to break something counts as one that does not.
+/// How many seeds are tried before a row that must violate a rule fails for not doing so.
 const TRIES: u64 = 8;
 /// The shortest stall that can explain a timing failure: a quarter of the shortest lease.
 const STALL: Duration = Duration::from_millis(250);
@@ -34,9 +34,9 @@ pub(crate) struct Options {
     seed: u64,
     /// The number of rows that run at the same time. Clients mostly sleep.
     jobs: usize,
-    /// Whether to keep the histories of runs without a fault.
+    /// Whether to keep the histories of runs that pass, too.
     keep: bool,
-    /// The file that the tables go to as well.
+    /// A file to write the tables to, besides stdout.
     write: Option<PathBuf>,
 }
 
@@ -75,7 +75,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Whether to run only the sample of the matrix, because no option asks for more or selects rows.
+    /// Whether to run only the sample of the matrix, because no option selects other rows.
     fn is_sample(&self) -> bool {
         let selects = self.store.is_some() || self.nemesis.is_some() || self.batched.is_some();
         !self.all && self.seconds.is_none() && self.write.is_none() && !selects
@@ -88,40 +88,40 @@ impl Options {
             && self.batched.is_none_or(|batched| batched == row.batches)
     }
 
-    /// Runs the selected rows, prints the table, and returns whether every row did what it must.
+    /// Runs the selected rows, prints the tables, and returns whether every row passed.
     pub(crate) fn run(&self) -> Result<bool, Failure> {
         let mut rows = if self.is_sample() { rows::sample()? } else { rows::all() };
         rows.retain(|row| self.wants(row));
         if rows.is_empty() {
             return Err("no row matches the options".into());
         }
-        // The stores take turns, because rows of the same one need the same.
-        let turn = |place: &usize| rows[..*place].iter().filter(|row| row.kind == rows[*place].kind).count();
+        // Interleave the stores, because rows of the same store compete for the same resources.
+        let rank = |index: &usize| rows[..*index].iter().filter(|row| row.kind == rows[*index].kind).count();
         let mut order: Vec<usize> = (0..rows.len()).collect();
-        order.sort_by_key(turn);
+        order.sort_by_key(rank);
         // A row that fills batches needs both cores of a small machine, so it runs alone.
-        let (alone, order): (Vec<usize>, Vec<usize>) =
-            order.into_iter().partition(|place| rows[*place].batches);
+        let (batched, order): (Vec<usize>, Vec<usize>) =
+            order.into_iter().partition(|index| rows[*index].batches);
         let next = AtomicUsize::new(0);
         let done = Mutex::new(Vec::new());
         thread::scope(|scope| {
             for _ in 0..self.jobs {
                 // The clients of a row die with the thread that started them, so each row stays on one thread.
                 scope.spawn(|| {
-                    while let Some(&place) = order.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let row = rows[place];
-                        let ended = self.one(row);
+                    while let Some(&index) = order.get(next.fetch_add(1, Ordering::Relaxed)) {
+                        let row = rows[index];
+                        let result = self.one(row);
                         if let Ok(mut done) = done.lock() {
-                            done.push((place, ended));
+                            done.push((index, result));
                         }
                     }
                 });
             }
         });
         let mut done = done.into_inner().map_err(|_| "a row's thread panicked")?;
-        done.extend(alone.into_iter().map(|place| (place, self.one(rows[place]))));
-        done.sort_by_key(|(place, ..)| *place);
-        let (mut reports, mut fine) = (Vec::new(), true);
+        done.extend(batched.into_iter().map(|index| (index, self.one(rows[index]))));
+        done.sort_by_key(|(index, ..)| *index);
+        let (mut reports, mut passed) = (Vec::new(), true);
         for (_, (mut report, mut seconds)) in done {
             if !report.failed().is_empty() && report.may_be_chance() && report.stall >= STALL {
                 eprintln!("{}: rerun after a stall of {:?}", report.row, report.stall);
@@ -129,7 +129,7 @@ impl Options {
                 reports.push((Report { was_rerun: true, ..report }, seconds));
                 (report, seconds) = rerun;
             }
-            fine &= report.failed().is_empty() && report.missing().is_empty();
+            passed &= report.failed().is_empty() && report.missing().is_empty();
             reports.push((report, seconds));
         }
         table::print(&reports);
@@ -141,10 +141,11 @@ impl Options {
                 eprintln!("\n{}: {text}", report.row);
             }
         }
-        Ok(fine)
+        Ok(passed)
     }
 
-    /// Runs one row, and extends it with further seeds until it shows what it has to show. All of these runs count.
+    /// Runs one row, with further seeds until it has produced the required evidence. Returns the merged report and the
+    /// total seconds.
     fn one(&self, row: Row) -> (Report, u64) {
         let (first, seconds) = (self.seed, self.seconds.unwrap_or(row.seconds));
         let run = |seed: u64| {
@@ -155,16 +156,16 @@ impl Options {
             report
         };
         let mut report = run(first);
-        let mut all = seconds;
+        let mut total_seconds = seconds;
         for seed in 1..TRIES {
             if report.missing().is_empty() || !report.failed().is_empty() {
                 break;
             }
             report.merge(run(first + seed));
-            all += seconds;
+            total_seconds += seconds;
         }
         let outcome = if report.failed().is_empty() && report.missing().is_empty() { "ok" } else { "FAILED" };
         eprintln!("{row}, seed {first}: {outcome}, {} grants", report.grants);
-        (report, all)
+        (report, total_seconds)
     }
 }

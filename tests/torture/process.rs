@@ -1,4 +1,4 @@
-//! A process of a run. It never outlives its run.
+//! A child process that is killed on drop, so that it never outlives its run.
 
 use std::process::{Child, Command, ExitStatus};
 
@@ -28,13 +28,13 @@ impl Process {
         Ok(self.0.try_wait()?)
     }
 
-    /// Ends the process like a crash, and waits until it is gone.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub(crate) fn kill(mut self) {
         self.end();
     }
 
     fn end(&mut self) {
-        // The process may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -1,4 +1,4 @@
-//! A TCP proxy between clients and a server, which disturbs connections in the ways that networks do.
+//! A TCP proxy that injects network faults between clients and a server.
 //!
 //! Invariant: the proxy never changes the bytes that it lets pass. If it drops a byte, it drops the rest of the
 //! connection too, as TCP would.
@@ -19,13 +19,13 @@ use crate::servers::proxy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Weather {
     Fine,
-    /// Answers are dropped, although the requests are done. The connection is reset when this state ends.
+    /// Requests are forwarded, but responses are dropped. The connection is reset when this state ends.
     LoseAnswers,
     DelayRequests(Duration),
     DelayAnswers(Duration),
-    /// Nothing gets through in either direction, and neither side is ever told.
+    /// Both directions are dropped silently.
     Swallow,
-    /// The next request is forwarded, and the connection is reset before its answer.
+    /// The next request is forwarded, and the connection is reset before its response.
     ResetAfterRequest,
     /// The next request is not forwarded, and the connection is reset.
     ResetBeforeRequest,
@@ -42,17 +42,17 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy before the server at `upstream`.
+    /// Starts a proxy in front of the server at `upstream`.
     pub(crate) fn start(upstream: SocketAddr) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let (weather, seen) = watch::channel(Weather::Fine);
+        let (state, seen) = watch::channel(Weather::Fine);
         let address =
             runtime.block_on(proxy::start(upstream, |client, server| carry(client, server, seen)))?;
-        Ok(Self { runtime: Some(runtime), weather, address })
+        Ok(Self { runtime: Some(runtime), weather: state, address })
     }
 
-    pub(crate) fn set(&self, weather: Weather) {
-        self.weather.send_replace(weather);
+    pub(crate) fn set(&self, state: Weather) {
+        self.weather.send_replace(state);
     }
 }
 
@@ -71,25 +71,25 @@ enum End {
     Reset,
 }
 
-async fn carry(client: TcpStream, server: TcpStream, weather: watch::Receiver<Weather>) {
+async fn carry(client: TcpStream, server: TcpStream, state: watch::Receiver<Weather>) {
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, to_server) = server.into_split();
-    let mut answered = weather.clone();
+    let mut response_state = state.clone();
     let end = tokio::select! {
-        end = requests(&mut from_client, to_server, weather) => end,
-        end = answers(&mut from_server, &mut to_client, &mut answered) => end,
+        end = requests(&mut from_client, to_server, state) => end,
+        end = answers(&mut from_server, &mut to_client, &mut response_state) => end,
     };
     if end == End::Reset {
         // With a linger time of zero, closing the connection resets it.
-        let whole: &TcpStream = from_client.as_ref();
-        let _ = whole.set_zero_linger();
+        let stream: &TcpStream = from_client.as_ref();
+        let _ = stream.set_zero_linger();
     }
 }
 
 async fn requests(
     client: &mut OwnedReadHalf,
     server: OwnedWriteHalf,
-    mut weather: watch::Receiver<Weather>,
+    mut state: watch::Receiver<Weather>,
 ) -> End {
     let (mut buffer, mut server) = (vec![0; 64 * 1024], Some(server));
     loop {
@@ -98,12 +98,12 @@ async fn requests(
                 Ok(count @ 1..) => count,
                 _ => return End::Closed,
             },
-            () = closes_server_side(&mut weather), if server.is_some() => {
+            () = closes_server_side(&mut state), if server.is_some() => {
                 server = None;
                 continue;
             }
         };
-        let now = *weather.borrow_and_update();
+        let now = *state.borrow_and_update();
         let pass = match now {
             Weather::Swallow => {
                 server = None;
@@ -140,8 +140,8 @@ async fn requests(
 }
 
 /// Completes when the server's side of connections has to be closed.
-async fn closes_server_side(weather: &mut watch::Receiver<Weather>) {
-    if weather.wait_for(|weather| *weather == Weather::CloseServerSide).await.is_err() {
+async fn closes_server_side(state: &mut watch::Receiver<Weather>) {
+    if state.wait_for(|state| *state == Weather::CloseServerSide).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -149,23 +149,23 @@ async fn closes_server_side(weather: &mut watch::Receiver<Weather>) {
 async fn answers(
     server: &mut OwnedReadHalf,
     client: &mut OwnedWriteHalf,
-    weather: &mut watch::Receiver<Weather>,
+    state: &mut watch::Receiver<Weather>,
 ) -> End {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let count = match server.read(&mut buffer).await {
             Ok(count @ 1..) => count,
-            // The server closed its side because of this state, and the client must not hear of that.
-            _ if matches!(*weather.borrow(), Weather::CloseServerSide | Weather::Swallow) => {
+            // The server closed its side because of the injected fault, which the client must not notice.
+            _ if matches!(*state.borrow(), Weather::CloseServerSide | Weather::Swallow) => {
                 std::future::pending().await
             }
             _ => return End::Closed,
         };
-        let now = *weather.borrow_and_update();
+        let now = *state.borrow_and_update();
         match now {
             Weather::Swallow | Weather::CloseServerSide => std::future::pending().await,
             Weather::LoseAnswers => {
-                let _ = weather.wait_for(|weather| *weather != Weather::LoseAnswers).await;
+                let _ = state.wait_for(|state| *state != Weather::LoseAnswers).await;
                 return End::Reset;
             }
             Weather::DelayAnswers(delay) => tokio::time::sleep(delay).await,

@@ -1,5 +1,4 @@
-//! Random numbers from a seed, so that the choices of
-//! a run can be repeated. The seed does not decide how the machine carries them out.
+//! Seeded random numbers, so that the choices of a run can be repeated. The seed does not control scheduling.
 
 #[path = "../../lockattr-runtime/src/rt/random.rs"]
 mod splitmix;
@@ -23,9 +22,9 @@ impl Random {
         usize::try_from(self.next() % (end.max(1) as u64)).unwrap_or_default()
     }
 
-    /// True in this many of a hundred cases.
-    pub(crate) fn percent(&mut self, share: u64) -> bool {
-        self.next() % 100 < share
+    /// Returns true with a probability of `chance` percent.
+    pub(crate) fn percent(&mut self, chance: u64) -> bool {
+        self.next() % 100 < chance
     }
 
     /// A duration between these numbers of microseconds.
@@ -33,7 +32,7 @@ impl Random {
         Duration::from_micros(range.start + self.next() % (range.end - range.start).max(1))
     }
 
-    /// A duration between these shares of `whole`, in per cent.
+    /// A random duration within this range of percentages of `whole`.
     pub(crate) fn share(&mut self, whole: Duration, percent: Range<u64>) -> Duration {
         let micros = u64::try_from(whole.as_micros()).unwrap_or(u64::MAX) / 100;
         self.micros(percent.start * micros..percent.end * micros)

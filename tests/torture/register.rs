@@ -1,8 +1,8 @@
 //! The resource that the locks protect. Each key has one register that checks fencing tokens, and one that does not.
 //!
-//! The registers are in the coordinator, which no nemesis disturbs, and judge each write as it arrives. If a client
-//! reads before another one writes, and writes after it, it undoes that write. The register that checks tokens must
-//! never let this happen.
+//! The registers live in the coordinator, where no faults are injected, and check each write as it arrives. If a client
+//! reads before another one writes, and writes after it, that write is lost. The register that checks tokens must never
+//! let this happen.
 
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -19,11 +19,11 @@ const EXAMPLES: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) writes: u64,
-    /// Writes with a token below the newest that the checking register has seen. It refuses them.
+    /// Writes that the checking register rejected, because it had seen a newer token.
     pub(crate) stale_attempted: u64,
-    /// Writes that the checking register accepted although they undo another.
+    /// Writes that the checking register accepted although they overwrote an update.
     pub(crate) stale_applied: u64,
-    /// Writes that undo another in the register that does not check, or that came while others shared the key.
+    /// Writes to the unchecked register that overwrote an update, or that came while others shared the key.
     pub(crate) lost_updates: u64,
     /// The first few examples of the last two counts.
     pub(crate) examples: Vec<String>,
@@ -96,7 +96,7 @@ impl Register {
 
     /// A client is dead, so it is no longer between a read and a write.
     pub(crate) fn forget(&self, pid: u32) {
-        lock(&self.state).inside.retain(|_, inside| inside.pid != pid);
+        lock(&self.state).inside.retain(|_, active| active.pid != pid);
     }
 }
 
@@ -104,29 +104,29 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Answers one client until it disconnects.
+/// Serves one client until it disconnects.
 fn serve(stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
     stream.set_nodelay(true).ok()?;
     let mut writer = stream;
     for line in BufReader::new(stream).lines() {
         let line = line.ok()?;
         let words: Vec<&str> = line.split(' ').collect();
-        let number = |place: usize| words.get(place).and_then(|word| word.parse::<u64>().ok());
-        let place = (u32::try_from(number(1)?).ok()?, number(2)?);
-        let answer = match words[0] {
-            "read" => lock(state).read(place, words[3], number(4)?, words[5] == "blocking"),
-            "write" => lock(state).write(place, words[3], number(4)?, (number(5)?, number(6)?)),
-            "look" => lock(state).look(place, words[3], number(4)?),
-            _ => lock(state).leave(place),
+        let number = |index: usize| words.get(index).and_then(|word| word.parse::<u64>().ok());
+        let call = (u32::try_from(number(1)?).ok()?, number(2)?);
+        let response = match words[0] {
+            "read" => lock(state).read(call, words[3], number(4)?, words[5] == "blocking"),
+            "write" => lock(state).write(call, words[3], number(4)?, (number(5)?, number(6)?)),
+            "look" => lock(state).look(call, words[3], number(4)?),
+            _ => lock(state).leave(call),
         };
-        writer.write_all(answer.as_bytes()).ok()?;
+        writer.write_all(response.as_bytes()).ok()?;
     }
     Some(())
 }
 
 impl State {
-    fn read(&mut self, place: (u32, u64), key: &str, token: u64, blocking: bool) -> String {
-        self.inside.insert(place, Inside { pid: place.0, blocking });
+    fn read(&mut self, call: (u32, u64), key: &str, token: u64, blocking: bool) -> String {
+        self.inside.insert(call, Inside { pid: call.0, blocking });
         let registers = self.keys.entry(key.to_owned()).or_default();
         registers.newest = registers.newest.max(token);
         format!("{} {}\n", registers.checked, registers.unchecked)
@@ -134,7 +134,7 @@ impl State {
 
     fn write(
         &mut self,
-        place: (u32, u64),
+        call: (u32, u64),
         key: &str,
         token: u64,
         (checked, unchecked): (u64, u64),
@@ -144,7 +144,7 @@ impl State {
         effects.writes += 1;
         let mut example = |what: &str| {
             if effects.examples.len() < EXAMPLES {
-                effects.examples.push(format!("{what}: process {} with token {token} on {key}", place.0));
+                effects.examples.push(format!("{what}: process {} with token {token} on {key}", call.0));
             }
         };
         if registers.unchecked != unchecked {
@@ -166,19 +166,19 @@ impl State {
     }
 
     /// A client that shares a key writes nothing, and nobody else should write meanwhile.
-    fn look(&mut self, place: (u32, u64), key: &str, unchecked: u64) -> String {
+    fn look(&mut self, call: (u32, u64), key: &str, unchecked: u64) -> String {
         let effects = &mut self.effects;
         if self.keys.get(key).is_some_and(|registers| registers.unchecked != unchecked) {
             if effects.examples.len() < EXAMPLES {
-                effects.examples.push(format!("{key} was written while process {} shared it", place.0));
+                effects.examples.push(format!("{key} was written while process {} shared it", call.0));
             }
             effects.lost_updates += 1;
         }
         "seen\n".to_owned()
     }
 
-    fn leave(&mut self, place: (u32, u64)) -> String {
-        self.inside.remove(&place);
+    fn leave(&mut self, call: (u32, u64)) -> String {
+        self.inside.remove(&call);
         "gone\n".to_owned()
     }
 }
@@ -201,8 +201,8 @@ impl Client {
     /// The values of both registers.
     pub(crate) fn read(&self, op: u64, key: &str, token: u64, blocking: bool) -> (u64, u64) {
         let kind = if blocking { "blocking" } else { "async" };
-        let answer = self.ask(&format!("read {} {op} {key} {token} {kind}\n", self.pid));
-        let mut numbers = answer.split_whitespace().map(|number| number.parse().unwrap_or_default());
+        let response = self.ask(&format!("read {} {op} {key} {token} {kind}\n", self.pid));
+        let mut numbers = response.split_whitespace().map(|number| number.parse().unwrap_or_default());
         (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default())
     }
 
@@ -221,11 +221,11 @@ impl Client {
     }
 
     fn ask(&self, request: &str) -> String {
-        let mut answer = String::new();
+        let mut response = String::new();
         let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
         let sent = stream.get_mut().write_all(request.as_bytes());
-        match sent.and_then(|()| stream.read_line(&mut answer)) {
-            Ok(1..) => answer,
+        match sent.and_then(|()| stream.read_line(&mut response)) {
+            Ok(1..) => response,
             // The coordinator is gone.
             _ => std::process::exit(3),
         }

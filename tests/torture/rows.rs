@@ -1,4 +1,4 @@
-//! The rows of the table: which disturbance meets which store, and what it may and must break.
+//! The test matrix. A row is one store under one fault, with the rules that it may and must violate.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::broken::Fault;
 use crate::nemesis::Nemesis;
 
-/// A rule that should hold.
+/// A property that the checker verifies, named after its violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Rule {
-    /// No two clients believe at once that they hold a key.
+    /// No two clients consider a key theirs at the same time.
     Overlap,
     /// Tokens of a key are unique and grow in the order of its grants.
     TokenOrder,
@@ -19,9 +19,9 @@ pub(crate) enum Rule {
     LostUpdate,
     /// Nobody gets a dead holder's key before its lease is over.
     EarlyTakeover,
-    /// A waiter gets the key soon after that.
+    /// A waiter gets a dead holder's key soon after its lease expires.
     LateTakeover,
-    /// No lease stays without a holder.
+    /// No lease stays in the store after its holder has gone.
     Orphan,
     /// Nobody loses a lock without a reason.
     FalseLoss,
@@ -43,9 +43,9 @@ pub(crate) enum Kind {
     Memory,
     Sqlite,
     Redis,
-    /// A Redis primary with a replica that must have each lock, and Sentinels that watch both.
+    /// A Redis primary with a replica that must acknowledge each lock, and Sentinels that watch both.
     Sentinel,
-    /// A Redis Cluster whose primaries have a replica each, which must have each lock.
+    /// A Redis Cluster in which each primary has a replica that must acknowledge each lock.
     Cluster,
     Postgres,
     Mysql,
@@ -53,17 +53,17 @@ pub(crate) enum Kind {
     Etcd,
     ZooKeeper,
     Kubernetes,
-    /// A quorum of five Redis servers, one of which is disturbed.
+    /// A quorum of five Redis servers, one of which gets the faults.
     Quorum,
     Broken(Fault),
 }
 
-/// One run.
+/// One store under one fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub(crate) kind: Kind,
     pub(crate) nemesis: Nemesis,
-    /// Whether some clients read or have permits, while others want the key alone.
+    /// Whether some clients take read locks or permits, while others want the key exclusively.
     pub(crate) shares: bool,
     /// Whether each client has so many tasks that its requests are batched.
     pub(crate) batches: bool,
@@ -78,7 +78,7 @@ impl fmt::Display for Row {
 }
 
 impl Row {
-    /// The name of the disturbance in the tables.
+    /// The name of the fault in the tables.
     pub(crate) fn disturbance(self) -> String {
         let batched = if self.batches { ", batched" } else { "" };
         format!("{}{}{batched}", self.nemesis.name(), if self.shares { ", shared" } else { "" })
@@ -110,15 +110,15 @@ impl Row {
         matches!(self.kind, Kind::Broken(_))
     }
 
-    /// The lease of every lock. A shorter one would be lost when a loaded machine stands still for a moment. If no
-    /// client dies it is longer, so that a lease that was not released can be told from one that has expired.
+    /// The duration of every lease. A shorter one would be lost when a loaded machine stalls briefly. It is longer in
+    /// the rows that test releasing, so that an unreleased lease can be distinguished from an expired one.
     pub(crate) fn ttl(self) -> Duration {
-        let gives_back =
+        let tests_release =
             matches!(self.nemesis, Nemesis::Cancel | Nemesis::NoRuntime | Nemesis::Panic | Nemesis::Fork);
-        // These have none below two seconds.
+        // These stores have a minimum of two seconds.
         let shortest =
             if matches!(self.kind, Kind::Etcd | Kind::ZooKeeper | Kind::Kubernetes) { 2 } else { 1 };
-        Duration::from_secs(if gives_back { 4 } else { shortest })
+        Duration::from_secs(if tests_release { 4 } else { shortest })
     }
 
     /// The lock delay of every locker.
@@ -126,7 +126,7 @@ impl Row {
         if self.nemesis == Nemesis::ClockForwardDelay { self.ttl() } else { Duration::ZERO }
     }
 
-    /// The rules that this disturbance breaks by its nature. The run reports them, and does not fail.
+    /// The rules that this fault inherently violates. The run reports them, and does not fail.
     pub(crate) fn may(self) -> &'static [Rule] {
         use Rule::{
             EarlyTakeover, Failure, FalseLoss, LateTakeover, LostUpdate, Orphan, Overlap, StaleApplied,
@@ -137,9 +137,9 @@ impl Row {
                 Overlap, TokenOrder, StaleApplied, LostUpdate, EarlyTakeover, LateTakeover, Orphan,
                 FalseLoss, Failure,
             ],
-            // If a client is stopped in a SQLite transaction, it keeps the others out of the database.
+            // A client that is paused in a SQLite transaction locks the others out of the database.
             (_, Nemesis::Pause) => &[LostUpdate, FalseLoss, Failure],
-            // A grant may arrive while its caller's thread is blocked, and may be over when the caller looks at it.
+            // A grant may arrive while its caller's thread is blocked, and expire before the caller is polled.
             (_, Nemesis::Busy) => &[Failure],
             (_, Nemesis::Force) => &[Overlap, LostUpdate, FalseLoss],
             (_, nemesis) if nemesis.takes_away() => &[Overlap, LostUpdate, FalseLoss, Failure],
@@ -150,7 +150,7 @@ impl Row {
         }
     }
 
-    /// The rules that this run has to break. If it does not, the checker does not see them.
+    /// The rules that this run must violate, which proves that the checker detects them.
     pub(crate) fn must(self) -> &'static [Rule] {
         match (self.kind, self.nemesis) {
             (Kind::Broken(fault), _) => match fault {
@@ -167,7 +167,7 @@ impl Row {
                 Fault::Panics => &[Rule::Undeclared],
             },
             (_, Nemesis::Pause) => &[Rule::LostUpdate],
-            // The keys only go to others if the vote of the disturbed server counted.
+            // The keys only go to others if the faulty server's vote counted.
             (Kind::Quorum, Nemesis::ClockForward) => &[],
             (_, nemesis) if nemesis.takes_away() => &[Rule::Overlap],
             _ => &[],
@@ -175,7 +175,7 @@ impl Row {
     }
 }
 
-/// The disturbances that every store with a server has to stand.
+/// The faults that every store with a server must withstand, each with its seconds.
 const OF_SERVERS: [(Nemesis, u64); 20] = [
     (Nemesis::Calm, 3),
     (Nemesis::Kill, 6),
@@ -199,7 +199,7 @@ const OF_SERVERS: [(Nemesis, u64); 20] = [
     (Nemesis::Late, 4),
 ];
 
-/// The disturbances that a quorum has to stand. Most of them concern one of its servers.
+/// The faults that a quorum must withstand. Most of them affect one of its servers.
 const OF_QUORUMS: [(Nemesis, u64); 13] = [
     (Nemesis::Calm, 3),
     (Nemesis::Kill, 6),
@@ -216,8 +216,8 @@ const OF_QUORUMS: [(Nemesis, u64); 13] = [
     (Nemesis::Late, 4),
 ];
 
-/// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes
-/// and lost answers.
+/// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes and
+/// lost responses.
 const OF_SHARED_KEYS: [(Kind, Nemesis, u64); 7] = [
     (Kind::Memory, Nemesis::Cancel, 3),
     (Kind::Sqlite, Nemesis::Kill, 8),
@@ -288,13 +288,13 @@ pub(crate) fn all() -> Vec<Row> {
             rows.push(row(kind, nemesis, seconds));
         }
     }
-    // They have no clock that could be set.
+    // These servers' clocks cannot be set.
     for kind in [Kind::Etcd, Kind::ZooKeeper, Kind::Kubernetes] {
         for (nemesis, seconds) in OF_SERVERS.into_iter().filter(|(nemesis, _)| !nemesis.is_of_the_clock()) {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }
     }
-    // One or two fail-overs each.
+    // One or two failovers each.
     for kind in [Kind::Sentinel, Kind::Cluster] {
         rows.extend([Nemesis::ServerPause, Nemesis::ServerRestart].map(|nemesis| row(kind, nemesis, 10)));
     }

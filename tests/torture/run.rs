@@ -1,4 +1,4 @@
-//! One run of one row: starts what the row needs, disturbs it, ends it, and judges it.
+//! One run of one row: starts the store and the clients, injects faults, and checks the histories.
 
 use std::time::Duration;
 
@@ -25,30 +25,30 @@ const BATCHED: (usize, usize, usize) = (2, 32, 96);
 
 /// Waits until the server responds promptly. One that has just reported readiness may still be busy starting.
 async fn warm_up(locker: &Locker, ttl: Duration) -> Result<(), Failure> {
-    let (deadline, mut prompt) = (Moment::now() + Duration::from_secs(60), 0);
-    while prompt < 10 {
+    let (deadline, mut fast_cycles) = (Moment::now() + Duration::from_secs(60), 0);
+    while fast_cycles < 10 {
         let started = Moment::now();
         if started > deadline {
             return Err("the server is still slow a minute after its start".into());
         }
         locker.lock("warm-up").expires(ttl * 5).wait(ttl * 10).acquire().await?.release().await?;
-        prompt = if Moment::now().since(started) < ttl / 10 { prompt + 1 } else { 0 };
+        fast_cycles = if Moment::now().since(started) < ttl / 10 { fast_cycles + 1 } else { 0 };
     }
     Ok(())
 }
 
-/// Runs `row` for `seconds`. Keeps the histories if a rule is broken that should hold.
+/// Runs `row` for `seconds`. Keeps the histories if the run fails or `keep` is set.
 pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Report, Failure> {
     let directory = tempfile::Builder::new().prefix("lockattr-torture-").tempdir()?;
     let mut random = Random::new(seed);
-    let mut ground = Ground::start(row, directory.path())?;
+    let mut fixture = Ground::start(row, directory.path())?;
     let register = Register::start()?;
     let history = History::create(&directory.path().join("coordinator.jsonl"))?;
-    let inside = monitor::is_inside(&ground.store);
-    let monitored = if inside {
+    let in_process = monitor::is_inside(&fixture.store);
+    let monitored = if in_process {
         None
     } else {
-        let direct = ground.direct.clone();
+        let direct = fixture.direct.clone();
         // Connect before the clients do, so that they find a store that is ready.
         let locker = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let lockers = stores::lockers(&direct, 1, Duration::ZERO).await?;
@@ -65,10 +65,10 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         Nemesis::ClockForwardDelay => (CLIENTS, 1, KEYS),
         _ => (CLIENTS, TASKS, KEYS),
     };
-    let part = Part {
+    let config = Part {
         directory: directory.path().to_owned(),
         name: String::new(),
-        store: ground.store.clone(),
+        store: fixture.store.clone(),
         register: register.address(),
         nemesis: row.nemesis,
         shares: row.shares,
@@ -77,21 +77,21 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         lock_delay: row.lock_delay(),
         until: (Moment::now() + Duration::from_secs(seconds)).as_nanos(),
         keys,
-        lockers: if inside { clients } else { 1 },
+        lockers: if in_process { clients } else { 1 },
         tasks,
         parent: std::process::id(),
     };
-    let clients = if inside { 1 } else { clients };
+    let clients = if in_process { 1 } else { clients };
     let random = Random::new(random.next());
-    let mut field = Field::new(part, &register, &history, &mut ground, random);
+    let mut coordinator = Field::new(config, &register, &history, &mut fixture, random);
     for _ in 0..clients {
-        field.start()?;
+        coordinator.start()?;
     }
-    field.disturb()?;
-    for text in field.end()? {
+    coordinator.disturb()?;
+    for text in coordinator.end()? {
         history.write(&Event::Wrong { text });
     }
-    drop(field);
+    drop(coordinator);
     if let Some(monitored) = monitored {
         monitored.finish()?;
     }

@@ -1,4 +1,4 @@
-//! How a call has its keys: alone, or beside others that share them in the same way.
+//! How a call locks its keys: exclusively, as a reader, or with a permit.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +18,8 @@ pub(crate) enum Share {
 }
 
 impl Share {
-    /// Chooses for the keys with these numbers. Some keys have permits, and the others have readers. Now and then a
-    /// call wants its keys alone.
+    /// Picks a random mode for the keys with these numbers. Even keys have permits, and odd ones have readers. Some
+    /// calls are exclusive regardless.
     pub(crate) fn draw(random: &mut Random, keys: &[usize]) -> Self {
         match keys {
             _ if random.percent(20) => Self::Alone,
@@ -29,13 +29,13 @@ impl Share {
         }
     }
 
-    /// Whether this share has room beside those that have the key.
-    pub(crate) fn has_room(self, mut beside: impl ExactSizeIterator<Item = Self>) -> bool {
-        let most = match self {
+    /// Whether a holder in this mode may hold the key together with holders in the `others` modes.
+    pub(crate) fn has_room(self, mut others: impl ExactSizeIterator<Item = Self>) -> bool {
+        let max_others = match self {
             Self::Alone => 0,
             Self::Reads => usize::MAX,
-            Self::Permit(most) => usize::try_from(most).map_or(usize::MAX, |most| most - 1),
+            Self::Permit(permits) => usize::try_from(permits).map_or(usize::MAX, |permits| permits - 1),
         };
-        beside.len() <= most && beside.all(|other| other == self)
+        others.len() <= max_others && others.all(|other| other == self)
     }
 }

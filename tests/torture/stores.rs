@@ -1,4 +1,4 @@
-//! Opens a client's lockers from the text that names the store. A text that has no special case here is a URL.
+//! Opens a client's lockers from a store's URL, or from one of the pseudo-URLs that are handled here.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::broken::{Broken, Fault};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Opens this many lockers on one store, each a contender of its own.
+/// Opens `count` independent lockers on one store.
 pub(crate) async fn lockers(
     store: &str,
     count: usize,

@@ -1,4 +1,4 @@
-//! The results as Markdown: a table of stores by disturbances, and one with all that was measured.
+//! The results as Markdown: a table of stores by faults, and one with all measurements.
 #![allow(clippy::print_stdout, reason = "it is what this program is for")]
 
 use std::fs;
@@ -29,12 +29,12 @@ in the register that checks no fencing tokens (\"lost\").
 
 ";
 
-/// Writes the tables to `file`, with the day and the machine.
+/// Writes the tables to `file`, with the date and the number of cores.
 pub(crate) fn write(rows: &[(Report, u64)], file: &Path) -> Result<(), Failure> {
-    let said = |program: &str, argument: &str| -> Result<String, Failure> {
+    let output_of = |program: &str, argument: &str| -> Result<String, Failure> {
         Ok(String::from_utf8(Command::new(program).arg(argument).output()?.stdout)?.trim().to_owned())
     };
-    let (day, cores) = (said("date", "+%F")?, said("nproc", "--all")?);
+    let (day, cores) = (output_of("date", "+%F")?, output_of("nproc", "--all")?);
     let text = format!(
         "{ABOUT}Measured on {day}, on a machine of {cores} cores.\n\n{BY_DISTURBANCE}{}\n## By run\n\n{}",
         by_disturbance(rows),
@@ -48,7 +48,7 @@ pub(crate) fn print(rows: &[(Report, u64)]) {
     println!("{}\n{}", by_disturbance(rows), by_run(rows));
 }
 
-/// A line a disturbance, a column a store.
+/// A table with a row per fault and a column per store.
 fn by_disturbance(rows: &[(Report, u64)]) -> String {
     let mut stores: Vec<String> = Vec::new();
     for (report, _) in rows.iter().filter(|(report, _)| !report.row.is_broken()) {
@@ -64,24 +64,24 @@ fn by_disturbance(rows: &[(Report, u64)]) -> String {
         [(false, false, ""), (true, false, "; keys are shared"), (false, true, "; requests are batched")];
     let kinds = loads.map(|load| Nemesis::ALL.map(|(nemesis, name)| (nemesis, name, load)));
     for (nemesis, name, (shares, batches, note)) in kinds.into_iter().flatten() {
-        let of = |store: &String| {
-            let is_it = |row: Row| {
+        let cell = |store: &String| {
+            let matches = |row: Row| {
                 (row.nemesis, row.shares, row.batches) == (nemesis, shares, batches) && row.store() == *store
             };
-            let runs = rows.iter().map(|(report, _)| report).filter(|report| is_it(report.row));
+            let runs = rows.iter().map(|(report, _)| report).filter(|report| matches(report.row));
             runs.map(short).reduce(|first, rerun| format!("{first} in a stall; rerun: {rerun}"))
         };
-        if stores.iter().any(|store| of(store).is_some()) {
-            let says = format!("{}{note}", nemesis.says());
-            let mut cells = vec![format!("`{name}`"), says];
-            cells.extend(stores.iter().map(|store| of(store).unwrap_or_default()));
+        if stores.iter().any(|store| cell(store).is_some()) {
+            let description = format!("{}{note}", nemesis.says());
+            let mut cells = vec![format!("`{name}`"), description];
+            cells.extend(stores.iter().map(|store| cell(store).unwrap_or_default()));
             text += &line(&cells);
         }
     }
     text
 }
 
-/// A line a run, with all that was measured.
+/// A table with a row per run, with all measurements.
 fn by_run(rows: &[(Report, u64)]) -> String {
     let lines = rows.iter().map(|(report, seconds)| line(&cells(report, *seconds)));
     head(&HEAD.map(str::to_owned)) + &lines.collect::<String>()
@@ -95,7 +95,7 @@ fn line(cells: &[String]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-/// How many locks were taken, and what broke.
+/// The number of grants, and of violations.
 fn short(report: &Report) -> String {
     let broken =
         |count: usize, what: &str| if count > 0 { format!(", **{count} {what}**") } else { String::new() };
@@ -127,7 +127,7 @@ fn cells(report: &Report, seconds: u64) -> Vec<String> {
     ]
 }
 
-/// What came of it, in a word or two.
+/// The text of the `result` column.
 fn result(report: &Report) -> String {
     if report.was_rerun {
         return format!(
@@ -153,10 +153,10 @@ fn result(report: &Report) -> String {
 fn takeovers(times: &[Duration]) -> String {
     let mut times = times.to_vec();
     times.sort();
-    let at = |share: usize| times.get((times.len() * share / 100).min(times.len().saturating_sub(1)));
+    let at = |percent: usize| times.get((times.len() * percent / 100).min(times.len().saturating_sub(1)));
     match (at(50), at(99), times.last()) {
-        (Some(middle), Some(most), Some(longest)) => {
-            format!("{} / {} / {}", millis(*middle), millis(*most), millis(*longest))
+        (Some(p50), Some(p99), Some(longest)) => {
+            format!("{} / {} / {}", millis(*p50), millis(*p99), millis(*longest))
         }
         _ => "–".to_owned(),
     }

@@ -1,5 +1,5 @@
-//! The ways to lock that the public interface has. All have the same body: it reads both registers, thinks, and
-//! writes both. If others share the key, it checks instead that nobody wrote.
+//! Locks through each of the public APIs. All run the same body: it reads both registers, sleeps, and writes both. If
+//! others share the key, it checks instead that nobody wrote.
 
 use std::sync::Arc;
 use std::thread;
@@ -13,7 +13,7 @@ use crate::mischief;
 use crate::register::Client;
 use crate::share::Share;
 
-/// The tools that a client works with.
+/// What a client's task needs to make calls.
 #[derive(Clone)]
 pub(crate) struct Tools {
     pub(crate) locker: Locker,
@@ -44,7 +44,7 @@ pub(crate) struct Call {
     pub(crate) share: Share,
     pub(crate) wait: Duration,
     pub(crate) think: Duration,
-    /// Whether the body blocks its thread while it thinks, so that nothing can stop it there.
+    /// Whether the body blocks its thread while it sleeps, so that it cannot be cancelled there.
     pub(crate) blocking: bool,
     pub(crate) panics: bool,
 }
@@ -59,79 +59,79 @@ impl Tools {
         match call.share {
             Share::Alone => builder,
             Share::Reads => builder.read(true),
-            Share::Permit(most) => builder.permits(most),
+            Share::Permit(permits) => builder.permits(permits),
         }
     }
 }
 
-pub(crate) async fn perform(tools: &Tools, call: &Call) -> Result<(), LockError> {
+pub(crate) async fn perform(context: &Tools, call: &Call) -> Result<(), LockError> {
     match (call.way, call.keys.as_slice()) {
         (Way::Attribute, keys) => match (call.share, keys) {
-            (Share::Reads, _) => reading(tools, keys, call).await,
-            (Share::Permit(most), _) => with_permits(tools, keys, most, call).await,
-            (Share::Alone, [key]) => of_one(tools, key, call).await,
-            (Share::Alone, _) => of_several(tools, keys, call).await,
+            (Share::Reads, _) => reading(context, keys, call).await,
+            (Share::Permit(permits), _) => with_permits(context, keys, permits, call).await,
+            (Share::Alone, [key]) => of_one(context, key, call).await,
+            (Share::Alone, _) => of_several(context, keys, call).await,
         },
-        (Way::Run, _) => tools.builder(call).run(async |held| work(tools, &held, call).await).await?,
+        (Way::Run, _) => context.builder(call).run(async |held| work(context, &held, call).await).await?,
         (Way::Guard, _) => {
-            let guard = tools.builder(call).acquire().await?;
-            work(tools, &guard.held(), call).await?;
+            let guard = context.builder(call).acquire().await?;
+            work(context, &guard.held(), call).await?;
             guard.release().await
         }
         (Way::DroppedElsewhere, _) => {
-            let guard = tools.builder(call).acquire().await?;
-            work(tools, &guard.held(), call).await?;
-            dropped_elsewhere(tools, guard);
+            let guard = context.builder(call).acquire().await?;
+            work(context, &guard.held(), call).await?;
+            dropped_elsewhere(context, guard);
             Ok(())
         }
         (Way::OutlivesItsRuntime, _) => {
-            let guard = in_a_runtime_of_its_own(tools, call)?;
-            work(tools, &guard.held(), call).await?;
-            dropped_elsewhere(tools, guard);
+            let guard = in_a_runtime_of_its_own(context, call)?;
+            work(context, &guard.held(), call).await?;
+            dropped_elsewhere(context, guard);
             Ok(())
         }
         (Way::Forked, _) => {
-            let guard = tools.builder(call).acquire().await?;
+            let guard = context.builder(call).acquire().await?;
             let held = guard.held();
-            let guard = mischief::fork(tools, guard, &call.keys[0]);
-            work(tools, &held, call).await?;
+            let guard = mischief::fork(context, guard, &call.keys[0]);
+            work(context, &held, call).await?;
             guard.release().await
         }
     }
 }
 
-#[distributed_lock(key = "{key}", expires = tools.ttl, wait = call.wait, locker = tools.locker, lease = lease)]
-async fn of_one(tools: &Tools, key: &str, call: &Call) -> Result<(), LockError> {
-    work(tools, &lease, call).await
+#[distributed_lock(key = "{key}", expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease)]
+async fn of_one(context: &Tools, key: &str, call: &Call) -> Result<(), LockError> {
+    work(context, &lease, call).await
 }
 
-#[distributed_lock(keys = keys, expires = tools.ttl, wait = call.wait, locker = tools.locker, lease = lease)]
-async fn of_several(tools: &Tools, keys: &[String], call: &Call) -> Result<(), LockError> {
-    work(tools, &lease, call).await
-}
-
-#[distributed_lock(
-    keys = keys, mode = read, expires = tools.ttl, wait = call.wait, locker = tools.locker, lease = lease
-)]
-async fn reading(tools: &Tools, keys: &[String], call: &Call) -> Result<(), LockError> {
-    work(tools, &lease, call).await
+#[distributed_lock(keys = keys, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease)]
+async fn of_several(context: &Tools, keys: &[String], call: &Call) -> Result<(), LockError> {
+    work(context, &lease, call).await
 }
 
 #[distributed_lock(
-    keys = keys, permits = most, expires = tools.ttl, wait = call.wait, locker = tools.locker, lease = lease
+    keys = keys, mode = read, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease
 )]
-async fn with_permits(tools: &Tools, keys: &[String], most: u32, call: &Call) -> Result<(), LockError> {
-    work(tools, &lease, call).await
+async fn reading(context: &Tools, keys: &[String], call: &Call) -> Result<(), LockError> {
+    work(context, &lease, call).await
 }
 
-fn dropped_elsewhere(tools: &Tools, guard: Guard) {
+#[distributed_lock(
+    keys = keys, permits = permits, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease
+)]
+async fn with_permits(context: &Tools, keys: &[String], permits: u32, call: &Call) -> Result<(), LockError> {
+    work(context, &lease, call).await
+}
+
+fn dropped_elsewhere(context: &Tools, guard: Guard) {
     if thread::spawn(move || drop(guard)).join().is_err() {
-        tools.recorder.wrong("dropping a guard without a runtime panicked");
+        context.recorder.wrong("dropping a guard without a runtime panicked");
     }
 }
 
-fn in_a_runtime_of_its_own(tools: &Tools, call: &Call) -> Result<Guard, LockError> {
-    let request = tools.builder(call);
+fn in_a_runtime_of_its_own(context: &Tools, call: &Call) -> Result<Guard, LockError> {
+    let request = context.builder(call);
     thread::scope(|scope| {
         let acquired = scope.spawn(move || {
             tokio::runtime::Builder::new_current_thread()
@@ -146,9 +146,9 @@ fn in_a_runtime_of_its_own(tools: &Tools, call: &Call) -> Result<Guard, LockErro
 }
 
 /// The body of every call.
-async fn work(tools: &Tools, held: &Held, call: &Call) -> Result<(), LockError> {
-    let (op, register) = (call.op, &tools.register);
-    let belief = Belief::enter((&tools.recorder, register), op, held, call.blocking);
+async fn work(context: &Tools, held: &Held, call: &Call) -> Result<(), LockError> {
+    let (op, register) = (call.op, &context.register);
+    let recording = Belief::enter((&context.recorder, register), op, held, call.blocking);
     let mut read = Vec::new();
     for key in held.keys() {
         let token = held.token_of(key).map_or(0, lockattr::lease::FencingToken::get);
@@ -162,7 +162,7 @@ async fn work(tools: &Tools, held: &Held, call: &Call) -> Result<(), LockError> 
         if !held.is_held() && stops_by_itself {
             // If the lock was lost just now, the body ends here.
             tokio::task::yield_now().await;
-            tools.recorder.wrong(format!("a body went on after its lock was lost (call {op})"));
+            context.recorder.wrong(format!("a body went on after its lock was lost (call {op})"));
         }
         held.check()?;
     }
@@ -175,6 +175,6 @@ async fn work(tools: &Tools, held: &Held, call: &Call) -> Result<(), LockError> 
             Share::Reads | Share::Permit(_) => register.look(op, key, values),
         }
     }
-    belief.finish();
+    recording.finish();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The histories of a run, combined into one story.
+//! The histories of a run, merged into one timeline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +17,7 @@ pub(super) struct Grant {
     pub(super) pid: u32,
     pub(super) key: String,
     pub(super) token: u64,
-    /// Between these two times the client asked whether the lock is held.
+    /// The client called `is_held` between these two times.
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) held: bool,
@@ -27,7 +27,7 @@ pub(super) struct Grant {
     pub(super) blocking: bool,
 }
 
-/// A call: its client, and its number there.
+/// The index of a client, and the number of its call.
 pub(super) type Id = (usize, u64);
 
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ pub(super) struct Seen {
     pub(super) pid: u32,
 }
 
-/// The store listed a key as shared. It looked at some time between `from` and `to`.
+/// The store listed a key as shared, at some time between `from` and `to`.
 #[derive(Clone, Debug)]
 pub(super) struct SeenShared {
     pub(super) from: u64,
@@ -65,7 +65,7 @@ pub(super) struct Story {
     pub(super) grants: Vec<Grant>,
     pub(super) calls: BTreeMap<Id, Call>,
     pub(super) killed: BTreeMap<u32, (u64, u64)>,
-    /// When each process was stopped, and when it was told to continue.
+    /// When each process was paused and resumed.
     pub(super) stopped: BTreeMap<u32, Vec<(u64, u64)>>,
     pub(super) seen: BTreeMap<(String, u64), Seen>,
     pub(super) seen_shared: Vec<SeenShared>,
@@ -75,7 +75,7 @@ pub(super) struct Story {
 
 impl Story {
     pub(super) fn read(directory: &Path) -> Result<Self, Failure> {
-        let mut story = Self::default();
+        let mut timeline = Self::default();
         let mut names = Vec::new();
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
@@ -87,17 +87,17 @@ impl Story {
         }
         names.sort();
         for (client, path) in names.iter().enumerate() {
-            story.client(client, history::read(path)?);
+            timeline.client(client, history::read(path)?);
         }
-        story.coordinator(history::read(&directory.join("coordinator.jsonl"))?);
-        story.coordinator(history::read(&monitor::history_of(directory))?);
-        Ok(story)
+        timeline.coordinator(history::read(&directory.join("coordinator.jsonl"))?);
+        timeline.coordinator(history::read(&monitor::history_of(directory))?);
+        Ok(timeline)
     }
 
     fn client(&mut self, client: usize, events: impl IntoIterator<Item = Event>) {
         let mut pid = 0;
         // A call's grants are consecutive, because no other event comes between them.
-        let mut places: BTreeMap<u64, std::ops::Range<usize>> = BTreeMap::new();
+        let mut ranges: BTreeMap<u64, std::ops::Range<usize>> = BTreeMap::new();
         for event in events {
             match event {
                 Event::Started { pid: own, .. } => pid = own,
@@ -121,18 +121,18 @@ impl Story {
                         finished: false,
                         blocking: false,
                     }));
-                    places.insert(op, start..self.grants.len());
+                    ranges.insert(op, start..self.grants.len());
                     if let Some(call) = self.calls.get_mut(&(client, op)) {
                         call.got = Some(from);
                     }
                 }
                 Event::Until { op, until } => {
-                    for grant in &mut self.grants[places.get(&op).cloned().unwrap_or_default()] {
+                    for grant in &mut self.grants[ranges.get(&op).cloned().unwrap_or_default()] {
                         grant.until = grant.until.max(until);
                     }
                 }
                 Event::Left { op, at, finished, blocking } => {
-                    for grant in &mut self.grants[places.get(&op).cloned().unwrap_or_default()] {
+                    for grant in &mut self.grants[ranges.get(&op).cloned().unwrap_or_default()] {
                         (grant.left, grant.finished, grant.blocking) = (Some(at), finished, blocking);
                     }
                 }
@@ -167,7 +167,7 @@ impl Story {
                     }
                 }
                 Event::Seen { from, to, key, token, pid } => {
-                    // The store looked at some time between `from` and `to`.
+                    // The store read the record at some time between `from` and `to`.
                     let seen = self.seen.entry((key, token)).or_insert(Seen { first: to, last: from, pid });
                     seen.last = from;
                 }
@@ -189,13 +189,13 @@ impl Story {
         keys
     }
 
-    /// How a grant shares its key.
+    /// The mode in which a grant holds its key.
     pub(super) fn share(&self, grant: &Grant) -> Share {
         self.calls[&grant.call].share
     }
 
-    /// The grants that were not the only ones of their key. With each come the other grants that had not reached
-    /// their `end`, the longest last, and whether these left room for it.
+    /// The grants that overlapped others of their key. Each comes with the other grants that had not reached their
+    /// `end`, the latest to end last, and with whether its mode is compatible with theirs.
     pub(super) fn beside_others(&self, end: impl Fn(&Grant) -> u64) -> Vec<(&Grant, Vec<&Grant>, bool)> {
         let mut found = Vec::new();
         for mut grants in self.of_keys().into_values() {
@@ -204,8 +204,8 @@ impl Story {
             for grant in grants.into_iter().filter(|grant| grant.held && end(grant) > grant.to) {
                 others.retain(|other| end(other) > grant.to);
                 if !others.is_empty() {
-                    let has_room = self.share(grant).has_room(others.iter().map(|other| self.share(other)));
-                    found.push((grant, others.clone(), has_room));
+                    let is_compatible = self.share(grant).has_room(others.iter().map(|other| self.share(other)));
+                    found.push((grant, others.clone(), is_compatible));
                 }
                 others.push(grant);
                 others.sort_by_key(|grant| end(grant));
@@ -214,17 +214,17 @@ impl Story {
         found
     }
 
-    /// The time until which the client certainly believed in a grant.
+    /// The time until which the client certainly considered a grant valid.
     pub(super) fn belief_ends(&self, grant: &Grant) -> u64 {
         let killed = self.killed.get(&grant.pid).map_or(u64::MAX, |(from, _)| *from);
         grant.until.min(grant.left.unwrap_or(u64::MAX)).min(killed)
     }
 
-    /// Whether the client stood still for `long` during the call.
-    pub(super) fn stood_still(&self, call: &Call, long: Duration) -> bool {
-        let long = u64::try_from(long.as_nanos()).unwrap_or(u64::MAX);
+    /// Whether the client stalled for longer than `threshold` during the call.
+    pub(super) fn stood_still(&self, call: &Call, threshold: Duration) -> bool {
+        let threshold = u64::try_from(threshold.as_nanos()).unwrap_or(u64::MAX);
         self.stalls.iter().any(|(client, from, to)| {
-            *client == call.client && to - from > long && *to > call.asked && Some(*from) < call.ended
+            *client == call.client && to - from > threshold && *to > call.asked && Some(*from) < call.ended
         })
     }
 

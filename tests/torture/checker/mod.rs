@@ -1,4 +1,4 @@
-//! Judges a run by its histories alone.
+//! Checks a run, using only its histories.
 
 mod grants;
 mod orphans;
@@ -34,9 +34,9 @@ pub(crate) struct Report {
     /// The longest time that a lease had no holder, except after a crash.
     pub(crate) longest_orphan: Duration,
     pub(crate) takeovers: Vec<Duration>,
-    /// The times from the signal to continue until a body that had lost its lock was gone.
+    /// The times from SIGCONT until a body that had lost its lock was dropped.
     pub(crate) stopped_after: Vec<Duration>,
-    /// How often each rule was broken, with the first few findings.
+    /// How often each rule was violated, with the first few examples.
     pub(crate) broken: BTreeMap<Rule, (usize, Vec<String>)>,
     /// Why the run could not be completed, such as a server that did not start.
     pub(crate) error: Option<String>,
@@ -65,10 +65,10 @@ impl Report {
     }
 
     fn add(&mut self, rule: Rule, text: impl FnOnce() -> String) {
-        let (count, shown) = self.broken.entry(rule).or_default();
+        let (count, examples) = self.broken.entry(rule).or_default();
         *count += 1;
-        if shown.len() < SHOWN {
-            shown.push(text());
+        if examples.len() < SHOWN {
+            examples.push(text());
         }
     }
 
@@ -87,14 +87,14 @@ impl Report {
         self.takeovers.extend(other.takeovers);
         self.stopped_after.extend(other.stopped_after);
         for (rule, (count, texts)) in other.broken {
-            let (all, shown) = self.broken.entry(rule).or_default();
+            let (all, examples) = self.broken.entry(rule).or_default();
             *all += count;
-            shown.extend(texts);
+            examples.extend(texts);
         }
     }
 
-    /// What the run had to show, but did not: rules that must break, a takeover after a kill, and enough grants, for which
-    /// a store that is unreachable most of the time needs longer.
+    /// What the run had to show, but did not: the required violations, a takeover after a kill, and enough grants, for
+    /// which a store that is unreachable most of the time needs longer.
     pub(crate) fn missing(&self) -> Vec<String> {
         let rules =
             self.row.must().iter().filter(|rule| self.count(**rule) == 0).map(|rule| format!("{rule:?}"));
@@ -106,18 +106,18 @@ impl Report {
             .collect()
     }
 
-    /// Whether all faults of the run can also appear when the whole machine stands still for a moment.
+    /// Whether a stall of the whole machine could explain all of the run's unexpected violations.
     pub(crate) fn may_be_chance(&self) -> bool {
         let allowed = |rule: &Rule| self.row.may().contains(rule) || self.row.must().contains(rule);
         self.broken.keys().all(|rule| allowed(rule) || rule.is_of_time())
     }
 
-    /// The faults of the run: rules that should hold but were broken, and signs that it tested too little.
+    /// Why the run failed: unexpected violations, and signs that it tested too little.
     pub(crate) fn failed(&self) -> Vec<String> {
         let allowed = |rule: &Rule| self.row.may().contains(rule) || self.row.must().contains(rule);
         let mut failed = Vec::from_iter(self.error.clone());
-        for (rule, (count, shown)) in self.broken.iter().filter(|(rule, _)| !allowed(rule)) {
-            failed.push(format!("{rule:?}, {count} times:\n    {}", shown.join("\n    ")));
+        for (rule, (count, examples)) in self.broken.iter().filter(|(rule, _)| !allowed(rule)) {
+            failed.push(format!("{rule:?}, {count} times:\n    {}", examples.join("\n    ")));
         }
         if self.grants < MIN_GRANTS && !self.row.may().contains(&Rule::Failure) {
             failed.push(format!("only {} grants", self.grants));
@@ -130,15 +130,15 @@ impl Report {
 }
 
 pub(crate) fn judge(row: Row, directory: &Path, effects: Effects, ttl: Duration) -> Result<Report, Failure> {
-    let story = Story::read(directory)?;
-    let mut report = Report { grants: story.grants.len(), effects, ..Report::new(row) };
+    let timeline = Story::read(directory)?;
+    let mut report = Report { grants: timeline.grants.len(), effects, ..Report::new(row) };
     registers(&mut report);
-    story.overlaps(&mut report);
-    story.tokens(&mut report);
-    story.outcomes(&mut report, ttl);
-    takeover::check(&story, &mut report, ttl);
-    orphans::check(&story, &mut report, ttl);
-    for text in &story.wrong {
+    timeline.overlaps(&mut report);
+    timeline.tokens(&mut report);
+    timeline.outcomes(&mut report, ttl);
+    takeover::check(&timeline, &mut report, ttl);
+    orphans::check(&timeline, &mut report, ttl);
+    for text in &timeline.wrong {
         report.add(Rule::Undeclared, || text.clone());
     }
     Ok(report)
@@ -157,10 +157,10 @@ fn registers(report: &mut Report) {
 }
 
 impl Story {
-    /// No client may believe that it has a key while others believe the same and leave no room for it.
+    /// No two clients may consider a key theirs at the same time, unless their modes are compatible.
     fn overlaps(&self, report: &mut Report) {
-        for (grant, others, has_room) in self.beside_others(|grant| self.belief_ends(grant)) {
-            let Some(longest) = others.last().filter(|_| !has_room) else {
+        for (grant, others, is_compatible) in self.beside_others(|grant| self.belief_ends(grant)) {
+            let Some(longest) = others.last().filter(|_| !is_compatible) else {
                 report.together += 1;
                 continue;
             };
@@ -173,9 +173,9 @@ impl Story {
 
     /// Of two grants of a key the later one has the larger token.
     fn tokens(&self, report: &mut Report) {
-        // As long as no two clients can believe at once, the later belief belongs to the later grant. If that can
-        // break, or if the key is shared, only a later request proves a later grant.
-        let breaks = report.row.may().contains(&Rule::Overlap);
+        // If holds cannot overlap, the body that starts later has the later grant. If they can, or if the key is
+        // shared, only a later request proves a later grant.
+        let may_overlap = report.row.may().contains(&Rule::Overlap);
         let mut seen = BTreeMap::new();
         for grant in &self.grants {
             if let Some(other) = seen.insert((&grant.key, grant.token), grant) {
@@ -184,14 +184,14 @@ impl Story {
             }
         }
         let starts = |grant: &grants::Grant| {
-            if breaks || self.share(grant) != Share::Alone {
+            if may_overlap || self.share(grant) != Share::Alone {
                 self.calls[&grant.call].asked
             } else {
                 grant.from
             }
         };
         for grants in self.of_keys().values() {
-            // A client that finds its lease over when it wakes up may have slept through any number of other grants.
+            // A client that finds its lease expired when it resumes may have missed any number of other grants.
             let grants: Vec<_> = grants.iter().copied().filter(|grant| grant.held).collect();
             let mut by_start = grants.clone();
             by_start.sort_by_key(|grant| starts(grant));

@@ -8,36 +8,36 @@ use crate::history::Outcome;
 use crate::nemesis::Nemesis;
 use crate::rows::{Kind, Rule};
 
-/// How long a lease may stay after an end without a crash, while the store answers.
+/// How long a lease may stay after its call has ended without a crash, while the store is reachable.
 const CLEAN: Duration = Duration::from_secs(1);
-/// How much later than its end the store may list a lease.
+/// How long after its expiry the store may still list a lease.
 const SLACK: Duration = Duration::from_millis(500);
 /// The same on Kubernetes, whose clock counts whole seconds. Its page in the manual states this bound.
 const KUBERNETES_SLACK: Duration = Duration::from_secs(3);
-/// The store lists the last token of a lease. The sections of a process that share a lease have a block of at most
-/// this many tokens.
+/// The store lists the last token of a lease. Local holds that pass a lease on by handoff draw their tokens from a
+/// block of at most this size.
 const BLOCK: u64 = 64;
 
-pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
-    // If the clients or the store cannot be reached, a key only becomes free when its lease ends. The same is true
-    // for a grant whose caller's thread is blocked, because nobody looks at it.
+pub(super) fn check(timeline: &Story, report: &mut Report, ttl: Duration) {
+    // If the clients or the store are unreachable, a key only becomes free when its lease expires. The same is true for
+    // a grant whose caller's thread is blocked, because the caller is not polled.
     let reachable = !report.row.may().contains(&Rule::Failure)
         && !matches!(report.row.nemesis, Nemesis::Kill | Nemesis::Pause | Nemesis::Busy);
     let lease = ttl + if report.row.kind == Kind::Kubernetes { KUBERNETES_SLACK } else { SLACK };
-    shared(story, report, if reachable { CLEAN } else { lease }, lease);
+    shared(timeline, report, if reachable { CLEAN } else { lease }, lease);
     let owners: std::collections::BTreeMap<_, _> =
-        story.grants.iter().map(|grant| ((grant.key.as_str(), grant.token), grant)).collect();
-    for ((key, token), seen) in &story.seen {
-        // The lease's last section. If the clock went back, tokens this close may belong to earlier leases, which
-        // were over when this one was first seen.
+        timeline.grants.iter().map(|grant| ((grant.key.as_str(), grant.token), grant)).collect();
+    for ((key, token), seen) in &timeline.seen {
+        // Find the lease's last hold. If the clock went back, tokens this close may belong to earlier leases, which had
+        // ended when this one was first seen.
         let block = (key.as_str(), token.saturating_sub(BLOCK - 1))..=(key.as_str(), *token);
-        let is_of_it = |grant: &&Grant| {
-            let ended = story.calls[&grant.call].ended;
+        let is_same_lease = |grant: &&Grant| {
+            let ended = timeline.calls[&grant.call].ended;
             grant.pid == seen.pid && (grant.token == *token || ended.is_none_or(|ended| ended >= seen.first))
         };
-        let owner = owners.range(block).map(|(_, grant)| *grant).rfind(is_of_it);
-        let killed = story.killed.get(&seen.pid);
-        let call = owner.map(|owner| &story.calls[&owner.call]);
+        let owner = owners.range(block).map(|(_, grant)| *grant).rfind(is_same_lease);
+        let killed = timeline.killed.get(&seen.pid);
+        let call = owner.map(|owner| &timeline.calls[&owner.call]);
         let since = match (call.and_then(|call| call.ended), killed) {
             (Some(ended), _) => ended,
             (None, Some((_, gone))) => *gone,
@@ -60,27 +60,27 @@ pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
     }
 }
 
-/// The store does not say which call of a process shares a key. So there has to be a call that may have left the
-/// share.
-fn shared(story: &Story, report: &mut Report, clean: Duration, lease: Duration) {
-    for seen in &story.seen_shared {
+/// For a shared key the store lists processes, not calls. A holder is an orphan if no call of its process can account
+/// for it.
+fn shared(timeline: &Story, report: &mut Report, clean: Duration, lease: Duration) {
+    for seen in &timeline.seen_shared {
         for pid in &seen.pids {
-            let killed = story.killed.get(pid).map(|(_, gone)| *gone);
-            let may_be_it =
+            let killed = timeline.killed.get(pid).map(|(_, gone)| *gone);
+            let is_candidate =
                 |call: &&Call| call.pid == *pid && call.asked <= seen.to && call.keys.contains(&seen.key);
-            // How long ago each call was over, and for how long its share may still be listed.
-            let rests = story.calls.values().filter(may_be_it).map(|call| {
+            // How long ago each call ended, and for how long it may still be listed.
+            let ages = timeline.calls.values().filter(is_candidate).map(|call| {
                 let ended = call.ended.or(killed).unwrap_or(u64::MAX);
                 let lost = matches!(call.outcome, Some(Outcome::Lost { .. }));
-                let most = if lost || call.ended.is_none() { lease } else { clean };
-                (Duration::from_nanos(seen.from.saturating_sub(ended)), most)
+                let limit = if lost || call.ended.is_none() { lease } else { clean };
+                (Duration::from_nanos(seen.from.saturating_sub(ended)), limit)
             });
-            let rests: Vec<_> = rests.collect();
-            let shortest = rests.iter().map(|(rest, _)| *rest).min().unwrap_or_default();
+            let ages: Vec<_> = ages.collect();
+            let shortest = ages.iter().map(|(age, _)| *age).min().unwrap_or_default();
             if killed.is_none() {
                 report.longest_orphan = report.longest_orphan.max(shortest);
             }
-            if rests.iter().all(|(rest, most)| rest > most) {
+            if ages.iter().all(|(age, limit)| age > limit) {
                 report.add(Rule::Orphan, || {
                     format!("a share of {} for {shortest:.1?} in process {pid}", seen.key)
                 });

@@ -12,27 +12,27 @@ const POLL: Duration = Duration::from_secs(1);
 /// The delay that a loaded machine may add.
 const SLACK: Duration = Duration::from_millis(500);
 
-pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
-    let is_dead = |grant: &Grant| grant.left.is_none() && story.killed.contains_key(&grant.pid);
-    // A dead holder's lease goes on.
-    let end = |grant: &Grant| if is_dead(grant) { grant.until } else { story.belief_ends(grant) };
-    for (next, others, _) in story.beside_others(end).into_iter().filter(|(.., has_room)| !has_room) {
+pub(super) fn check(timeline: &Story, report: &mut Report, ttl: Duration) {
+    let is_dead = |grant: &Grant| grant.left.is_none() && timeline.killed.contains_key(&grant.pid);
+    // A dead holder's lease lasts until it expires.
+    let end = |grant: &Grant| if is_dead(grant) { grant.until } else { timeline.belief_ends(grant) };
+    for (next, others, _) in timeline.beside_others(end).into_iter().filter(|(.., is_compatible)| !is_compatible) {
         let mut dead =
-            others.into_iter().filter(|grant| is_dead(grant) && story.belief_ends(grant) < next.to);
+            others.into_iter().filter(|grant| is_dead(grant) && timeline.belief_ends(grant) < next.to);
         if let Some(dead) = dead.next_back() {
             report.add(Rule::EarlyTakeover, || {
                 format!("{} ms: {} after {}", (dead.until - next.to) / 1_000_000, next.show(), dead.show())
             });
         }
     }
-    for mut grants in story.of_keys().into_values() {
+    for mut grants in timeline.of_keys().into_values() {
         grants.sort_by_key(|grant| grant.from);
         for dead in grants.iter().filter(|grant| grant.left.is_none() && grant.held) {
-            let Some((killed, gone)) = story.killed.get(&dead.pid) else { continue };
-            let was_exclusive = story.share(dead) == Share::Alone;
-            let conflicts = |grant: &Grant| was_exclusive || story.share(grant) == Share::Alone;
+            let Some((killed, gone)) = timeline.killed.get(&dead.pid) else { continue };
+            let was_exclusive = timeline.share(dead) == Share::Alone;
+            let conflicts = |grant: &Grant| was_exclusive || timeline.share(grant) == Share::Alone;
             let next = grants.iter().find(|grant| grant.from > *gone && conflicts(grant));
-            if let Some(next) = next.filter(|next| story.calls[&next.call].asked < dead.until) {
+            if let Some(next) = next.filter(|next| timeline.calls[&next.call].asked < dead.until) {
                 report.takeovers.push(Duration::from_nanos(next.from - killed));
             }
             // If others share the key with the dead holder, it may be these others that keep the next one waiting.
@@ -40,16 +40,17 @@ pub(super) fn check(story: &Story, report: &mut Report, ttl: Duration) {
                 continue;
             }
             let next = next.map(|next| next.from);
-            if let Some(who) = somebody_waited_too_long(story, dead, *gone, next, ttl, report.row.kind) {
+            if let Some(who) = somebody_waited_too_long(timeline, dead, *gone, next, ttl, report.row.kind) {
                 report.add(Rule::LateTakeover, || format!("{who} after {}", dead.show()));
             }
         }
     }
 }
 
-/// A call that asked for this key alone while the dead holder's lease ran, and still had no lock long after it.
+/// Finds a call that requested only this key during the dead holder's lease, and was still waiting long after it
+/// expired.
 fn somebody_waited_too_long(
-    story: &Story,
+    timeline: &Story,
     dead: &Grant,
     gone: u64,
     next: Option<u64>,
@@ -57,7 +58,7 @@ fn somebody_waited_too_long(
     kind: Kind,
 ) -> Option<String> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    let waiting = story.calls.values().find(|call| {
+    let waiting = timeline.calls.values().find(|call| {
         // On ZooKeeper a later call times the lease itself, because the holder's session outlasts it by seconds.
         let since = if kind == Kind::ZooKeeper { gone.max(call.asked) } else { gone };
         let bound = since + nanos(ttl + POLL + SLACK);
@@ -66,7 +67,7 @@ fn somebody_waited_too_long(
             && call.asked <= gone + nanos(ttl)
             && call.ended.is_some_and(|ended| ended > bound)
             && call.got.is_none_or(|got| got > bound)
-            && !story.stood_still(call, ttl / 4)
+            && !timeline.stood_still(call, ttl / 4)
     });
     waiting.map(super::grants::Call::show)
 }
