@@ -1,7 +1,7 @@
-/* A library that is preloaded into a server, and sets its wall clock. A shared file has two numbers of nanoseconds: how far
- * the clock is ahead, and, unless it is zero, the time since 1970 at which the clock stands still.
+/* A library that is preloaded into a server to control its wall clock. A shared file has two numbers of nanoseconds: the
+ * clock's offset and, unless it is zero, the Unix time at which the clock is frozen.
  *
- * It reads the time by a system call. A look-up of the C library's function would need the memory allocator, which
+ * It reads the time with a system call. Resolving the C library's function would need the memory allocator, which
  * itself reads the time in some servers. */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -58,7 +58,7 @@ impl Clock {
 
     fn set(&mut self, nanos: i64) -> Result<(), Failure> {
         self.nanos = nanos;
-        // The server has mapped this file into its memory, so the change takes effect at once.
+        // The server has mapped this file into its memory, so the change takes effect immediately.
         Ok(self.shift.write_all_at(&nanos.to_ne_bytes(), 0)?)
     }
 }
@@ -77,18 +77,18 @@ impl<P: Program> Clocked<P> {
 }
 
 impl<P: Program> Program for Clocked<P> {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
-        let mut command = self.program.command(place)?;
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
+        let mut command = self.program.command(endpoint)?;
         preload(&mut command, &self.directory);
         Ok(command)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
-        self.program.prepare(place)
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+        self.program.prepare(endpoint)
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        self.program.asks(place)
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        self.program.asks(endpoint)
     }
 
     fn url(&self, address: SocketAddr) -> String {

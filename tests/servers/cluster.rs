@@ -6,10 +6,10 @@ use super::redis::Redis;
 use super::sentinel::until;
 use super::{Failure, Server, free_port};
 
-/// The number of slots that the keys of a cluster lie in.
+/// The number of hash slots of a cluster.
 const SLOTS: usize = 16_384;
 
-/// Primaries that share the slots, and a replica of each if there are any.
+/// Primaries that share the slots, optionally with one replica each.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Server>,
     primaries: usize,
@@ -22,13 +22,13 @@ pub(crate) fn node() -> Result<Redis, Failure> {
     Ok(node.and(&["--cluster-node-timeout", "1000", "--appendonly", "yes"]))
 }
 
-/// Sends a command, and returns the answer unless it is an error.
+/// Sends a command, and turns an error reply into `Err`.
 pub(crate) fn ask(node: SocketAddr, command: &str) -> Result<String, Failure> {
-    let answer = Redis::ask(node, &command.split(' ').collect::<Vec<_>>())?;
-    if answer.starts_with('-') { Err(format!("{command}: {answer}").into()) } else { Ok(answer) }
+    let reply = Redis::ask(node, &command.split(' ').collect::<Vec<_>>())?;
+    if reply.starts_with('-') { Err(format!("{command}: {reply}").into()) } else { Ok(reply) }
 }
 
-/// Makes a cluster of nodes that belong to none. The first ones are its primaries, and share the slots.
+/// Forms a cluster from new nodes. The first `primaries` of them share the slots, and the rest are replicas.
 pub(crate) fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure> {
     for (number, node) in nodes.iter().enumerate() {
         ask(*node, &format!("CLUSTER SET-CONFIG-EPOCH {}", number + 1))?;
@@ -61,7 +61,7 @@ pub(crate) fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure
 }
 
 impl Cluster {
-    /// Starts this many primaries, and a replica of each if there are to be `replicas`.
+    /// Starts this many primaries, each with a replica if `replicas` is set.
     pub(crate) fn start(primaries: usize, replicas: bool) -> Result<Self, Failure> {
         let all = if replicas { 2 * primaries } else { primaries };
         let nodes = (0..all).map(|_| Server::start(node()?)).collect::<Result<Vec<_>, _>>()?;
@@ -80,27 +80,27 @@ impl Cluster {
         format!("redis+cluster://{}", addresses.join(","))
     }
 
-    /// The number of one of the primaries.
+    /// The index of one of the primaries.
     pub(crate) fn primary(&self) -> Result<usize, Failure> {
-        let is_one = |node: &Server| {
+        let is_primary = |node: &Server| {
             let info = Redis::ask(node.place.address(), &["INFO", "replication"]);
             info.is_ok_and(|info| info.contains("role:master"))
         };
-        self.nodes.iter().position(is_one).ok_or_else(|| "the cluster has no primary".into())
+        self.nodes.iter().position(is_primary).ok_or_else(|| "the cluster has no primary".into())
     }
 
-    /// Waits until the replica of this node has its place.
+    /// Waits until the replica of the node `former` is promoted, and returns its index.
     pub(crate) fn promoted(&self, former: usize) -> Result<usize, Failure> {
         let other = (former + self.primaries) % self.nodes.len();
         until("a fail-over", || {
             let info = Redis::ask(self.nodes[other].place.address(), &["INFO", "replication"])?;
             Ok(info.contains("role:master"))
         })?;
-        // All others have to know it, too.
+        // Wait for the other nodes to learn of it.
         until("the cluster", || {
             let knows = |node: &Server| {
                 let info = Redis::ask(node.place.address(), &["CLUSTER", "INFO"]);
-                // The former primary does not answer.
+                // The former primary does not respond.
                 info.is_ok_and(|info| info.contains("cluster_state:ok"))
             };
             let others = self.nodes.iter().enumerate().filter(|(number, _)| *number != former);
@@ -109,7 +109,7 @@ impl Cluster {
         Ok(other)
     }
 
-    /// Waits until a node that was gone has the data of the one that took its place.
+    /// Waits until a former primary has synchronized with its replacement.
     pub(crate) fn follows(&self, former: usize) -> Result<(), Failure> {
         until("the replica's copy", || {
             let info = Redis::ask(self.nodes[former].place.address(), &["INFO", "replication"])?;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::{Failure, Place, Program, found, free_port};
 
-/// A member. Its clients' port is that of its place.
+/// An etcd member. It serves clients on the port of its [`Endpoint`].
 #[derive(Clone, Debug)]
 pub(crate) struct Etcd {
     name: String,
     /// The port on which the other members reach it.
     peers: u16,
-    /// All members, each with its address for the others.
+    /// The value of `--initial-cluster`: all members with their peer addresses.
     cluster: String,
     arguments: Vec<String>,
     is_secure: bool,
@@ -26,7 +26,7 @@ impl Etcd {
         Ok(Self::cluster(1)?.remove(0))
     }
 
-    /// The members of one cluster. They answer only when most of them run.
+    /// The members of one cluster. They serve requests only while a majority runs.
     pub(crate) fn cluster(members: usize) -> Result<Vec<Self>, Failure> {
         let peers = (0..members).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
         let all = peers.iter().enumerate().map(|(member, port)| format!("m{member}={}", http(*port)));
@@ -41,13 +41,13 @@ impl Etcd {
         Ok(peers.into_iter().enumerate().map(member).collect())
     }
 
-    /// Speaks to its clients by TLS.
+    /// Serves clients over TLS.
     pub(crate) fn secured(mut self, certificate: &str, key: &str) -> Self {
         self.is_secure = true;
         self.and(&["--cert-file", certificate, "--key-file", key])
     }
 
-    /// With these arguments besides.
+    /// Adds command-line arguments.
     pub(crate) fn and(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self
@@ -59,13 +59,13 @@ fn http(port: u16) -> String {
 }
 
 impl Program for Etcd {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let mut command = Command::new(found(&programs(), "`etcd-server`")?);
-        let (mut clients, peers) = (http(place.port), http(self.peers));
+        let (mut clients, peers) = (http(endpoint.port), http(self.peers));
         if self.is_secure {
             clients = clients.replacen("http", "https", 1);
         }
-        command.args(["--name", &self.name]).arg("--data-dir").arg(place.directory.join("data"));
+        command.args(["--name", &self.name]).arg("--data-dir").arg(endpoint.directory.join("data"));
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &self.cluster, "--log-level", "error"]);
@@ -73,16 +73,16 @@ impl Program for Etcd {
         Ok(command)
     }
 
-    /// Any answer will do for a member of several: it has no leader before the others run.
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        let mut server = TcpStream::connect(place.address())?;
+    /// Any response will do for a member of a larger cluster: it has no leader before the others run.
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        let mut server = TcpStream::connect(endpoint.address())?;
         server.set_read_timeout(Some(Duration::from_secs(5)))?;
         server.write_all(b"GET /health HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        // One that speaks TLS answers in bytes.
-        server.read_to_string(&mut answer).ok();
-        let is_alone = !self.cluster.contains(',') && !self.is_secure;
-        if is_alone && !answer.contains("\"true\"") { Err(answer.into()) } else { Ok(()) }
+        let mut reply = String::new();
+        // A TLS server's response is not UTF-8.
+        server.read_to_string(&mut reply).ok();
+        let is_single = !self.cluster.contains(',') && !self.is_secure;
+        if is_single && !reply.contains("\"true\"") { Err(reply.into()) } else { Ok(()) }
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -90,7 +90,7 @@ impl Program for Etcd {
     }
 }
 
-/// The program alone, or where a test environment has put it.
+/// The binaries to try: `LOCKATTR_TEST_ETCD`, then `etcd` from the `PATH`.
 fn programs() -> Vec<PathBuf> {
     let named = std::env::var_os("LOCKATTR_TEST_ETCD").map(PathBuf::from);
     named.into_iter().chain([PathBuf::from("etcd")]).collect()

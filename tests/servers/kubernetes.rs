@@ -23,12 +23,12 @@ pub(crate) struct Kubernetes {
 }
 
 impl Program for Kubernetes {
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
-        self.directory.get_or_init(|| place.directory.clone());
-        Ok(fs::write(place.directory.join("users.csv"), USERS)?)
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+        self.directory.get_or_init(|| endpoint.directory.clone());
+        Ok(fs::write(endpoint.directory.join("users.csv"), USERS)?)
     }
 
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let server = found(&[program("server", "kube-apiserver")], "`ci/server.sh kubernetes-server`")?;
         let etcd = Etcd::alone()?;
         let etcd = Server::shared("kubernetes-etcd", || Box::new(etcd))?.address();
@@ -38,7 +38,7 @@ impl Program for Kubernetes {
              --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
              --token-auth-file=users.csv --authorization-mode=RBAC --service-account-issuer=https://127.0.0.1:{port} \
              --service-account-key-file=apiserver.key --service-account-signing-key-file=apiserver.key",
-            port = place.port
+            port = endpoint.port
         );
         let mut command = isolated(&server);
         // Less garbage collection leaves more CPU for requests.
@@ -46,18 +46,18 @@ impl Program for Kubernetes {
         Ok(command)
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        TcpStream::connect(place.address())?;
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        TcpStream::connect(endpoint.address())?;
         // Running kubectl in a tight loop would starve the server.
-        kubectl(place, "get --raw /readyz", "")
+        kubectl(endpoint, "get --raw /readyz", "")
             .inspect_err(|_| std::thread::sleep(Duration::from_millis(500)))?;
         let role = MANUAL
             .split("```")
             .find_map(|block| block.strip_prefix("yaml"))
             .ok_or("the manual has no Role")?;
         let objects = format!("apiVersion: v1\nkind: Namespace\nmetadata: {{ name: locks }}\n---{role}");
-        kubectl(place, "apply --server-side --validate=false -f -", &objects)?;
-        kubectl(place, "--token app get leases -n locks", "").map(drop)
+        kubectl(endpoint, "apply --server-side --validate=false -f -", &objects)?;
+        kubectl(endpoint, "--token app get leases -n locks", "").map(drop)
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -67,28 +67,28 @@ impl Program for Kubernetes {
 }
 
 /// The URL for `NAMESPACE/SET`, with these kubeconfig fields for the user.
-pub(crate) fn url(place: &Place, names: &str, user: &str) -> String {
-    let path = kubeconfig(place, user).expect("the server's directory is writable");
+pub(crate) fn url(endpoint: &Place, names: &str, user: &str) -> String {
+    let path = kubeconfig(endpoint, user).expect("the server's directory is writable");
     format!("kubernetes://{names}?kubeconfig={}", path.display())
 }
 
-fn kubeconfig(place: &Place, user: &str) -> Result<PathBuf, Failure> {
-    let (mut file, path) = tempfile::NamedTempFile::new_in(&place.directory)?.keep()?;
+fn kubeconfig(endpoint: &Place, user: &str) -> Result<PathBuf, Failure> {
+    let (mut file, path) = tempfile::NamedTempFile::new_in(&endpoint.directory)?.keep()?;
     writeln!(
         file,
         "current-context: test\n\
          contexts: [{{ name: test, context: {{ cluster: test, user: test }} }}]\n\
          clusters: [{{ name: test, cluster: {{ server: 'https://{}', certificate-authority: apiserver.crt }} }}]\n\
          users: [{{ name: test, user: {{ {user} }} }}]",
-        place.address()
+        endpoint.address()
     )?;
     Ok(path)
 }
 
 /// Runs kubectl as the administrator, and returns its output.
-pub(crate) fn kubectl(place: &Place, arguments: &str, input: &str) -> Result<String, Failure> {
+pub(crate) fn kubectl(endpoint: &Place, arguments: &str, input: &str) -> Result<String, Failure> {
     let mut command = isolated(&program("client", "kubectl"));
-    command.env("HOME", &place.directory).arg("--kubeconfig").arg(kubeconfig(place, "token: admin")?);
+    command.env("HOME", &endpoint.directory).arg("--kubeconfig").arg(kubeconfig(endpoint, "token: admin")?);
     command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child =
         command.spawn().map_err(|error| format!("kubectl: {error}; run `ci/server.sh kubernetes-client`"))?;

@@ -1,4 +1,4 @@
-//! MariaDB, with all its data in a directory of its own; or MySQL, if `LOCKATTR_MYSQL_SERVER` names its `mysqld`.
+//! MariaDB, with a dedicated data directory; or MySQL, if `LOCKATTR_MYSQL_SERVER` names its `mysqld`.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -9,9 +9,9 @@ use super::nobody::{as_nobody, give, is_root};
 use super::template::{init_or_copy, run};
 use super::{Failure, Place, Program, found};
 
-/// The server runs this at each start. It makes the database that the tests use.
+/// The server runs this at each start. It creates the database that the tests use.
 const INIT: &str = "create database if not exists app;\n";
-/// MySQL's `root` comes over a socket alone.
+/// By default, MySQL's `root` can only log in over a Unix socket.
 const MYSQL_ROOT: &str = "create user if not exists root@'127.0.0.1';\n\
                           grant all on *.* to root@'127.0.0.1' with grant option;\n";
 
@@ -34,65 +34,66 @@ impl MariaDb {
         Self { told: "&lockattr_migrate=true", ..self }
     }
 
-    fn data(place: &Place) -> PathBuf {
-        place.directory.join("data")
+    fn data(endpoint: &Place) -> PathBuf {
+        endpoint.directory.join("data")
     }
 
-    fn program(program: &Path, place: &Place) -> Command {
+    fn program(program: &Path, endpoint: &Place) -> Command {
         let mut command = as_nobody(program);
-        // When a server starts, it removes files from there that it takes for its own.
-        command.env("TMPDIR", &place.directory);
+        // A starting server deletes temporary files there that may belong to other servers.
+        command.env("TMPDIR", &endpoint.directory);
         command
     }
 }
 
 impl Program for MariaDb {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let mut command = if let Some(program) = mysql() {
-            as_it_is(&program, place)
+            as_it_is(&program, endpoint)
         } else {
-            let mut command = Self::program(&mariadb()?, place);
+            let mut command = Self::program(&mariadb()?, endpoint);
             command.arg("--no-defaults");
             command
         };
-        command.arg(format!("--datadir={}", Self::data(place).display()));
-        command.arg("--socket").arg(place.directory.join("s"));
-        command.arg("--init-file").arg(place.directory.join("init.sql"));
-        command.args(["--bind-address=127.0.0.1", "--port", &place.port.to_string()]);
+        command.arg(format!("--datadir={}", Self::data(endpoint).display()));
+        command.arg("--socket").arg(endpoint.directory.join("s"));
+        command.arg("--init-file").arg(endpoint.directory.join("init.sql"));
+        command.args(["--bind-address=127.0.0.1", "--port", &endpoint.port.to_string()]);
         command.args(["--skip-name-resolve", "--innodb-buffer-pool-size=32M", log_size()]);
         command.args(self.settings.iter().map(|setting| format!("--{setting}")));
         Ok(command)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
         let root = if is_mysql() { MYSQL_ROOT } else { "" };
-        fs::write(place.directory.join("init.sql"), format!("{INIT}{root}"))?;
+        fs::write(endpoint.directory.join("init.sql"), format!("{INIT}{root}"))?;
         let mut install = if let Some(program) = mysql() {
-            let mut install = as_it_is(&program, place);
+            let mut install = as_it_is(&program, endpoint);
             install.arg("--initialize-insecure");
             install
         } else {
-            give(&place.directory)?;
-            let mut install = Self::program(Path::new("mariadb-install-db"), place);
+            give(&endpoint.directory)?;
+            let mut install = Self::program(Path::new("mariadb-install-db"), endpoint);
             install.args(["--no-defaults", "--basedir=/usr", "--skip-test-db", "--skip-name-resolve"]);
             install.arg("--auth-root-authentication-method=normal");
             install
         };
         install.arg(log_size());
-        // This must be one word. MariaDB's program takes no other form, and would use the system's own directory.
-        install.arg(format!("--datadir={}", Self::data(place).display()));
-        install.current_dir(&place.directory);
+        // This must be a single argument. MariaDB's installer ignores any other form, and would use the system's
+        // directory.
+        install.arg(format!("--datadir={}", Self::data(endpoint).display()));
+        install.current_dir(&endpoint.directory);
         // MySQL stores the server's UUID in the directory, and a replica needs its own.
         if is_mysql() {
             run(&mut install)
         } else {
-            init_or_copy(&mariadb()?, &mut install, &Self::data(place))
+            init_or_copy(&mariadb()?, &mut install, &Self::data(endpoint))
         }
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        TcpStream::connect(place.address())?;
-        let log = fs::read_to_string(place.directory.join("log"))?;
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        TcpStream::connect(endpoint.address())?;
+        let log = fs::read_to_string(endpoint.directory.join("log"))?;
         let start = if is_mysql() { "starting as process" } else { "Starting MariaDB" };
         let started = log.rsplit(start).next().unwrap_or_default();
         if started.contains("ready for connections") {
@@ -111,17 +112,17 @@ pub(crate) fn is_mysql() -> bool {
     mysql().is_some()
 }
 
-/// The program of MySQL, if that is to be used.
+/// MySQL's binary, if it is to be used instead of MariaDB.
 fn mysql() -> Option<PathBuf> {
     std::env::var_os("LOCKATTR_MYSQL_SERVER").map(PathBuf::from)
 }
 
-/// MySQL runs as this process's own user, because another one may have no access to its program.
-fn as_it_is(mysql: &Path, place: &Place) -> Command {
+/// MySQL runs as the current user, because another one may have no access to its binary.
+fn as_it_is(mysql: &Path, endpoint: &Place) -> Command {
     let mut command = Command::new(mysql);
-    // Debian's would not start without a directory for imports, which only its installation makes.
+    // Debian's build would not start without its import directory, which only the package's installation creates.
     command
-        .env("TMPDIR", &place.directory)
+        .env("TMPDIR", &endpoint.directory)
         .args(["--no-defaults", "--mysqlx=off", "--secure-file-priv=NULL"]);
     if is_root() {
         command.arg("--user=root");

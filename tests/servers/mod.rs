@@ -1,6 +1,6 @@
-//! Real servers, each with a directory of its own on the loopback interface, for tests, torture and benches.
+//! Real servers on the loopback interface, each with a dedicated directory, for tests, torture and benches.
 //!
-//! Invariant: a server ends with the process that started it, or a shared one with its test run, even after a crash.
+//! Invariant: a server exits with the process that started it, or a shared one with its test run, even after a crash.
 #![allow(dead_code, reason = "each binary that includes this module uses a part of it")]
 
 pub(crate) mod clock;
@@ -48,32 +48,32 @@ const TRIES: usize = 5;
 
 /// A server's program, and how to use it.
 pub(crate) trait Program: Send {
-    /// The command that starts the server. If the program is missing, the error says what to install.
-    fn command(&self, place: &Place) -> Result<Command, Failure>;
+    /// The command that starts the server. If the binary is missing, the error names the package to install.
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure>;
 
     /// Prepares the directory, once, before the first start.
-    fn prepare(&self, _place: &Place) -> Result<(), Failure> {
+    fn prepare(&self, _endpoint: &Place) -> Result<(), Failure> {
         Ok(())
     }
 
-    /// Returns an error until the server answers.
-    fn asks(&self, place: &Place) -> Result<(), Failure>;
+    /// Returns an error until the server is ready.
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure>;
 
-    /// The URL that a locker opens, for the server at this address or for a proxy before it.
+    /// The URL that a locker opens, for the server or its proxy at this address.
     fn url(&self, address: SocketAddr) -> String;
 }
 
 impl Program for Box<dyn Program> {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
-        self.as_ref().command(place)
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
+        self.as_ref().command(endpoint)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
-        self.as_ref().prepare(place)
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+        self.as_ref().prepare(endpoint)
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        self.as_ref().asks(place)
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        self.as_ref().asks(endpoint)
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -104,23 +104,23 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a server in a directory of its own, on a free port.
+    /// Starts a server in a temporary directory, on a free port.
     pub(crate) fn start(program: impl Program + 'static) -> Result<Self, Failure> {
         Self::in_own_directory(|directory| Self::start_in(program, directory))
     }
 
-    /// The same without a port: the server only has a socket in its directory.
+    /// Like `start`, but the server only listens on a Unix socket in its directory.
     pub(crate) fn start_without_port(program: impl Program + 'static) -> Result<Self, Failure> {
         Self::in_own_directory(|directory| {
-            let place = Place { directory: directory.to_owned(), port: 0 };
-            program.prepare(&place)?;
-            let running = Some(run(&program, &place)?);
-            Ok(Self { program: Box::new(program), running, place, is_own: false })
+            let endpoint = Place { directory: directory.to_owned(), port: 0 };
+            program.prepare(&endpoint)?;
+            let running = Some(run(&program, &endpoint)?);
+            Ok(Self { program: Box::new(program), running, place: endpoint, is_own: false })
         })
     }
 
     fn in_own_directory(start: impl FnOnce(&Path) -> Result<Self, Failure>) -> Result<Self, Failure> {
-        // Use the system's directory for temporary files, because a socket's path has at most some hundred bytes.
+        // Use the system's temporary directory, because the path of a Unix socket is limited to about 100 bytes.
         let directory = tempfile::Builder::new().prefix("lockattr-server-").tempdir()?.keep();
         match start(&directory) {
             Ok(mut server) => {
@@ -134,7 +134,7 @@ impl Server {
         }
     }
 
-    /// The same in a directory that stays.
+    /// Like `start`, but in a directory that is not deleted with the server.
     pub(crate) fn start_in(program: impl Program + 'static, directory: &Path) -> Result<Self, Failure> {
         Self::start_boxed(Box::new(program), directory)
     }
@@ -142,12 +142,12 @@ impl Server {
     fn start_boxed(program: Box<dyn Program>, directory: &Path) -> Result<Self, Failure> {
         let mut failure = None;
         for attempt in 0..TRIES {
-            let place = Place { directory: directory.to_owned(), port: free_port()? };
+            let endpoint = Place { directory: directory.to_owned(), port: free_port()? };
             if attempt == 0 {
-                program.prepare(&place)?;
+                program.prepare(&endpoint)?;
             }
-            match run(program.as_ref(), &place) {
-                Ok(running) => return Ok(Self { program, running: Some(running), place, is_own: false }),
+            match run(program.as_ref(), &endpoint) {
+                Ok(running) => return Ok(Self { program, running: Some(running), place: endpoint, is_own: false }),
                 Err(error) => failure = Some(error),
             }
         }
@@ -158,7 +158,7 @@ impl Server {
         self.url_at(self.place.address())
     }
 
-    /// The URL for a proxy before the server.
+    /// The URL for a proxy in front of the server.
     pub(crate) fn url_at(&self, address: SocketAddr) -> String {
         self.program.url(address)
     }
@@ -172,12 +172,12 @@ impl Server {
         self.running.as_ref().map_or(Ok(()), |running| running.signal(Signal::CONT))
     }
 
-    /// Ends the server like a crash.
+    /// Sends SIGKILL, and waits for the server to exit.
     pub(crate) fn kill(&mut self) -> Result<(), Failure> {
         self.running.take().map_or(Ok(()), Running::kill)
     }
 
-    /// Starts the killed server again, with the data that it has left.
+    /// Restarts a killed server on its existing data.
     pub(crate) fn start_again(&mut self) -> Result<(), Failure> {
         self.running = Some(run(self.program.as_ref(), &self.place)?);
         Ok(())
@@ -193,14 +193,14 @@ impl Drop for Server {
     }
 }
 
-/// Starts the program and waits until it answers.
-fn run(program: &dyn Program, place: &Place) -> Result<Running, Failure> {
-    let running = Running::start(&program.command(place)?, &place.directory)?;
+/// Starts the server and waits until it is ready.
+fn run(program: &dyn Program, endpoint: &Place) -> Result<Running, Failure> {
+    let running = Running::start(&program.command(endpoint)?, &endpoint.directory)?;
     let started = Instant::now();
     loop {
-        let asked = program.asks(place);
+        let ready = program.asks(endpoint);
         let has_ended = running.has_ended();
-        let Err(error) = asked else {
+        let Err(error) = ready else {
             if !has_ended {
                 return Ok(running);
             }
@@ -215,7 +215,7 @@ fn run(program: &dyn Program, place: &Place) -> Result<Running, Failure> {
     }
 }
 
-/// The first of the programs that can be started. An error says what to install.
+/// The first of `programs` that runs. The error names the package to install.
 pub(crate) fn found(programs: &[PathBuf], package: &str) -> Result<PathBuf, Failure> {
     let starts = |program: &&PathBuf| {
         let mut version = Command::new(program);

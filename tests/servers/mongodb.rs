@@ -1,4 +1,4 @@
-//! MongoDB, with all its data in a directory of its own.
+//! MongoDB, with a dedicated data directory.
 
 use std::fs::{self, Permissions};
 use std::net::{SocketAddr, TcpStream};
@@ -23,7 +23,7 @@ pub(crate) struct MongoDb {
 }
 
 impl MongoDb {
-    /// A server outside a replica set, with these arguments besides.
+    /// A server outside a replica set, with these extra arguments.
     pub(crate) fn alone(arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(ToString::to_string).collect();
         Self { is_alone: true, arguments, ..Self::default() }
@@ -34,31 +34,32 @@ impl MongoDb {
         Self::alone(&["--replSet", SET])
     }
 
-    /// One whose clock may be set back. A member of a replica set then writes nothing until its clock has caught up.
+    /// A server whose clock may be set back. It is standalone, because a replica set would write nothing until the
+    /// clock had caught up.
     pub(crate) fn with_a_clock() -> Self {
         Self::alone(&[])
     }
 
-    /// One that can be told to answer with errors (`failCommand`).
+    /// A server that supports error injection with `failCommand`.
     pub(crate) fn with_faults() -> Self {
         Self { is_alone: false, ..Self::alone(&["--setParameter", "enableTestCommands=1"]) }
     }
 
-    /// Lets only users in: `root`, whose password is `hunter2`, and those that it creates.
+    /// Requires authentication. The initial user is `root`, with the password `hunter2`.
     pub(crate) fn with_users() -> Self {
         Self { has_users: true, ..Self::default() }
     }
 
-    fn key(place: &Place) -> PathBuf {
-        place.directory.join("key")
+    fn key(endpoint: &Place) -> PathBuf {
+        endpoint.directory.join("key")
     }
 }
 
 impl Program for MongoDb {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let mut command = Command::new(found(&programs(), "`ci/server.sh mongodb`")?);
-        command.args(["--bind_ip", "127.0.0.1", "--port", &place.port.to_string(), "--nounixsocket"]);
-        command.arg("--dbpath").arg(place.directory.join("data"));
+        command.args(["--bind_ip", "127.0.0.1", "--port", &endpoint.port.to_string(), "--nounixsocket"]);
+        command.arg("--dbpath").arg(endpoint.directory.join("data"));
         // By default it takes half of the memory, and hundreds of megabytes for files that are still empty.
         command.args(["--wiredTigerCacheSizeGB", "0.25", "--oplogSize", "64"]);
         command.args(["--wiredTigerEngineConfigString", "log=(file_max=4MB,prealloc=false)"]);
@@ -69,29 +70,29 @@ impl Program for MongoDb {
         if self.has_users {
             // The minimum, since each test process hashes the password again, in a debug build.
             command.args(["--setParameter", "scramSHA256IterationCount=5000"]);
-            // Members of a replica set know each other by this file, even if there is only one.
-            command.arg("--keyFile").arg(Self::key(place));
+            // Members of a replica set authenticate each other with this file, even if there is only one.
+            command.arg("--keyFile").arg(Self::key(endpoint));
         }
         command.args(&self.arguments);
         Ok(command)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
-        fs::create_dir(place.directory.join("data"))?;
-        let key = Self::key(place);
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+        fs::create_dir(endpoint.directory.join("data"))?;
+        let key = Self::key(endpoint);
         fs::write(&key, "any text of six letters or more")?;
         Ok(fs::set_permissions(key, Permissions::from_mode(0o600))?)
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
         // The driver would wait for a server that does not listen yet.
-        TcpStream::connect(place.address())?;
+        TcpStream::connect(endpoint.address())?;
         if self.is_alone {
             return Ok(());
         }
-        // The caller may be on a runtime, which must not be blocked by another.
-        let led = thread::scope(|scope| scope.spawn(|| lead(place, self.has_users)).join());
-        led.map_err(|_| "the driver of MongoDB panicked")?
+        // The caller may be on a tokio runtime, and runtimes cannot be nested.
+        let initiated = thread::scope(|scope| scope.spawn(|| lead(endpoint, self.has_users)).join());
+        initiated.map_err(|_| "the driver of MongoDB panicked")?
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -100,31 +101,31 @@ impl Program for MongoDb {
     }
 }
 
-/// Makes a replica set of a new server, and its first user if it `has_users`. Returns an error until the server is its
-/// primary.
+/// Initiates the replica set of a new server, and creates its first user if it `has_users`. Returns an error until the
+/// server is the primary.
 #[tokio::main(flavor = "current_thread")]
-async fn lead(place: &Place, has_users: bool) -> Result<(), Failure> {
-    let url = MongoDb::default().url(place.address());
+async fn lead(endpoint: &Place, has_users: bool) -> Result<(), Failure> {
+    let url = MongoDb::default().url(endpoint.address());
     let admin = Client::with_uri_str(url).await?.database("admin");
     let hello = admin.run_command(doc! {"hello": 1}).await?;
     if hello.get_bool("isWritablePrimary")? {
         if has_users {
-            // Anybody on this machine may create the first one. After a restart there is one.
+            // The localhost exception allows creating the first user. This fails harmlessly after a restart.
             admin.run_command(doc! {"createUser": "root", "pwd": "hunter2", "roles": ["root"]}).await.ok();
         }
         return Ok(());
     }
     if !hello.contains_key("setName") {
-        let member = doc! {"_id": 0, "host": place.address().to_string()};
+        let member = doc! {"_id": 0, "host": endpoint.address().to_string()};
         admin.run_command(doc! {"replSetInitiate": {"_id": SET, "members": [member]}}).await?;
     }
     Err("the server is not the primary yet".into())
 }
 
-/// From the path, or from where `ci/server.sh mongodb` puts it.
+/// The binaries to try: from the `PATH`, then where `ci/server.sh mongodb` installs it.
 fn programs() -> Vec<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
-    let kept = cache.map(|cache| cache.join("lockattr/mongodb/bin/mongod"));
-    [PathBuf::from("mongod")].into_iter().chain(kept).collect()
+    let installed = cache.map(|cache| cache.join("lockattr/mongodb/bin/mongod"));
+    [PathBuf::from("mongod")].into_iter().chain(installed).collect()
 }

@@ -1,4 +1,4 @@
-//! Some servers do not start as root. If this process is root, they run as a user without rights.
+//! Some servers do not start as root. If this process is root, they run as an unprivileged user.
 
 use std::os::unix::fs::chown;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub(super) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// A command that runs as that user if this process is root.
+/// A command that runs as `nobody` if this process is root.
 pub(super) fn as_nobody(program: &Path) -> Command {
     if !is_root() {
         return Command::new(program);
@@ -24,7 +24,7 @@ pub(super) fn as_nobody(program: &Path) -> Command {
     command
 }
 
-/// Lets that user write to the directory.
+/// Lets `nobody` write to the directory, if this process is root.
 pub(super) fn give(directory: &Path) -> Result<(), Failure> {
     if is_root() {
         chown(directory, Some(NOBODY), Some(NOBODY))?;

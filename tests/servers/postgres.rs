@@ -1,4 +1,4 @@
-//! PostgreSQL, with all its data in a directory of its own.
+//! PostgreSQL, with a dedicated data directory.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -38,16 +38,16 @@ impl Postgres {
         Self { told: "&lockattr_migrate=true", ..self }
     }
 
-    fn data(place: &Place) -> PathBuf {
-        place.directory.join("data")
+    fn data(endpoint: &Place) -> PathBuf {
+        endpoint.directory.join("data")
     }
 }
 
 impl Program for Postgres {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let mut command = as_nobody(&program("postgres")?);
-        command.arg("-D").arg(Self::data(place)).arg("-k").arg(&place.directory);
-        command.args(["-p", &place.port.to_string(), "-c", "listen_addresses=127.0.0.1"]);
+        command.arg("-D").arg(Self::data(endpoint)).arg("-k").arg(&endpoint.directory);
+        command.args(["-p", &endpoint.port.to_string(), "-c", "listen_addresses=127.0.0.1"]);
         // A killed server would leave its shared memory behind, outside of its directory.
         command.args(["-c", "dynamic_shared_memory_type=mmap"]);
         for setting in &self.settings {
@@ -56,21 +56,21 @@ impl Program for Postgres {
         Ok(command)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
-        give(&place.directory)?;
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+        give(&endpoint.directory)?;
         let (name, arguments): (_, &[&str]) = match &self.primary {
             Some(url) => ("pg_basebackup", &["--dbname", url, "--write-recovery-conf", "--checkpoint=fast"]),
             None => ("initdb", &["--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale"]),
         };
-        let (program, data) = (program(name)?, Self::data(place));
+        let (program, data) = (program(name)?, Self::data(endpoint));
         let mut command = as_nobody(&program);
-        command.args(arguments).args(["--no-sync", "-D"]).arg(&data).current_dir(&place.directory);
+        command.args(arguments).args(["--no-sync", "-D"]).arg(&data).current_dir(&endpoint.directory);
         if self.primary.is_some() { run(&mut command) } else { init_or_copy(&program, &mut command, &data) }
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        TcpStream::connect(place.address())?;
-        let log = fs::read_to_string(place.directory.join("log"))?;
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        TcpStream::connect(endpoint.address())?;
+        let log = fs::read_to_string(endpoint.directory.join("log"))?;
         let started = log.rsplit("starting PostgreSQL").next().unwrap_or_default();
         if started.contains("ready to accept") { Ok(()) } else { Err("the server is still starting".into()) }
     }
@@ -106,31 +106,31 @@ pub(crate) struct PgBouncer {
 }
 
 impl Program for PgBouncer {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let bouncer =
             super::found(&["pgbouncer".into(), "/usr/sbin/pgbouncer".into()], "`apt-get install pgbouncer`")?;
-        // The file is written at each start, because each start has a port of its own.
+        // The file is written at each start, because the port may differ.
         let settings = format!(
             "[databases]\npostgres = host={} port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {}\nunix_socket_dir = {}\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n",
             self.server.ip(),
             self.server.port(),
-            place.port,
-            place.directory.display()
+            endpoint.port,
+            endpoint.directory.display()
         );
-        let file = place.directory.join("pgbouncer.ini");
+        let file = endpoint.directory.join("pgbouncer.ini");
         fs::write(&file, settings)?;
         let mut command = as_nobody(&bouncer);
         command.arg(file);
         Ok(command)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
-        give(&place.directory)
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+        give(&endpoint.directory)
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        TcpStream::connect(place.address())?;
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        TcpStream::connect(endpoint.address())?;
         Ok(())
     }
 

@@ -21,7 +21,7 @@ pub(crate) async fn start<F: Future<Output: Send> + Send + 'static>(
             let forward = forward.clone();
             tokio::spawn(async move {
                 let server = TcpStream::connect(upstream).await?;
-                // Nagle's algorithm would add delays that the test did not ask for.
+                // Nagle's algorithm would add unwanted delays.
                 client.set_nodelay(true)?;
                 server.set_nodelay(true)?;
                 io::Result::Ok(forward(client, server).await)

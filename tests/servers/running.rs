@@ -12,8 +12,9 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use super::{Failure, PATIENCE};
 
 /// Starts the server in the directory, and prints its process id. It kills the server when it reads an empty line, when
-/// its input ends, or when the process whose id it reads has exited. In the last two cases the owner is gone, so it also
-/// deletes a temporary directory. It waits for the server's exit, because a restarted server may look for its old process.
+/// its input ends, or when the process whose id it reads has exited. In the last two cases the test is gone, so it also
+/// deletes a temporary directory. It waits for the server's exit, because a restarted server may check for its old
+/// process.
 const KEEP: &str = r#"cd "$1" || exit 1; own=$2; shift 2; "$@" >>log 2>&1 & echo $!
     if read -r owner && [ -z "$owner" ]; then own=; fi
     while [ "$owner" ] && kill -0 "$owner"; do sleep 1; done
@@ -30,24 +31,24 @@ impl Running {
     /// The server's output goes to the file `log` in the directory.
     pub(crate) fn start(command: &Command, directory: &Path) -> Result<Self, Failure> {
         let is_temporary = directory.starts_with(std::env::temp_dir());
-        let mut keeper = Command::new("sh");
-        keeper.args(["-c", KEEP, "sh"]).arg(directory).arg(if is_temporary { "own" } else { "" });
-        // A test that times out is killed with its process group, and the keeper has to clean up after it.
+        let mut supervisor = Command::new("sh");
+        supervisor.args(["-c", KEEP, "sh"]).arg(directory).arg(if is_temporary { "own" } else { "" });
+        // A test that times out is killed with its process group, and the supervisor has to survive that to clean up.
         // A session also gets its own share of the CPU on Linux, without which MongoDB starves on a busy machine.
         // SAFETY: `setsid` is async-signal-safe, and the closure allocates nothing.
-        unsafe { keeper.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
-        keeper.arg(command.get_program()).args(command.get_args());
+        unsafe { supervisor.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+        supervisor.arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
-                Some(value) => keeper.env(name, value),
-                None => keeper.env_remove(name),
+                Some(value) => supervisor.env(name, value),
+                None => supervisor.env_remove(name),
             };
         }
-        let mut keeper = keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let mut supervisor = supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let mut pid = String::new();
-        BufReader::new(keeper.stdout.take().ok_or("no output")?).read_line(&mut pid)?;
+        BufReader::new(supervisor.stdout.take().ok_or("no output")?).read_line(&mut pid)?;
         let pid = Pid::from_raw(pid.trim().parse()?).ok_or("no process id")?;
-        Ok(Self { keeper, pid, directory: directory.to_owned() })
+        Ok(Self { keeper: supervisor, pid, directory: directory.to_owned() })
     }
 
     /// Sends the signal to the server, and to the processes that the server has started.
@@ -82,7 +83,7 @@ impl Running {
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        // The keeper collects the process only when it is told to, so no other process can have its id.
+        // The supervisor reaps the process only on request, so its id cannot have been reused.
         let state = fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()));
         match state {
             Ok(state) => state.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')),
@@ -94,12 +95,12 @@ impl Running {
         fs::read_to_string(self.directory.join("log")).unwrap_or_default()
     }
 
-    /// Ends the server like a crash, and waits until it is gone.
+    /// Sends SIGKILL, and waits for the server to exit.
     pub(crate) fn kill(mut self) -> Result<(), Failure> {
         // If the server has already ended, there is nothing to kill.
         self.signal(Signal::KILL).ok();
-        if let Some(mut keeper) = self.keeper.stdin.take() {
-            keeper.write_all(b"\n")?;
+        if let Some(mut supervisor) = self.keeper.stdin.take() {
+            supervisor.write_all(b"\n")?;
         }
         self.keeper.wait()?;
         Ok(())

@@ -20,31 +20,31 @@ pub(crate) struct Sentinel {
     pub(crate) primary: u16,
     /// How many Sentinels must agree that the primary is gone.
     pub(crate) quorum: usize,
-    /// More of the server's options.
+    /// Extra command-line arguments.
     pub(crate) options: Vec<String>,
 }
 
 impl Program for Sentinel {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let mut command = Command::new(Redis::program()?);
-        command.arg(place.directory.join("sentinel.conf")).args(["--sentinel", "--bind", "127.0.0.1"]);
-        command.args(["--port", &place.port.to_string()]).arg("--dir").arg(&place.directory);
+        command.arg(endpoint.directory.join("sentinel.conf")).args(["--sentinel", "--bind", "127.0.0.1"]);
+        command.args(["--port", &endpoint.port.to_string()]).arg("--dir").arg(&endpoint.directory);
         command.args(&self.options);
         Ok(command)
     }
 
-    fn prepare(&self, place: &Place) -> Result<(), Failure> {
+    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
         let Self { primary, quorum, .. } = self;
         let settings = format!(
             "sentinel monitor {NAME} 127.0.0.1 {primary} {quorum}\n\
              sentinel down-after-milliseconds {NAME} 1000\n\
              sentinel failover-timeout {NAME} 3000\n"
         );
-        Ok(fs::write(place.directory.join("sentinel.conf"), settings)?)
+        Ok(fs::write(endpoint.directory.join("sentinel.conf"), settings)?)
     }
 
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        Redis::ask(place.address(), &["PING"]).map(drop)
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        Redis::ask(endpoint.address(), &["PING"]).map(drop)
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -75,29 +75,29 @@ impl Watched {
         }
         let start = |_| Server::start(Sentinel { primary, quorum: SENTINELS / 2 + 1, options: Vec::new() });
         let sentinels = (0..SENTINELS).map(start).collect::<Result<Vec<_>, _>>()?;
-        let watched = Self { servers, sentinels };
+        let group = Self { servers, sentinels };
         let others = format!("num-other-sentinels\r\n$1\r\n{}\r\n", SENTINELS - 1);
         let slaves = format!("num-slaves\r\n$1\r\n{replicas}\r\n");
-        for sentinel in &watched.sentinels {
+        for sentinel in &group.sentinels {
             until("the Sentinels to know all", || {
                 let known = Redis::ask(sentinel.place.address(), &["SENTINEL", "MASTER", NAME])?;
                 Ok(known.contains(&others) && known.contains(&slaves))
             })?;
         }
-        Ok(watched)
+        Ok(group)
     }
 
     pub(crate) fn url(&self) -> String {
         url(self.sentinels.iter().map(|sentinel| sentinel.place.address()))
     }
 
-    /// The number of the primary, as most of the Sentinels see it.
+    /// The index of the primary, according to a majority of the Sentinels.
     pub(crate) fn primary(&self) -> Result<usize, Failure> {
         for (number, server) in self.servers.iter().enumerate() {
             let port = format!("\r\n{}\r\n", server.place.port);
             let names = |sentinel: &&Server| {
-                let question = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME];
-                Redis::ask(sentinel.place.address(), &question).is_ok_and(|answer| answer.contains(&port))
+                let command = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME];
+                Redis::ask(sentinel.place.address(), &command).is_ok_and(|reply| reply.contains(&port))
             };
             if self.sentinels.iter().filter(names).count() > SENTINELS / 2 {
                 return Ok(number);
@@ -106,7 +106,7 @@ impl Watched {
         Err("the Sentinels do not agree".into())
     }
 
-    /// Waits until another server than this one is the primary, and says so itself. Returns its number.
+    /// Waits until a server other than `former` is the primary, and reports that role itself. Returns its index.
     pub(crate) fn promoted(&self, former: usize) -> Result<usize, Failure> {
         let mut primary = former;
         until("a fail-over", || {
@@ -116,8 +116,8 @@ impl Watched {
         Ok(primary)
     }
 
-    /// Makes this server a replica of the primary, as its Sentinels do after some ten seconds. If they have promoted it once
-    /// more, the other one follows.
+    /// Makes `server` a replica of `primary`, as the Sentinels would after about ten seconds. If they have promoted
+    /// `server` again, the roles are swapped.
     pub(crate) fn follow(&self, server: usize, primary: usize) -> Result<(), Failure> {
         let has_changed = self.primary().is_ok_and(|now| now == server);
         let (server, primary) = if has_changed { (primary, server) } else { (server, primary) };
@@ -132,9 +132,9 @@ impl Watched {
     }
 }
 
-pub(super) fn until(what: &str, mut is_so: impl FnMut() -> Result<bool, Failure>) -> Result<(), Failure> {
+pub(super) fn until(what: &str, mut condition: impl FnMut() -> Result<bool, Failure>) -> Result<(), Failure> {
     let started = Instant::now();
-    while !is_so()? {
+    while !condition()? {
         if started.elapsed() > PATIENCE {
             return Err(format!("waited in vain for {what}").into());
         }

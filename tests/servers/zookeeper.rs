@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use super::{Failure, Place, Program, found, free_port};
 
-/// What Debian's package has, and what it needs to run.
+/// The jars of Debian's package and of its dependencies.
 const JARS: [&str; 7] = [
     "zookeeper", "zookeeper-jute", "slf4j-api", "slf4j-simple", "metrics-core", "snappy-java", "netty-codec",
 ];
 const DIRECTORY: &str = "/usr/share/java";
 
-/// A member. Its clients' port is that of its place.
+/// A ZooKeeper server. It serves clients on the port of its [`Endpoint`].
 #[derive(Clone, Debug)]
 pub(crate) struct ZooKeeper {
     number: usize,
-    /// The lines of the configuration that name the members; none for one alone.
+    /// The configuration lines that list the ensemble's members. Empty for a standalone server.
     members: String,
     /// Further lines of the configuration.
     settings: String,
@@ -32,7 +32,7 @@ impl ZooKeeper {
         Self { number: 1, members: String::new(), settings: "maxSessionTimeout=700000\n".to_owned() }
     }
 
-    /// The members of one ensemble. They answer only when most of them run.
+    /// The members of one ensemble. They serve requests only while a majority runs.
     pub(crate) fn ensemble(members: usize) -> Result<Vec<Self>, Failure> {
         let mut lines = String::from("initLimit=20\nsyncLimit=5\n");
         for number in 1..=members {
@@ -43,7 +43,7 @@ impl ZooKeeper {
         Ok((1..=members).map(member).collect())
     }
 
-    /// With this line in its configuration.
+    /// Adds a line to its configuration.
     pub(crate) fn and(mut self, setting: &str) -> Self {
         self.settings.push_str(setting);
         self.settings.push('\n');
@@ -51,24 +51,24 @@ impl ZooKeeper {
     }
 }
 
-/// The server's own description of itself.
+/// The output of the `srvr` command.
 pub(crate) fn describe(address: SocketAddr) -> Result<String, Failure> {
     let mut server = TcpStream::connect(address)?;
     server.set_read_timeout(Some(Duration::from_secs(5)))?;
     server.write_all(b"srvr")?;
-    let mut answer = String::new();
-    server.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut reply = String::new();
+    server.read_to_string(&mut reply)?;
+    Ok(reply)
 }
 
 impl Program for ZooKeeper {
-    fn command(&self, place: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
         let mut command = Command::new(found(&["java".into()], "`default-jre-headless`")?);
-        let data = place.directory.join("data");
+        let data = endpoint.directory.join("data");
         fs::create_dir_all(&data)?;
         fs::write(data.join("myid"), self.number.to_string())?;
-        let settings = place.directory.join("zoo.cfg");
-        let (directory, address, port) = (data.display(), Ipv4Addr::LOCALHOST, place.port);
+        let settings = endpoint.directory.join("zoo.cfg");
+        let (directory, address, port) = (data.display(), Ipv4Addr::LOCALHOST, endpoint.port);
         fs::write(
             &settings,
             format!(
@@ -77,7 +77,7 @@ impl Program for ZooKeeper {
                 self.members, self.settings
             ),
         )?;
-        // A short start matters more than speed. What a killed process has written outlives it.
+        // Tune for a fast start. Skipping fsync is safe, because a killed process's writes stay in the page cache.
         command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]);
         command.args(["-Dzookeeper.forceSync=no", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]);
         command.arg("-cp").arg(classes()?);
@@ -85,10 +85,10 @@ impl Program for ZooKeeper {
         Ok(command)
     }
 
-    /// Any answer will do for a member of several: it does not serve before the others run.
-    fn asks(&self, place: &Place) -> Result<(), Failure> {
-        let answer = describe(place.address())?;
-        if self.members.is_empty() && !answer.contains("Mode:") { Err(answer.into()) } else { Ok(()) }
+    /// Any response will do for a member of an ensemble: it does not serve before the others run.
+    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+        let reply = describe(endpoint.address())?;
+        if self.members.is_empty() && !reply.contains("Mode:") { Err(reply.into()) } else { Ok(()) }
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -96,7 +96,7 @@ impl Program for ZooKeeper {
     }
 }
 
-/// The classes of Debian's package, or all in the directory where a test environment has put them.
+/// The class path: Debian's jars, or all those in the directory `LOCKATTR_TEST_ZOOKEEPER`.
 fn classes() -> Result<String, Failure> {
     if let Some(directory) = std::env::var_os("LOCKATTR_TEST_ZOOKEEPER").map(PathBuf::from) {
         return Ok(directory.join("*").display().to_string());
