@@ -7,7 +7,7 @@ use crate::PROCESSES;
 use crate::race::exclusive;
 use crate::servers::Failure;
 
-/// The mixtures take turns, so that other load on the machine affects all of them.
+/// The mixtures alternate, so that other load on the machine affects all of them.
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_millis(1500);
 /// Each mixture's name and number of old processes.

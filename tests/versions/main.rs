@@ -1,5 +1,5 @@
-//! Processes of an older release and of this one on one key: they exclude each other unless they ask to share it, all
-//! make progress, and each reads the other's records.
+//! Runs processes of an older release and of this one on one key: they exclude each other unless the lock is shared,
+//! all make progress, and each reads the other's records.
 //!
 //! `ci/versions.sh` builds the older worker, and names it in `LOCKATTR_OLD_WORKER`. The arguments are `--test` or
 //! `--bench`, and stores.
@@ -28,13 +28,13 @@ use servers::redis::Redis;
 use servers::zookeeper::ZooKeeper;
 use servers::{Failure, Server};
 
-/// The program that `ci/versions.sh` has built.
+/// Environment variable: the path of the worker that `ci/versions.sh` has built.
 const OLD: &str = "LOCKATTR_OLD_WORKER";
-/// `true` if its release has neither tickets nor waitlists.
+/// Environment variable: `true` if the older release has neither tickets nor waitlists.
 const IS_EARLY: &str = "LOCKATTR_OLD_IS_EARLY";
-/// `true` if its release has `rerun_failed`.
+/// Environment variable: `true` if the older release has `rerun_failed`.
 const RERUNS_FAILED: &str = "LOCKATTR_OLD_RERUNS_FAILED";
-/// This program is the worker of this version too.
+/// Environment variable: if set, this program acts as the current version's worker.
 const IS_WORKER: &str = "LOCKATTR_IS_WORKER";
 
 const PROCESSES: usize = 8;

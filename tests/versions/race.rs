@@ -1,4 +1,4 @@
-//! Workers that want one key at the same time, and what they report.
+//! Runs workers that contend for one key, and collects their holds.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -19,21 +19,21 @@ pub(crate) struct Hold {
     pub(crate) entered: u64,
     pub(crate) left: u64,
     pub(crate) token: u64,
-    /// How many may have the key at once while this one has it.
+    /// How many holders the key may have during this hold.
     pub(crate) most: usize,
 }
 
-/// Lets the workers ask for `key` in this `way` for so long. Returns their holds in the order in which they entered.
+/// Lets the workers contend for `key` in this `scenario` for `length`. Returns their holds in order of acquisition.
 pub(crate) fn race(
     workers: &[&Path],
     url: &str,
     key: &str,
-    way: &str,
+    scenario: &str,
     length: Duration,
 ) -> Result<Vec<Hold>, Failure> {
     let start = |worker: &&Path| {
         let mut command = Command::new(worker);
-        command.args([url, key, way]).env(IS_WORKER, "").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
+        command.args([url, key, scenario]).env(IS_WORKER, "").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
     };
     let mut started: Vec<_> = workers.iter().map(start).collect::<Result<_, _>>()?;
     let mut reports = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) fn race(
         let holds: Vec<_> = report.lines().map(|line| hold(index, &line?)).collect::<Result<_, _>>()?;
         let ended = worker.wait()?;
         if !ended.success() || holds.is_empty() {
-            return Err(format!("{way}: a worker had the key {} times: {ended}", holds.len()).into());
+            return Err(format!("{scenario}: a worker had the key {} times: {ended}", holds.len()).into());
         }
         all.extend(holds);
     }

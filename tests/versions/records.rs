@@ -1,4 +1,4 @@
-//! Records that a process of one version leaves behind read the same in the other, and keep it out.
+//! Records that one version writes read the same in the other, and block its acquisitions.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -10,14 +10,14 @@ use crate::servers::Failure;
 
 pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     for (key, writer, reader) in [("upgrade", old, new), ("rollback", new, old)] {
-        let run = |worker: &Path, way: &str| -> Result<String, Failure> {
+        let run = |worker: &Path, scenario: &str| -> Result<String, Failure> {
             let output = Command::new(worker)
-                .args([url, key, way])
+                .args([url, key, scenario])
                 .env(IS_WORKER, "")
                 .stderr(Stdio::inherit())
                 .output()?;
             if !output.status.success() {
-                return Err(format!("{store}, {key}: `{way}` failed").into());
+                return Err(format!("{store}, {key}: `{scenario}` failed").into());
             }
             Ok(String::from_utf8(output.stdout)?)
         };

@@ -1,4 +1,4 @@
-//! What versions since 0.1.2 pass to each other besides locks: tickets, places in a waitlist, and the outcome of a run.
+//! What versions since 0.1.2 pass to each other besides locks: tickets, waitlist entries, and the outcome of a run.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::race::exclusive;
 use crate::servers::Failure;
 use crate::{IS_WORKER, PROCESSES};
 
-/// Long enough for a waiter to take its place before the next one starts.
+/// Long enough for a waiter to join the waitlist before the next one starts.
 const ARRIVAL_GAP: Duration = Duration::from_millis(400);
 
 fn start(worker: &Path, arguments: [&str; 3]) -> Result<Child, Failure> {
@@ -41,7 +41,7 @@ pub(crate) fn check_tickets(store: &str, url: &str, old: &Path, new: &Path) -> R
     Ok(())
 }
 
-/// Waiters of both versions are served in arrival order, so each version reads the other's places.
+/// Waiters of both versions are served in arrival order, so each version reads the other's waitlist entries.
 pub(crate) fn check_arrival_order(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     let mut waiters = Vec::new();
     for worker in [old, new, old, new, old, new] {
@@ -71,10 +71,10 @@ pub(crate) fn check_shares(store: &str, url: &str, old: &Path, new: &Path) -> Re
     for olds in [1, PROCESSES / 2, PROCESSES - 1] {
         let workers = [vec![old; olds], vec![new; PROCESSES - olds]].concat();
         let holds = exclusive(&workers, url, &format!("shares:{olds}"), Duration::from_secs(2))?;
-        let of_old = holds.iter().filter(|hold| hold.worker < olds).count();
-        let report = format!("{olds} old of {PROCESSES} processes had {of_old} of {} holds", holds.len());
+        let old_holds = holds.iter().filter(|hold| hold.worker < olds).count();
+        let report = format!("{olds} old of {PROCESSES} processes had {old_holds} of {} holds", holds.len());
         let is_starved = |own: usize, processes: usize| own * PROCESSES * 4 < holds.len() * processes;
-        if is_starved(of_old, olds) || is_starved(holds.len() - of_old, PROCESSES - olds) {
+        if is_starved(old_holds, olds) || is_starved(holds.len() - old_holds, PROCESSES - olds) {
             return Err(format!("{store}: one version got under a quarter of its share: {report}").into());
         }
         println!("{store:<9} mixed  shares: {report}");

@@ -1,4 +1,4 @@
-//! One process that takes a key and gives it back, again and again, and reports when it had it.
+//! A process that repeatedly acquires and releases a key, and reports when it held it.
 //!
 //! `ci/versions.sh` builds this file from the sources of an older version too, so it uses only what both have.
 
@@ -18,10 +18,10 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(crate) const WINDOW: Duration = Duration::from_millis(100);
 pub(crate) const PERMITS: usize = 2;
 
-/// The request number `n` of a process. Returns also how many may have the key at once while this one has it.
-fn request(locker: &Locker, key: &str, way: &str, n: usize) -> Option<(LockBuilder, usize)> {
+/// A process's `n`th request, and how many holders the key may have while it is granted.
+fn request(locker: &Locker, key: &str, scenario: &str, n: usize) -> Option<(LockBuilder, usize)> {
     let other = format!("{key}:other");
-    Some(match way {
+    Some(match scenario {
         "several keys" | "the second of them" if n.is_multiple_of(2) => (locker.lock_many([key, &other]), 1),
         "the second of them" => (locker.lock(other), 1),
         "alone" | "several keys" => (locker.lock(key), 1),
@@ -50,7 +50,8 @@ async fn wait_for_company(
     Ok(())
 }
 
-/// Prints one record of each kind, after it has written it or before it is refused by it.
+/// Prints one record of each kind. If `writes` is set, it creates the record first; otherwise it checks that the record
+/// blocks an acquisition.
 async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
     for kind in ["exclusive", "readers", "permits", "minimum hold", "window"] {
         let key = format!("{prefix}:{kind}");
@@ -161,14 +162,14 @@ async fn sweep(store: impl Store) -> Result<(), Box<dyn Error + Send + Sync>> {
     Ok(())
 }
 
-/// Arguments: the store's URL, the key, and the way to ask for it. It says when it has connected, and is told when to end. Then
-/// it prints a line for each hold: when it was asked for, entered and left, its token, and how many may have it at once. Times
-/// are nanoseconds of the machine's clock.
+/// Arguments: the store's URL, the key, and the scenario. It prints an empty line once it has connected, and reads its
+/// deadline from stdin. Then it prints a line for each hold: when it was requested, acquired and released, its token,
+/// and the limit on holders. Times are nanoseconds of the machine's clock.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let [url, key, way] = &arguments[..] else { return Err("a URL, a key and a way".into()) };
-    match way.as_str() {
+    let [url, key, scenario] = &arguments[..] else { return Err("a URL, a key and a way".into()) };
+    match scenario.as_str() {
         "sweep sqlite" => return sweep(SqliteStore::open(url.trim_start_matches("sqlite:")).await?).await,
         "sweep postgres" => return sweep(PostgresStore::connect(url).await?).await,
         "sweep mysql" => return sweep(MySqlStore::connect(url).await?).await,
@@ -176,22 +177,22 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         _ => {}
     }
     let locker = Locker::connect(url).await?;
-    match way.as_str() {
+    match scenario.as_str() {
         #[cfg(not(early_release))]
         "issue tickets" => return Ok(issue_tickets(&locker, key).await?),
         #[cfg(not(early_release))]
         "redeem tickets" => return redeem_tickets(&locker).await,
         #[cfg(not(before_rerun_failed))]
         "start runs" | "repeat runs" => {
-            runs(&locker, key, way == "start runs").await?;
+            runs(&locker, key, scenario == "start runs").await?;
             // Like a crash, this closes no session.
             std::process::exit(0);
         }
         "wait once" => return wait_once(&locker, key).await,
         _ => {}
     }
-    if way.ends_with(" records") {
-        records(&locker, key, way == "write records").await?;
+    if scenario.ends_with(" records") {
+        records(&locker, key, scenario == "write records").await?;
         // Like a crash, this closes no session.
         std::process::exit(0);
     }
@@ -201,30 +202,30 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let end = Moment::from_nanos(end.trim().parse()?);
     let mut holds = Vec::new();
     loop {
-        let asked = Moment::now();
-        if asked >= end && !holds.is_empty() {
+        let requested = Moment::now();
+        if requested >= end && !holds.is_empty() {
             break;
         }
-        let (request, most) = request(&locker, key, way, holds.len()).ok_or("no such way")?;
+        let (request, max_holders) = request(&locker, key, scenario, holds.len()).ok_or("no such way")?;
         let guard = request.expires(EXPIRES).wait(PATIENCE).acquire().await?;
         let entered = Moment::now();
         let token = guard.token();
-        if way == "alone" {
+        if scenario == "alone" {
             tokio::task::yield_now().await;
         } else {
-            if most > 1 && holds.is_empty() {
+            if max_holders > 1 && holds.is_empty() {
                 wait_for_company(&locker, key, token, end).await?;
             }
-            // Long enough for others to come in, if they may.
+            // Long enough for others to acquire the key too, if it is shared.
             tokio::time::sleep(SECTION).await;
         }
         let left = Moment::now();
         guard.release().await?;
-        holds.push((asked, entered, left, token, most));
+        holds.push((requested, entered, left, token, max_holders));
     }
     let mut report = std::io::stdout().lock();
-    for (asked, entered, left, token, most) in holds {
-        writeln!(report, "{} {} {} {token} {most}", asked.as_nanos(), entered.as_nanos(), left.as_nanos())?;
+    for (requested, entered, left, token, max_holders) in holds {
+        writeln!(report, "{} {} {} {token} {max_holders}", requested.as_nanos(), entered.as_nanos(), left.as_nanos())?;
     }
     Ok(())
 }
