@@ -15,7 +15,7 @@ counted() {
 
 if [ $# = 0 ]; then set -- memory redis; fi
 for store; do
-    # Starting costs the same for any number of cycles, so the difference between two runs leaves it out.
+    # Startup costs the same for any number of cycles, so it cancels out in the difference between two runs.
     instructions=$(($(counted "$callgrind" "$store" 3000) - $(counted "$callgrind" "$store" 1000)))
     allocations=$(($(counted memcheck "$store" 3000) - $(counted memcheck "$store" 1000)))
     printf '%-8s %6d instructions, %3d allocations\n' "$store" $((instructions / 2000)) $((allocations / 2000))

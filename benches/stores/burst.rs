@@ -52,7 +52,7 @@ pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
     };
     let url = match &server {
         Some(server) => {
-            // On its own thread, so that the burst does not delay the link.
+            // On a dedicated thread, so that the burst does not delay the link.
             let link = crate::thread().spawn(proxy::distant(server.place.address(), ROUND_TRIP));
             server.url_at(link.await??)
         }

@@ -1,6 +1,6 @@
-//! Measures lock and unlock of a key that nobody else wants. Each store is compared with the same two requests, sent
-//! by hand over the same driver. All ways take their rounds in turn, and the tables show medians and ratios, because
-//! times differ from machine to machine.
+//! Measures an uncontended lock and unlock. Each store is compared with a baseline: the same two requests, sent by hand
+//! over the same driver. The variants' rounds are interleaved, and the tables show medians and ratios, because times
+//! differ from machine to machine.
 //!
 //! `cargo bench --all-features --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
 //! many keys and many waiting tasks. The program starts the servers on loopback with their default durability, and
@@ -31,8 +31,8 @@ use table::Table;
 use tokio::runtime::{Builder, Handle};
 
 const ALL: [&str; 7] = ["memory", "sqlite", "redis", "postgres", "mysql", "mongodb", "growth"];
-/// The number of rounds of each way. Rounds are short and many, so that other load on the machine affects all ways
-/// alike.
+/// The number of rounds of each variant. Rounds are short and many, so that other load on the machine affects all
+/// variants alike.
 const ROUNDS: usize = 301;
 /// How long a round takes.
 const ROUND: Duration = Duration::from_millis(4);
@@ -76,15 +76,15 @@ async fn by_api(locker: Locker, id: u32) {
     guard.release().await.expect("the lock was held");
 }
 
-/// Measures one cycle after the other, in every way that exists for this store.
-async fn alone(title: &str, apart: impl ByHand, here: impl ByHand, store: impl Store + Clone) {
+/// Measures sequential cycles, in every variant that exists for this store.
+async fn alone(title: &str, off_thread: impl ByHand, local: impl ByHand, store: impl Store + Clone) {
     let locker = Locker::new(store.clone());
     let mut table = Table::new(&WAYS);
     let start = Instant::now();
     for _ in (0..ROUNDS).take_while(|_| start.elapsed() < LONGEST) {
-        if !apart.is_nothing() {
-            table.round(0, ROUND, async |id| by_hand(apart.clone(), id).await).await;
-            table.round(1, ROUND, async |id| by_hand(here.clone(), id).await).await;
+        if !off_thread.is_nothing() {
+            table.round(0, ROUND, async |id| by_hand(off_thread.clone(), id).await).await;
+            table.round(1, ROUND, async |id| by_hand(local.clone(), id).await).await;
         }
         table.round(2, ROUND, async |id| by_store(store.clone(), id).await).await;
         table.round(3, ROUND, async |id| by_api(locker.clone(), id).await).await;
@@ -102,7 +102,7 @@ async fn alone(title: &str, apart: impl ByHand, here: impl ByHand, store: impl S
     table.print(&format!("{title}, one cycle"));
 }
 
-/// Measures a cycle while as many tasks run as there are keys.
+/// Measures the time per cycle with [`TASKS`] concurrent tasks, each on a different key.
 async fn together<F: Future<Output = ()> + Send + 'static>(
     cycle: impl Fn(u32) -> F + Clone + Send + 'static,
 ) -> Duration {
@@ -123,7 +123,7 @@ async fn together<F: Future<Output = ()> + Send + 'static>(
     start.elapsed() / (TASKS * CYCLES_OF_A_TASK)
 }
 
-/// A runtime on a thread of its own, like the keeper's.
+/// A runtime on a dedicated thread, like the keeper's.
 fn thread() -> Handle {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let handle = runtime.handle().clone();
@@ -133,20 +133,20 @@ fn thread() -> Handle {
 
 async fn redis(url: &str) {
     let connect = async |plain| store::redis::connect(url, plain).await;
-    let (here, plain) = (connect(false).await, connect(true).await);
+    let (local, plain) = (connect(false).await, connect(true).await);
     let address = url.to_owned();
-    let apart = thread().spawn(async move { store::redis::connect(&address, false).await });
-    let apart = apart.await.expect("no panic");
+    let off_thread = thread().spawn(async move { store::redis::connect(&address, false).await });
+    let off_thread = off_thread.await.expect("no panic");
     let store = RedisStore::connect(url).await.expect("the server runs");
-    alone("Redis", apart.clone(), here.clone(), store.clone()).await;
+    alone("Redis", off_thread.clone(), local.clone(), store.clone()).await;
 
     let mut table = Table::new(&[WAYS[0], WAYS[1], WAYS[2], WAYS[3], "`SET NX PX` by hand on this runtime"]);
     let locker = Locker::new(store.clone());
     for _ in 0..ROUNDS {
-        let (apart, here, plain) = (apart.clone(), here.clone(), plain.clone());
+        let (off_thread, local, plain) = (off_thread.clone(), local.clone(), plain.clone());
         let (store, locker) = (store.clone(), locker.clone());
-        table.add(0, together(move |id| by_hand(apart.clone(), id)).await);
-        table.add(1, together(move |id| by_hand(here.clone(), id)).await);
+        table.add(0, together(move |id| by_hand(off_thread.clone(), id)).await);
+        table.add(1, together(move |id| by_hand(local.clone(), id)).await);
         table.add(2, together(move |id| by_store(store.clone(), id)).await);
         table.add(3, together(move |id| by_api(locker.clone(), id)).await);
         table.add(4, together(move |id| by_hand(plain.clone(), id)).await);
@@ -180,26 +180,26 @@ async fn measure(name: &str) -> Result<(), Failure> {
         "postgres" => {
             let (_server, url) = started(Postgres::default().migrating())?;
             let store = PostgresStore::connect(&url).await?;
-            let here = store::postgres::connect(&url).await?;
+            let local = store::postgres::connect(&url).await?;
             let thread = thread();
-            let apart = thread.spawn(async move { store::postgres::connect(&url).await }).await??;
-            alone("PostgreSQL", Apart::new(apart, thread), here, store).await;
+            let off_thread = thread.spawn(async move { store::postgres::connect(&url).await }).await??;
+            alone("PostgreSQL", Apart::new(off_thread, thread), local, store).await;
         }
         "mysql" => {
             let (_server, url) = started(MariaDb::default().migrating())?;
             let store = MySqlStore::connect(&url).await?;
-            let here = store::mysql::connect(&url).await?;
+            let local = store::mysql::connect(&url).await?;
             let thread = thread();
-            let apart = thread.spawn(async move { store::mysql::connect(&url).await }).await??;
-            alone("MariaDB", Apart::new(apart, thread), here, store).await;
+            let off_thread = thread.spawn(async move { store::mysql::connect(&url).await }).await??;
+            alone("MariaDB", Apart::new(off_thread, thread), local, store).await;
         }
         "mongodb" => {
             let (_server, url) = started(MongoDb::default())?;
             let store = MongoDbStore::connect(&url).await?;
-            let here = store::mongodb::connect(&url).await?;
+            let local = store::mongodb::connect(&url).await?;
             let thread = thread();
-            let apart = thread.spawn(async move { store::mongodb::connect(&url).await }).await??;
-            alone("MongoDB", Apart::new(apart, thread), here, store).await;
+            let off_thread = thread.spawn(async move { store::mongodb::connect(&url).await }).await??;
+            alone("MongoDB", Apart::new(off_thread, thread), local, store).await;
         }
         "growth" => {
             let (_server, url) = started(Redis::default())?;
@@ -224,7 +224,7 @@ async fn repeat(name: &str, cycles: u32) -> Result<(), Failure> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
-    // Cargo adds options of its own.
+    // Cargo adds its own options.
     let words: Vec<_> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     if let [name, cycles] = words[..]

@@ -1,8 +1,8 @@
-//! Rounds of each way in turn, with medians and ratios.
+//! Collects timings, and prints their medians and ratios.
 
 use std::time::{Duration, Instant};
 
-/// The times of a cycle in each of the ways, which take their rounds in turn.
+/// The time per cycle in each round of each variant.
 pub(crate) struct Table {
     names: Vec<&'static str>,
     rounds: Vec<Vec<Duration>>,
@@ -14,30 +14,30 @@ impl Table {
     }
 
     /// Runs cycles for the length of a round.
-    pub(crate) async fn round(&mut self, way: usize, length: Duration, mut cycle: impl AsyncFnMut(u32)) {
+    pub(crate) async fn round(&mut self, variant: usize, length: Duration, mut cycle: impl AsyncFnMut(u32)) {
         let (start, mut cycles) = (Instant::now(), 0);
         while start.elapsed() < length {
             cycle(cycles % 16).await;
             cycles += 1;
         }
-        self.add(way, start.elapsed() / cycles);
+        self.add(variant, start.elapsed() / cycles);
     }
 
-    /// Adds a round of `way`, in which a cycle took this long.
-    pub(crate) fn add(&mut self, way: usize, cycle: Duration) {
-        self.rounds[way].push(cycle);
+    /// Adds a round of `variant`, in which a cycle took this long.
+    pub(crate) fn add(&mut self, variant: usize, cycle: Duration) {
+        self.rounds[variant].push(cycle);
     }
 
-    /// Prints the median of each way, its ratio to the median of the first way that was measured, and the times
-    /// between which half of the rounds lie.
+    /// Prints each variant's median, its ratio to the median of the first variant that was measured, and its
+    /// interquartile range.
     pub(crate) fn print(mut self, title: &str) {
         println!("\n{title}");
         let mut first = None;
         for (name, rounds) in self.names.iter().zip(&mut self.rounds).filter(|(_, rounds)| !rounds.is_empty())
         {
             rounds.sort_unstable();
-            let share = |quarters: usize| rounds[(rounds.len() * quarters / 4).min(rounds.len() - 1)];
-            let (low, median, high) = (share(1), share(2), share(3));
+            let quartile = |quarters: usize| rounds[(rounds.len() * quarters / 4).min(rounds.len() - 1)];
+            let (low, median, high) = (quartile(1), quartile(2), quartile(3));
             let ratio = median.as_secs_f64() / first.get_or_insert(median).as_secs_f64();
             println!("  {name:<44} {median:>10.2?}   {ratio:>5.2} x   ({low:.2?} to {high:.2?})");
         }

@@ -1,7 +1,7 @@
-//! Sends the stores' requests by hand: the same texts and arguments over the same drivers, without the stores.
+//! Sends the stores' requests by hand: the same statements and arguments over the same drivers, without the stores.
 //!
-//! The texts come from the stores' own sources. This module and its submodules have the same names as the originals,
-//! so that the included files find the items that they use.
+//! The statements come from the stores' own sources. This module and its submodules have the same names as the
+//! originals, so that the included files find the items that they use.
 
 pub(crate) mod mongodb;
 pub(crate) mod mysql;
@@ -23,7 +23,7 @@ mod rules {
 use lockattr::lease::Lease;
 use tokio::runtime::Handle;
 
-/// Sends the two requests of a cycle.
+/// Sends the two requests of a cycle directly over a driver.
 pub(crate) trait ByHand: Clone + Send + Sync + 'static {
     fn acquire(&self, lease: &Lease) -> impl Future<Output = ()> + Send;
     fn release(&self, lease: &Lease) -> impl Future<Output = ()> + Send;

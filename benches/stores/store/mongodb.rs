@@ -1,4 +1,4 @@
-//! MongoDB by hand.
+//! The MongoDB baseline.
 
 use ::mongodb::bson::{Document, doc};
 use ::mongodb::options::{Acknowledgment, CollectionOptions, ReturnDocument, WriteConcern};

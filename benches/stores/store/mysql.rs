@@ -1,4 +1,4 @@
-//! MariaDB by hand.
+//! The MariaDB baseline.
 
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlRow};
 use sqlx::{ConnectOptions as _, Executor as _, Row as _};

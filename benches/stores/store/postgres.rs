@@ -1,4 +1,4 @@
-//! PostgreSQL by hand.
+//! The PostgreSQL baseline.
 
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgRow, Postgres};

@@ -1,4 +1,4 @@
-//! Redis by hand: with the store's own scripts, and in the usual plain way.
+//! The Redis baselines: the store's own scripts, and a conventional `SET NX PX` lock.
 
 use ::redis::aio::MultiplexedConnection;
 use ::redis::{Client, IntoConnectionInfo as _, ProtocolVersion, Script, Value};
@@ -68,15 +68,15 @@ impl ByHand for Redis {
         let Some(script) = self.acquire else {
             let mut set = ::redis::cmd("SET");
             set.arg(plain_key(lease)).arg(owner(lease)).arg("NX").arg("PX").arg(TTL);
-            let answer = connection.send_packed_command(&set).await.expect("the server answers");
-            return assert_eq!(answer, Value::Okay);
+            let reply = connection.send_packed_command(&set).await.expect("the server answers");
+            return assert_eq!(reply, Value::Okay);
         };
         let holder = format!("{}\n{}\n{}", "host", 4711, lease.key);
         let mut acquire = ::redis::cmd("EVALSHA");
         acquire.arg(script).arg(1).arg(&*lease.key).arg(RETENTION).arg(CHANNEL).arg(owner(lease));
         acquire.arg(TTL * 1000).arg(holder).arg("");
-        let answer = connection.send_packed_command(&acquire).await.expect("the server answers");
-        assert!(matches!(answer, Value::Int(token) if token > 0), "{answer:?}");
+        let reply = connection.send_packed_command(&acquire).await.expect("the server answers");
+        assert!(matches!(reply, Value::Int(token) if token > 0), "{reply:?}");
     }
 
     async fn release(&self, lease: &Lease) {
@@ -88,7 +88,7 @@ impl ByHand for Redis {
             release.arg(plain_key(lease));
         }
         release.arg(owner(lease));
-        let answer = self.connection.clone().send_packed_command(&release).await.expect("the server answers");
-        assert_eq!(answer, Value::Int(1));
+        let reply = self.connection.clone().send_packed_command(&release).await.expect("the server answers");
+        assert_eq!(reply, Value::Int(1));
     }
 }

@@ -1,4 +1,4 @@
-//! SQLite by hand, with the store's statements: it reads a record, decides, and writes the record back.
+//! The SQLite baseline, with the store's statements: it reads a record, and writes it back.
 
 use std::path::Path;
 use std::sync::Arc;
