@@ -25,7 +25,7 @@ pub(crate) struct Comparison<'a> {
 type Played = Result<(String, Vec<Round>), Failure>;
 
 impl Comparison<'_> {
-    /// A library that fails is left out of the remaining rounds.
+    /// A library that fails is skipped in the remaining rounds.
     pub(crate) async fn run(&self, workload: &Workload) -> Result<Vec<Row>, Failure> {
         let libraries = self.libraries.iter().filter(|library| library.waits || workload.is_alone());
         let mut all: Vec<(&Library, Played)> =

@@ -1,7 +1,7 @@
 //! Installs the libraries of other languages with the languages' own tools, in a directory below the target
 //! directory.
 //!
-//! A library that cannot be installed is left out, with the reason.
+//! A library that cannot be installed is skipped, and the reason is reported.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub struct Job {
     /// The key to lock.
     pub key: String,
-    /// Whether each task has a key of its own, which begins with `key`.
+    /// Whether each task has a separate key, which begins with `key`.
     pub own_keys: bool,
     /// Whether each section appends its number to the task's key, so that the store has never seen it.
     pub new_keys: bool,
@@ -32,7 +32,7 @@ pub struct Job {
     pub until: u64,
     /// How long a section takes, in microseconds.
     pub section: u64,
-    /// How long a task pauses after each section, at least and at most.
+    /// The minimum and maximum pause after each section.
     pub away: [u64; 2],
     /// How much later each task starts than the one before, in microseconds. Rust workers only.
     pub stagger: u64,
@@ -44,7 +44,7 @@ pub struct Job {
     pub history: PathBuf,
 }
 
-/// One time that a task wanted the lock. An instant that was never reached is 0.
+/// One attempt of a task to acquire, hold and release the lock. An instant that was never reached is 0.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Section {
     /// The task's number in its worker.

@@ -97,7 +97,7 @@ fn main() -> Result<(), Failure> {
         Some(Instead::Worker { library, url, expiry }) => {
             let version = libraries::version(library);
             if let Err(error) = lockattr_peers::work(library, version, url, Duration::from_millis(*expiry)) {
-                // This last line of a worker becomes the reason why its library is left out.
+                // A worker's last line is reported as the reason for skipping its library.
                 eprintln!("{error}");
                 std::process::exit(1);
             }

@@ -85,7 +85,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// `sections` are those of all processes. Each of their tasks has a number of its own.
+    /// `sections` are those of all processes, with task numbers that are unique across them.
     pub(crate) fn new(
         workload: Workload,
         (from, until): (u64, u64),
@@ -102,7 +102,7 @@ impl Round {
         self.sections.len()
     }
 
-    /// How often a task entered while another believed that it had the lock.
+    /// How often a task acquired the lock while another still considered it held.
     pub(crate) fn overlaps(&self) -> usize {
         if self.workload.is_alone() {
             return 0;
@@ -246,7 +246,8 @@ mod tests {
     use super::*;
     use crate::workload;
 
-    /// A round of 1000 nanoseconds. Each of `sections` has a task, and when it asked, entered and left.
+    /// A round of 1000 nanoseconds. Each of `sections` has a task, and when it requested, acquired and released the
+    /// lock.
     fn round(sections: &[(u64, u64, u64, u64)], commands: Option<u64>) -> Round {
         let processes = workload::ALL.into_iter().find(|workload| workload.name == "processes").unwrap();
         let sections = sections.iter().map(|(task, asked, entered, left)| {

@@ -1,6 +1,6 @@
 //! Counts the commands that clients send, without those that their scripts call.
 //!
-//! The server's own counters mix the two. `MONITOR` tells them apart, but slows the server, so nothing else is
+//! The server's own counters mix the two. `MONITOR` distinguishes them, but slows the server, so nothing else is
 //! measured at the same time.
 
 use std::net::SocketAddr;

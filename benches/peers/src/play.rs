@@ -1,5 +1,4 @@
-//! Plays a round: starts the workers of one library, lets them begin at the same instant, and collects their
-//! sections.
+//! Runs a round: starts the workers of one library, lets them begin at the same instant, and collects their sections.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::measure::Round;
 use crate::monitor::Monitor;
 use crate::workload::{Crew, Workload};
 
-/// How long a worker may take to get ready, or to end after its time.
+/// How long a worker may take to get ready, or to exit after its deadline.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Time for all workers to read their jobs.
 const PREPARATION: Duration = Duration::from_millis(50);
@@ -84,7 +83,7 @@ impl Workers {
     async fn begin(&mut self, workload: &Workload, from: u64, until: u64) -> Result<(), Failure> {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         for ((number, worker), crew) in self.processes.iter_mut().enumerate().zip(crews(workload)) {
-            // A library that polls now and then would otherwise be lucky in every round of a scene, or in none.
+            // With fixed event times, a library that polls would otherwise be lucky in every round, or in none.
             let late = Duration::from_micros(fastrand::u64(0..=micros(crew.spread)));
             let job = Job {
                 key: format!("peers-{from}"),
@@ -112,7 +111,7 @@ impl Workers {
         for (at, number, signal) in workload.signals {
             sleep_until(after(from, *at)).await;
             let id = self.processes[*number].id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-            // The process may have ended before its time.
+            // The process may have exited early.
             id.map(|id| kill_process(id, *signal));
         }
     }
@@ -146,7 +145,7 @@ impl Workers {
     }
 }
 
-/// The crew of each process.
+/// The [`Crew`] that each process belongs to.
 fn crews(workload: &Workload) -> impl Iterator<Item = &Crew> {
     workload.crews.iter().flat_map(|crew| (0..crew.processes).map(move |_| crew))
 }

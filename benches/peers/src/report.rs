@@ -105,7 +105,7 @@ pub(crate) fn table(workload: &Workload, measured: &Measured) -> String {
     text + "\n"
 }
 
-/// Whether the row is a lock library, and not the driver by hand.
+/// Whether the row is a lock library, rather than the baseline that uses the driver directly.
 fn waits(row: &Row) -> bool {
     libraries::ALL.iter().any(|library| library.name == row.library && library.waits)
 }

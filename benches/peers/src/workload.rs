@@ -6,13 +6,13 @@ use rustix::process::Signal;
 
 use crate::measure::Measure;
 
-/// Processes that all do the same.
+/// A group of identically configured worker processes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crew {
     pub(crate) processes: u64,
     /// The number of tasks in each process.
     pub(crate) tasks: u64,
-    /// Whether each task has a key of its own.
+    /// Whether each task has a separate key.
     pub(crate) own_keys: bool,
     /// Whether each section has a key that was never used before.
     pub(crate) new_keys: bool,
@@ -26,7 +26,7 @@ pub(crate) struct Crew {
     /// If not 0, the tasks acquire this many locks in total, and hold them all for one section.
     pub(crate) locks: u64,
     pub(crate) section: Duration,
-    /// How long a task pauses after a section, at least and at most.
+    /// The minimum and maximum pause after a section.
     pub(crate) away: [Duration; 2],
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Workload {
     pub(crate) crews: &'static [Crew],
     pub(crate) expiry: Duration,
     pub(crate) lasts: Duration,
-    /// The start of a round, which rates leave out.
+    /// The initial part of a round, which is excluded from rates.
     pub(crate) warm_up: Duration,
     /// The wait limit of each call.
     pub(crate) wait: Option<Duration>,
@@ -126,7 +126,7 @@ const ALONE: Workload = Workload { lasts: ms(500), rounds: 5, counted: None, ..C
 /// Events at fixed times.
 const SCENE: Workload = Workload { counted: None, ..CONTENDED };
 
-/// Work under the lock, and a network between the application and the server.
+/// A workload with work under the lock, and network latency between the application and the server.
 const REALISTIC: Workload = Workload {
     measures: &[Measure::Rate, Measure::Fairness, Measure::LongestWait],
     lasts: ms(1500),

@@ -51,7 +51,7 @@ impl Contender for ByHand {
     }
 }
 
-/// The same with lockattr's socket options and protocol. As in lockattr, a thread of its own serves the connection.
+/// The baseline with lockattr's socket options and protocol. As in lockattr, a dedicated thread serves the connection.
 #[derive(Clone)]
 pub(super) struct LikeLockattr(ByHand);
 

@@ -51,7 +51,7 @@ trait Contender: Clone + Send + Sync + 'static {
     fn unlock(&self, held: Self::Held) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// Does a worker's part with the lock of `library`, and ends the process.
+/// Runs a worker's job with the lock of `library`, and exits the process.
 ///
 /// # Errors
 ///
@@ -148,7 +148,7 @@ async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Re
             section.released = now();
             done.push(section);
             let [least, most] = job.away;
-            // If there is no pause, one look at the clock gives both instants.
+            // If there is no pause, one clock reading gives both instants.
             let mut asked = section.released;
             if most > 0 {
                 section = unasked;

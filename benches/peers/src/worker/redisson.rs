@@ -27,7 +27,7 @@ impl Contender for Redisson {
     }
 
     async fn unlock(&self, held: AsyncRLock) -> Result<(), Failure> {
-        // The library answers `false` after every release, so the answer says nothing.
+        // The library returns `false` after every release, so the result is meaningless.
         held.unlock().await?;
         Ok(())
     }
