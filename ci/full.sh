@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# The long checks, by hand: before a release, and after a change of the core. Hours, not minutes.
+# The long checks, run manually before a release and after a change to the core. They take hours.
 #
 #   ci/full.sh                     the steps that have not yet passed on this commit
-#   ci/full.sh "MySQL 9" torture   the steps whose names begin so, even if they have passed
+#   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they have passed
 #   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
 #   LOCKATTR_SIM_SEEDS=100000  how many simulations are run
 #   LOCKATTR_MODEL_DEPTH=1     how much further than in `safety.sh` the model goes; each step costs 10 to 25 times as much
 #   LOCKATTR_MODEL_STATES=…    after how many states each search of the model stops; 100 million by default
 #   ROUNDS=50                  how often processes contend
-#   TORTURE_SECONDS=120        how long each row of the torture takes; below 10 some rows have no time to show what they must
+#   TORTURE_SECONDS=120        how long each row of the torture runs; below 10, some cannot produce their required violations
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -23,7 +23,7 @@ export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-100000000}
 rounds=${ROUNDS:-50}
 seconds=${TORTURE_SECONDS:-120}
 
-# The integration tests that match these filters.
+# Runs the integration tests that match these filters.
 waiting() {
     cargo build "${all[@]}" --examples
     nextest --test it -- "$@"
@@ -32,7 +32,7 @@ waiting() {
 # The simulation and the models use no driver, which would take longer to optimize than a short search takes to run.
 search() { cargo nextest run --locked --no-tests=fail --profile long --release "$@"; }
 
-# Four processes on one account, again and again; the example fails when a withdrawal is lost.
+# Repeatedly runs four processes on one account; the example fails when a withdrawal is lost.
 contention() {
     local round
     cargo build "${all[@]}" --examples
@@ -41,7 +41,7 @@ contention() {
     done
 }
 
-# The same tests again and again, for what shows only now and then.
+# Repeats the same tests, to find intermittent failures.
 again() {
     local round
     for ((round = 1; round <= rounds; round++)); do
@@ -54,7 +54,7 @@ galera() {
     waiting --ignored mysql::galera
 }
 
-# Redis's store on the newest servers with its protocol.
+# Tests the Redis store on the newest Redis and Valkey.
 newer_redis() {
     ci/server.sh redis-server valkey-server
     cargo build "${all[@]}" --examples
@@ -64,21 +64,21 @@ newer_redis() {
         nextest --test it --ignore-default-filter -- redis --skip redis::rules
 }
 
-# What would be published: the files of each crate, built from its package alone, with every feature. A crate that
-# needs another of this version can be checked so only when that one is published; all at once always can.
+# Builds each crate from its package alone, with every feature. All are checked together, because a single crate can
+# only be checked once the sibling crates that it depends on are published.
 packages() {
     ci/package.sh
     cargo publish --dry-run --locked --workspace --all-features
 }
 
-# Each feature with nothing but what it brings itself, as in a program that has only this one.
+# Lints each feature in isolation, as in a program that enables only that one.
 alone() {
     local feature
     cargo clippy --locked --lib --package lockattr --package lockattr-macros --package lockattr-runtime -- --deny warnings
     for feature in $(features); do cargo clippy --locked --lib --package lockattr --features "$feature" -- --deny warnings; done
 }
 
-# The oldest compiler that is promised, from where it can be had without rustup too.
+# Checks with the minimum supported Rust version, installed without rustup.
 oldest() {
     use_oldest_rust Cargo.toml
     # The SQL stores need the CLI's compiler.
@@ -100,7 +100,7 @@ dependencies() {
     cargo deny --all-features check
 }
 
-# Lints and tests an example that is a workspace of its own.
+# Lints and tests an example that is a separate workspace.
 example() {
     local of=(--manifest-path "examples/$1/Cargo.toml")
     cargo fmt "${of[@]}" --check
@@ -108,15 +108,15 @@ example() {
     cargo test --locked "${of[@]}" --target-dir "$target"
 }
 
-# One of the other lock libraries is built with it.
+# One of the other lock libraries needs OpenSSL to build.
 openssl() { pkg-config --exists openssl || install libssl-dev pkg-config; }
 
 system_sqlite() { pkg-config --exists sqlite3 || install libsqlite3-dev pkg-config; }
 
-# MySQL's store on MySQL: the other tests have MariaDB.
+# Tests the MySQL store on MySQL itself; the other tests use MariaDB.
 newer_mysql() {
     ci/unpack.sh mysql-server-core mysqld
-    # These use what MariaDB alone has: two settings, a way to log in, a version that can be invented.
+    # These need MariaDB-only features: two settings, an authentication method, and a configurable version string.
     local of_mariadb=(a_server_whose_time_nobody_may_set a_user_whom_the_driver_cannot_log_in
         an_old_snapshot_that_mariadb_keeps tidb_is_named)
     local name skipped=()
@@ -174,7 +174,7 @@ else
     only=("$@")
 fi
 has_run=
-# What takes minutes comes first, so that it does not fail after hours.
+# The quick steps come first, so that their failures do not appear only after hours.
 check "dependencies" 600 dependencies
 check "oldest compiler, library" 1800 oldest
 check "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
@@ -193,11 +193,11 @@ check "other libraries, format" 60 cargo fmt --manifest-path benches/peers/Cargo
 check "other libraries, clippy" 1800 \
     cargo clippy --locked --manifest-path benches/peers/Cargo.toml --all-targets --features redisson -- --deny warnings
 check "other libraries, tests" 1800 cargo test --locked --release --manifest-path benches/peers/Cargo.toml
-# Three servers of each, every one of them killed, stopped and replaced as the leader.
+# Three servers each. Every one is killed, paused and replaced as the leader.
 check "failover of etcd" 1800 waiting --ignored etcd::a_fail_over
 check "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
 check "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
-# The command as the first process of a container, which only root may make.
+# Runs the CLI as PID 1 of a container, which only root may create.
 check "container" 600 waiting --ignored of_a_container
 check "CLI, distant and starting stores" 1800 \
     nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'

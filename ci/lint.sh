@@ -9,7 +9,7 @@ source ci/tools.sh
 no_incremental_if_cold
 step "tools" 600 tools
 step "format" 60 cargo fmt --all --check
-# By a pattern, since `--tests` leaves out those that have a command of their own.
+# Select tests by pattern, since `--tests` skips those that are run by a separate command.
 step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
-# With an example the dependencies have the features that they have for clippy.
+# Including an example gives the dependencies the same features as for clippy, so they are not rebuilt.
 RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Packs the three crates as they would be published, and runs the README's first example in a new project that has
-# them from there. So a file that a package lacks is noticed here, and not by the first user.
+# Packages the three crates as they would be published, and runs the README's first example in a new project that
+# depends on those packages. This catches files that are missing from a package.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# With the drivers beside it, the project has the dependencies as the other checks have compiled them.
+# The project also depends on tests/drivers, so that it reuses the dependencies that the other checks have compiled.
 target=$(cargo metadata --format-version 1 --no-deps --offline | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
 project=$target/tmp/package
 rm -rf "$project"
@@ -13,8 +13,8 @@ mkdir -p "$project/src" "$project/crates"
 crates=(lockattr lockattr-macros lockattr-runtime)
 cargo package --locked --no-verify --allow-dirty --target-dir "$project/packed" "${crates[@]/#/--package=}"
 for crate in "${crates[@]}"; do
-    # In a folder of their own: Cargo names what it builds after a crate's path in its workspace. With the path that the
-    # sources have, this build would replace the macro that the tests use meanwhile.
+    # Unpack into a separate folder: Cargo names its artifacts after a crate's path in its workspace. With the sources'
+    # own path, this build would replace the macro while the tests use it.
     mkdir "$project/crates/$crate"
     tar -xzf "$project/packed/package/$crate"-[0-9]*.crate -C "$project/crates/$crate" --strip-components 1
     for file in README.md LICENSE-APACHE LICENSE-MIT; do

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Searches for two holders: in the models, in a sample of the fault matrix, and beside the latest release. full.sh goes
-# deeper, and covers every release and store. Installs what it needs, like test.sh.
+# Searches for violations of mutual exclusion: in the models, in a sample of the fault matrix, and together with the
+# latest release. full.sh goes deeper, and covers every release and store. Installs what it needs, like test.sh.
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -17,7 +17,7 @@ step "build the tests" 1800 cargo test "${all[@]}" --lib --test '*' --no-run
 step "build the latest release" 900 ci/versions.sh --latest --build "${compared[@]}"
 step "model checks" 1200 nextest --profile models
 
-# From here on, leases of a second run on the real clock, so nothing may compile.
+# The remaining steps use one-second leases on the real clock, so nothing may compile meanwhile.
 step "torture" 1500 cargo test "${all[@]}" --test torture
 step "latest release" 600 ci/versions.sh --latest "${compared[@]}"
 step "nothing runs on" 60 nothing_runs_on

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Puts servers and tools that Debian does not have where the checks look for them: into the user's cache folder. They
-# come from conda-forge, with `micromamba`.
+# Installs servers and tools that Debian lacks into the user's cache folder, where the checks find them. They come from
+# conda-forge, with `micromamba`.
 #
 #   ci/server.sh mongodb rust=1.94
 set -euo pipefail
@@ -11,7 +11,7 @@ temporary=$(mktemp -d)
 incomplete=
 trap 'rm -rf "$temporary" "$incomplete"' EXIT
 
-# From its makers, if the machine has none.
+# Downloads micromamba from its official site.
 fetch_micromamba() {
     local system
     case "$(uname -s) $(uname -m)" in
@@ -35,7 +35,7 @@ for name in "$@"; do
     # Installed in place, since some programs record their path. The trap removes an incomplete installation.
     incomplete=${servers:?}/$name
     rm -rf "$incomplete"
-    # With a root of its own it leaves nothing else in the user's home.
+    # With a temporary root prefix, it leaves nothing else in the user's home.
     micromamba create --yes --quiet --root-prefix "$temporary" --prefix "$incomplete" --channel conda-forge "$name"
     incomplete=
 done

@@ -1,7 +1,7 @@
-# Shared by the scripts of this directory: named steps with their seconds, and no process left behind.
+# Shared by the scripts of this directory: named, timed steps, and cleanup of leftover processes.
 #
-# A step that fails ends the script. Whatever happens, processes that were started from the target directory
-# and still run are ended, and the directory for temporary files is removed.
+# A step that fails ends the script. On any exit, processes that were started from the target directory and still run
+# are killed, and the temporary directory is removed.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -13,13 +13,13 @@ target=${target:-${CARGO_TARGET_DIR:-$PWD/target}}
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
 
-# What makes the next build quick makes the first one slow.
+# Incremental compilation speeds up later builds, but slows down a cold one.
 no_incremental_if_cold() {
     if [ -z "$(ls -A "$target/debug/incremental" 2>/dev/null)" ]; then export CARGO_INCREMENTAL=0; fi
 }
 
-# In memory, if there is room and programs may run there: servers wait for the disk at each step. One that is killed loses
-# nothing there.
+# Creates the temporary directory, in /dev/shm if that has room and allows execution, because servers sync each write to
+# disk. A killed server loses no data there.
 new_directory() {
     local free place
     free=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || true
@@ -36,18 +36,18 @@ new_directory() {
 }
 
 temporary=$(new_directory)
-# As open as any: some tests run as another user.
+# World-writable like /tmp, because some tests run as another user.
 chmod 1777 "$temporary"
 export TMPDIR=$temporary
 summary=()
 ignores_hangup=$(trap -p HUP)
-# What the names of the steps to run begin with; all if there is nothing.
+# Name prefixes of the steps to run. If empty, all steps run.
 only=()
 # The process group of the steps that `meanwhile` has started.
 beside=
 
-# The processes whose program lies in the target directory, or that run in one of the tests' own, as servers do; one
-# `pid program` a line.
+# Prints a line `pid program` for each process whose binary is in the target directory, or whose working directory is in
+# the temporary one, as a server's is.
 running() {
     local process program
     if [ -d /proc/self ]; then
@@ -63,7 +63,7 @@ running() {
 }
 
 before=$(running)
-# Those that were not there at the start.
+# The processes that were not running when the script started.
 left_behind() { comm -13 <(sort <<<"$before") <(running | sort); }
 
 finish() {
@@ -76,7 +76,7 @@ finish() {
         # It may have ended meanwhile.
         if [ -n "$process" ]; then kill -KILL "$process" 2>/dev/null || true; fi
     done < <(left_behind)
-    # What the torture keeps of a row that failed.
+    # Save the histories of failed torture rows.
     if [ "$code" != 0 ] && compgen -G "$temporary/lockattr-torture-*" >/dev/null; then
         mkdir -p "$target/torture"
         mv "$temporary"/lockattr-torture-* "$target/torture" || true
@@ -100,16 +100,16 @@ is_wanted() {
     [ ${#only[@]} = 0 ]
 }
 
-# Kills a process and all that it has started.
+# Kills a process and its descendants.
 kill_all() {
     local child
-    # Stopped, it starts no others meanwhile.
+    # Stop it first, so that it starts no more children.
     kill -STOP "$1" || return 0
     for child in $(pgrep -P "$1"); do kill_all "$child"; done
     kill -KILL "$1"
 }
 
-# Reads the id of a step's process, and kills that if the pipe is still open after so many seconds.
+# Reads the id of a step's process, and kills that process if the pipe is still open after $1 seconds.
 watch() {
     local process code=0
     read -r process
@@ -120,14 +120,14 @@ watch() {
     fi
 }
 
-# step NAME LIMIT COMMAND…: runs the command, a program or a function, for at most so many seconds.
+# step NAME LIMIT COMMAND…: runs the command, a program or a function, for at most LIMIT seconds.
 step() {
     local name=$1 limit=$2 start=$SECONDS code=0
     shift 2
     if ! is_wanted "$name"; then return 0; fi
     has_run=yes
     printf '\n=== %s: %s\n' "$name" "$*"
-    # Not as a condition: in one, bash goes on after a command of a function that fails.
+    # Do not run it as a condition, where bash ignores `set -e` inside functions.
     set +e
     {
         (
@@ -142,13 +142,13 @@ step() {
     set -e
     summary+=("$(printf '%6d s  %s%s' $((SECONDS - start)) "$name" "$([ "$code" = 0 ] || echo ": FAILED with $code")")")
     if [ "$code" != 0 ]; then exit 1; fi
-    # If those beside it have ended, perhaps with a failure, there is no need to go on before it is known.
+    # If the background steps have ended, collect their result now, so that a failure stops the script early.
     if [ -n "$beside" ] && ! kill -0 "$beside" 2>/dev/null; then joined; fi
 }
 
-# meanwhile COMMAND…: runs its steps beside those that follow, until `joined`.
+# meanwhile COMMAND…: runs its steps in the background, until `joined` is called.
 meanwhile() {
-    # With job control it is a process group of its own, which can be ended as a whole.
+    # Job control gives it a separate process group, which can be killed as a whole.
     set -m
     (
         set +m
@@ -186,8 +186,8 @@ nextest() {
         "${detached[@]}" cargo nextest run "${all[@]}" --no-tests=fail "$@"
 }
 
-# The features that the code asks for. `tests/it/features.rs` looks at all. Those that leave a choice to the
-# application count as their usual variant here, and `ci/consumers.sh` builds them.
+# The features that the code is conditional on; `tests/it/features.rs` checks all features. Those that leave a choice to
+# the application count as their usual variant here, and `ci/consumers.sh` builds them.
 features() {
     grep -rhoE 'feature = "[a-z0-9-]+"' src lockattr-runtime/src | cut -d '"' -f 2 |
         sed -E 's/-(core|no-provider|system)$//' | sort -u

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the tests, with every store on its real server. Needs a Rust toolchain, and installs the rest. The servers run on
-# ports of their own, and end with the script. Stops at the first step that fails.
+# dedicated ports, and exit with the script. Stops at the first step that fails.
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -20,7 +20,7 @@ joined
 step "CPU-bound tests" 1200 nextest --profile cpu-bound
 step "doc tests" 600 cargo test "${all[@]}" --doc
 
-# From here on, leases of a second run on the real clock, so nothing may compile.
+# The remaining steps use one-second leases on the real clock, so nothing may compile meanwhile.
 step "real-clock tests" 1800 nextest --profile real-clock
 step "nothing runs on" 60 nothing_runs_on
 echo "Per-test times are in $target/nextest/*/junit.xml."

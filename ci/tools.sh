@@ -13,14 +13,14 @@ has_kubernetes() {
         { has kubectl || [ -x "$servers/kubernetes-client/bin/kubectl" ]; }
 }
 
-# The packages of Debian that are not there: a compiler, since SQLite comes as source, and the servers that the tests
-# start on ports of their own.
+# Prints the missing Debian packages: a C compiler, since SQLite is built from source, and the servers that the tests
+# start.
 missing_packages() {
     if ! has cc; then echo gcc libc6-dev; fi
-    # The driver of etcd is made from descriptions of its messages.
+    # The etcd driver is generated from protobuf definitions.
     if ! has protoc; then echo protobuf-compiler libprotobuf-dev; fi
     if ! has etcd; then echo etcd-server; fi
-    # The package `zookeeper` would bring a service, and all of Java.
+    # The package `zookeeper` would install a service, and all of Java.
     if ! has java; then echo default-jre-headless; fi
     if [ ! -f /usr/share/java/zookeeper.jar ]; then echo libzookeeper-java; fi
     if ! has redis-server; then echo redis-server; fi
@@ -35,7 +35,7 @@ missing_packages() {
     fi
 }
 
-# Installs packages of Debian, without starting what they bring.
+# Installs Debian packages, without starting their services.
 install() {
     if ! has apt-get; then
         echo "there is no apt-get here; install what these packages of Debian bring, and start again: $*"
@@ -63,7 +63,7 @@ use_oldest_rust() {
     rustc --version
 }
 
-# Says what `tools` and `ci/server.sh` are going to install.
+# Prints what `tools` and `ci/server.sh` are going to install.
 say_what_is_missing() {
     local packages
     packages=$(missing_packages | xargs)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Puts a program of Debian's newest suite where the checks look for it: into the user's cache folder, with all the
-# libraries that it needs. The machine's own packages stay as they are.
+# Unpacks a program from Debian unstable, with all its libraries, into the user's cache folder, where the checks find
+# it. The machine's own packages are not changed.
 #
 #   ci/unpack.sh mysql-server-core mysqld     the package, and its program
 set -euo pipefail
@@ -15,7 +15,7 @@ if [ ! -f "$keys" ]; then install debian-archive-keyring; fi
 temporary=$(mktemp -d)
 trap 'rm -rf "$temporary"' EXIT
 mkdir -p "$temporary"/etc/preferences.d "$temporary"/{state/lists,cache/archives}/partial
-# The machine's own mirror, if it has one of Debian.
+# Use the machine's Debian mirror, if it has one.
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' | grep --max-count=1 '/debian/$' || true)
 echo "deb [signed-by=$keys] ${mirror:-http://deb.debian.org/debian/} sid main" >"$temporary/etc/sources.list"
 # No package counts as installed, so that the C library comes too: the machine's own may be older.
@@ -31,7 +31,7 @@ rm -rf "$new" "${servers:?}/$package"
 mkdir -p "$new/bin"
 for archive in "$temporary"/cache/archives/*.deb; do dpkg-deb --extract "$archive" "$new"; done
 
-# With the libraries and the loader that it was built for.
+# A wrapper that runs the program with the libraries and the loader that it was built for.
 cat >"$new/bin/$program" <<'RUN'
 #!/usr/bin/env bash
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)

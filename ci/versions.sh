@@ -52,7 +52,7 @@ done
 
 profile=dev
 folder=debug
-# With the drivers beside it, an older worker reuses the dependencies that the other checks have compiled.
+# Depending on tests/drivers lets an older worker reuse the dependencies that the other checks have compiled.
 drivers="lockattr-drivers = { path = \"$PWD/tests/drivers\" }"
 if [ "$mode" = --bench ]; then profile=release folder=release drivers=; fi
 target=$(cargo metadata --format-version 1 --no-deps | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
