@@ -11,7 +11,7 @@ use lockattr::{LockError, Locker, distributed_lock};
 
 use crate::support::{held, locker, run};
 
-/// A release that is not waited for leaves the key held for a while.
+/// A locker whose releases are delayed, so that the key is still held if a call does not wait for its release.
 fn slow_to_release() -> (Locker, Faults) {
     let store = FaultStore::new(MemoryStore::new());
     let faults = store.faults();

@@ -1,4 +1,4 @@
-//! A locked plain `fn` that is called on a thread which async users of the same key need.
+//! A locked plain `fn` that blocks a thread on which async users of the same key run.
 
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::support::run;
 
-/// Gives up before a stalled task's lease would expire, or its place in the local queue.
+/// Times out before a stalled task's lease, or its entry in the local queue, would expire.
 #[distributed_lock(key = key, locker = locks, wait = 8, held = held)]
 fn plain(locks: &Locker, key: &str) -> Result<u64, LockError> {
     Ok(held.token().get())

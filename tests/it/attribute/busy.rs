@@ -1,4 +1,4 @@
-//! The result of a call when the lock is taken.
+//! The result of a call when the lock is already held.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -1,4 +1,4 @@
-//! What a lock error becomes in the function's own type.
+//! How a lock error is converted to the function's return type.
 
 use async_trait::async_trait;
 use lockattr::{LockError, distributed_lock};

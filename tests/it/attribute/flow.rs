@@ -67,7 +67,7 @@ fn dropping_a_waiting_call_leaves_nothing() {
     }
     #[distributed_lock(key = "flow-waiting")]
     async fn holder() -> Result<(), LockError> {
-        // A task of its own does not hold the lock of this body.
+        // A spawned task does not inherit this body's lock.
         let waiter = tokio::spawn(tokio::time::timeout(Duration::from_millis(20), waiter()));
         assert!(waiter.await.unwrap().is_err());
         Ok(())

@@ -1,4 +1,4 @@
-//! Keys from templates, and keys that are refused.
+//! Keys rendered from templates, and invalid keys.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Code that runs under a lock can ask about that lock.
+//! Code that runs under a lock can query that lock.
 
 use lockattr::{LockError, assert_locked, current, distributed_lock, holds, key};
 

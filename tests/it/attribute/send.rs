@@ -1,4 +1,5 @@
-//! The future of a locked function is `Send` and `Sync` like the plain one, hardly larger, and no deeper.
+//! The future of a locked function is `Send` and `Sync` like the plain one, is not much larger, and stays within the
+//! compiler's recursion limit.
 
 use lockattr::{LockError, distributed_lock};
 

@@ -48,7 +48,7 @@ fn no_more_calls_run_than_there_are_permits() {
         inside.wait().await;
         Ok(1)
     }
-    /// The two that run go on when the third has been refused.
+    /// The two admitted calls wait at the barrier until the third has been rejected.
     async fn counted(call: impl Future<Output = Result<u8, LockError>>, inside: &Barrier) -> u8 {
         let ran = call.await.unwrap();
         if ran == 0 {
