@@ -1,4 +1,4 @@
-//! The cases of pinning that all SQL servers share. The parent module chooses the server.
+//! The pinning tests that all SQL servers share. The parent module chooses the server.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ async fn a_holder_commits() {
     let locker = Locker::new(store.clone());
     let guard = lock(&locker, "k").await;
     let held = guard.held();
-    // `spawn` only accepts a future that is `Send`, as every executor needs it.
+    // `spawn` checks that the future is `Send`.
     let committed = tokio::spawn({
         let (pool, store, held) = (pool.clone(), store.clone(), held.clone());
         async move {
             let mut transaction = pool.begin().await.unwrap();
             write("holder", &mut transaction).await;
             store.pin(&held, &mut transaction).await.unwrap();
-            // A second pin changes nothing. The lock knows its store.
+            // Pinning again has no effect. `Held::pin` finds the store by itself.
             held.pin(&mut transaction).await.unwrap();
             transaction.commit().await.unwrap();
         }
@@ -57,7 +57,7 @@ async fn a_commit_that_takes_longer_than_the_lease_is_waited_for() {
         held.pin(&mut transaction).await.unwrap();
         next.push(tokio::spawn(async move { lock(&other, "k").await }));
         commit_slowly("slow", 5, transaction).await;
-        // The body has its answer. From here on, the next holder may have the lock.
+        // The body has seen the commit's result. From here on, the next holder may have the lock.
         is_lost(held.check());
     });
     ended.await.expect("the body's own result");
@@ -84,13 +84,13 @@ async fn only_the_locks_own_store_pins_it_without_being_named() {
     let quorum =
         QuorumOptions::new().store(MemoryStore::new()).store(MemoryStore::new()).store(MemoryStore::new());
     let wrapped = FaultStore::new(store.clone());
-    for (locker, says) in [
+    for (locker, expected) in [
         (Locker::new(MemoryStore::new()), "a memory store"),
         (Locker::new(quorum.open().unwrap()), "a quorum of stores"),
         (Locker::new(wrapped), "uses a wrapper"),
     ] {
         let guard = lock(&locker, "k").await;
-        is_elsewhere(guard.held().pin(&mut transaction).await, says);
+        is_elsewhere(guard.held().pin(&mut transaction).await, expected);
         assert!(guard.is_held());
         guard.release().await.unwrap();
     }
@@ -176,7 +176,7 @@ async fn several_keys_are_pinned_together() {
     is_lost(store.pin(&guard.held(), &mut transaction).await);
 }
 
-/// A server may read a small table from its first record to its last, and lock what it reads.
+/// A server may scan the whole of a small table, and lock every row that it reads.
 #[tokio::test]
 async fn pinned_keys_hold_up_no_others() {
     let (pool, store) = open("others").await;

@@ -19,7 +19,7 @@ async fn lock(locker: &Locker, key: &str) -> Guard {
     locker.lock(key).expires(MINUTE).wait(MINUTE).acquire().await.unwrap()
 }
 
-/// Another caller takes the lock of `guard`, which does not learn of it.
+/// Force-releases the lock of `guard` without its knowledge, and acquires it through `other`.
 async fn overtake(other: &Locker, guard: &Guard) -> Guard {
     for record in other.list("", None, 100).await.unwrap() {
         other.force_release(&record.key, record.token).await.unwrap();
@@ -35,9 +35,9 @@ fn is_lost(pinned: Result<(), LockError>) {
 }
 
 #[track_caller]
-fn is_elsewhere(pinned: Result<(), LockError>, says: &str) {
+fn is_elsewhere(pinned: Result<(), LockError>, expected: &str) {
     let error = pinned.unwrap_err();
     let LockError::NotPinned { ref reason, .. } = error else { panic!("{error}") };
-    assert!(reason.contains(says), "{error}");
+    assert!(reason.contains(expected), "{error}");
     assert!(error.to_string().contains("roll back the transaction"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! MySQL, tested on MariaDB: the lock's row in a transaction of the application's pool.
+//! Pinning on MySQL, tested on MariaDB: the application's transaction locks the lock's row.
 
 #[allow(clippy::duplicate_mod, reason = "the same cases are run on each server")]
 #[path = "cases.rs"]
@@ -20,14 +20,14 @@ type Pool = sqlx::Pool<sqlx::MySql>;
 /// The SQLSTATE of a pin statement after a loss.
 const LOST: &str = "22003";
 
-/// A pool, and a store on a table for this test alone.
+/// A pool, and a store with a dedicated table for this test.
 async fn open(test: &str) -> (MySqlPool, MySqlStore) {
     let pool = MySqlPoolOptions::new().max_connections(20).connect(&server::shared()).await.unwrap();
     let options = Options::new().table(&format!("pin_{test}")).unwrap();
     let store = options.from_pool(&pool);
     store.migrate().await.unwrap();
-    let make = format!("drop table if exists written_{test}; create table written_{test} (what int)");
-    pool.execute(sqlx::raw_sql(AssertSqlSafe(make))).await.unwrap();
+    let create = format!("drop table if exists written_{test}; create table written_{test} (what int)");
+    pool.execute(sqlx::raw_sql(AssertSqlSafe(create))).await.unwrap();
     (pool, store)
 }
 
@@ -36,7 +36,7 @@ async fn write(test: &str, into: &mut sqlx::MySqlConnection) {
     into.execute(sqlx::raw_sql(AssertSqlSafe(write))).await.unwrap();
 }
 
-/// Commits after some seconds, in which the server is busy with the transaction.
+/// Keeps the server busy in the transaction for `seconds`, then commits.
 async fn commit_slowly(_test: &str, seconds: u32, mut transaction: sqlx::Transaction<'_, sqlx::MySql>) {
     let work = AssertSqlSafe(format!("do sleep({seconds})"));
     transaction.execute(sqlx::raw_sql(work)).await.unwrap();
@@ -48,7 +48,8 @@ async fn written(test: &str, pool: &MySqlPool) -> i64 {
     sqlx::query_scalar(AssertSqlSafe(count)).fetch_one(pool).await.unwrap()
 }
 
-/// Pins the lock in a transaction whose snapshot is older than the last renewal. `is_strict`: such a snapshot is kept.
+/// Pins the lock in a transaction whose snapshot is older than the last renewal. `is_strict` enables
+/// `innodb_snapshot_isolation`.
 async fn pinned_after_a_renewal(test: &str, is_strict: bool) -> Result<(), LockError> {
     let (pool, store) = open(test).await;
     let locker = Locker::new(store.clone());
@@ -58,10 +59,10 @@ async fn pinned_after_a_renewal(test: &str, is_strict: bool) -> Result<(), LockE
         connection.execute("set session innodb_snapshot_isolation = on").await.unwrap();
     }
     let mut transaction = sqlx::Connection::begin(&mut *connection).await.unwrap();
-    let tell = |statement: &str| AssertSqlSafe(statement.replace("pin_", &format!("pin_{test}")));
-    transaction.execute(tell("select count(*) from pin_")).await.unwrap();
-    // This stands for a renewal.
-    pool.execute(tell("update pin_ set expires_at = expires_at + interval 1 second")).await.unwrap();
+    let sql = |statement: &str| AssertSqlSafe(statement.replace("pin_", &format!("pin_{test}")));
+    transaction.execute(sql("select count(*) from pin_")).await.unwrap();
+    // Simulate a renewal.
+    pool.execute(sql("update pin_ set expires_at = expires_at + interval 1 second")).await.unwrap();
     let pinned = store.pin(&guard.held(), &mut transaction).await;
     transaction.rollback().await.unwrap();
     guard.release().await.unwrap();
@@ -73,7 +74,7 @@ async fn an_old_snapshot_does_not_matter() {
     pinned_after_a_renewal("snapshot", false).await.unwrap();
 }
 
-/// MySQL has no such setting.
+/// MySQL has no `innodb_snapshot_isolation`.
 #[tokio::test]
 async fn an_old_snapshot_that_mariadb_keeps_is_explained() {
     let error = pinned_after_a_renewal("kept_snapshot", true).await.unwrap_err();

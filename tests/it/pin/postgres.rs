@@ -1,4 +1,4 @@
-//! PostgreSQL: the lock's row in a transaction of the application's pool.
+//! Pinning on PostgreSQL: the application's transaction locks the lock's row.
 
 #[allow(clippy::duplicate_mod, reason = "the same cases are run on each server")]
 #[path = "cases.rs"]
@@ -21,14 +21,14 @@ type Pool = sqlx::Pool<sqlx::Postgres>;
 /// The SQLSTATE of a pin statement after a loss.
 const LOST: &str = "22P02";
 
-/// A pool, and a store on a table for this test alone.
+/// A pool, and a store with a dedicated table for this test.
 async fn open(test: &str) -> (PgPool, PostgresStore) {
     let pool = PgPoolOptions::new().max_connections(20).connect(&server::shared()).await.unwrap();
     let options = Options::new().table(&format!("pin_{test}")).unwrap();
     let store = options.from_pool(&pool);
     store.migrate().await.unwrap();
-    let make = format!("create table written_{test} (what int)");
-    pool.execute(sqlx::raw_sql(AssertSqlSafe(make))).await.unwrap();
+    let create = format!("create table written_{test} (what int)");
+    pool.execute(sqlx::raw_sql(AssertSqlSafe(create))).await.unwrap();
     (pool, store)
 }
 
@@ -37,7 +37,7 @@ async fn write(test: &str, into: &mut sqlx::PgConnection) {
     into.execute(sqlx::raw_sql(AssertSqlSafe(write))).await.unwrap();
 }
 
-/// Commits with a constraint whose check takes some seconds. It is checked during the commit.
+/// Makes the commit itself take `seconds`, with a slow deferred constraint.
 async fn commit_slowly(test: &str, seconds: u32, mut transaction: sqlx::Transaction<'_, sqlx::Postgres>) {
     let constraint = format!(
         "create or replace function pg_temp.check_{test}() returns trigger language plpgsql as \
@@ -74,7 +74,7 @@ async fn an_old_snapshot_is_reported() {
     let guard = lock(&locker, "k").await;
     let mut transaction = pool.begin_with("begin isolation level repeatable read").await.unwrap();
     transaction.execute("select count(*) from written_snapshot").await.unwrap();
-    // This stands for a renewal.
+    // Simulate a renewal.
     pool.execute("update pin_snapshot set expires_at = expires_at + interval '1 second'").await.unwrap();
     let error = store.pin(&guard.held(), &mut transaction).await.unwrap_err();
     assert!(matches!(error, LockError::Store { .. }) && error.is_retryable(), "{error}");
@@ -88,7 +88,7 @@ async fn an_old_snapshot_is_reported() {
     write("snapshot", &mut transaction).await;
     transaction.commit().await.unwrap();
 
-    // The lock is younger than the snapshot.
+    // The lock is acquired after the snapshot was taken.
     let mut transaction = pool.begin_with("begin isolation level repeatable read").await.unwrap();
     transaction.execute("select count(*) from written_snapshot").await.unwrap();
     let late = lock(&locker, "late").await;

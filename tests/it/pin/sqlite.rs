@@ -1,4 +1,4 @@
-//! SQLite: the lock file attached to a connection of the application's pool.
+//! Pinning on SQLite: the lock file is attached to a connection of the application's pool.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{MINUTE, is_elsewhere, is_lost, lock, overtake};
 const SECOND: Duration = Duration::from_secs(1);
 const BEGIN: &str = "begin immediate";
 
-/// A directory whose name a URI has to encode, with a database of the application and a lock file.
+/// An application database and a lock file, in a directory whose name needs URI encoding.
 struct Place {
     directory: TempDir,
     pool: SqlitePool,
@@ -34,7 +34,7 @@ impl Place {
         Self { directory, pool, store }
     }
 
-    /// A transaction that has written.
+    /// Begins a transaction and inserts a row.
     async fn begin(&self) -> SqliteTransaction<'static> {
         let mut transaction = self.pool.begin_with(BEGIN).await.unwrap();
         transaction.execute("insert into written values (1)").await.unwrap();
@@ -48,36 +48,36 @@ impl Place {
 
 #[tokio::test]
 async fn a_holder_commits() {
-    let place = Place::new().await;
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let locker = Locker::new(fixture.store.clone());
     for done in 1..=3 {
         let guard = lock(&locker, "k").await;
         let held = guard.held();
-        let (store, mut transaction) = (place.store.clone(), place.begin().await);
-        // `spawn` only accepts a future that is `Send`, as every executor needs it.
+        let (store, mut transaction) = (fixture.store.clone(), fixture.begin().await);
+        // `spawn` checks that the future is `Send`.
         let committed = tokio::spawn(async move {
             store.pin(&held, &mut transaction).await.unwrap();
-            // A second pin changes nothing. The lock knows its store.
+            // Pinning again has no effect. `Held::pin` finds the store by itself.
             held.pin(&mut transaction).await.unwrap();
             transaction.commit().await.unwrap();
         });
         committed.await.unwrap();
-        assert_eq!(place.written().await, done);
+        assert_eq!(fixture.written().await, done);
         let held = guard.held();
         guard.release().await.unwrap();
-        is_lost(place.store.pin(&held, &mut place.begin().await).await);
+        is_lost(fixture.store.pin(&held, &mut fixture.begin().await).await);
     }
 }
 
 #[tokio::test]
 async fn a_pool_has_its_lock_file_beside_its_database() {
-    let place = Place::new().await;
-    let store = SqliteStore::beside(&place.pool).await.unwrap();
-    assert!(place.directory.path().join("app.db.locks").is_file());
-    let other = Locker::new(SqliteStore::beside(&place.pool).await.unwrap());
+    let fixture = Place::new().await;
+    let store = SqliteStore::beside(&fixture.pool).await.unwrap();
+    assert!(fixture.directory.path().join("app.db.locks").is_file());
+    let other = Locker::new(SqliteStore::beside(&fixture.pool).await.unwrap());
     let guard = lock(&Locker::new(store.clone()), "k").await;
     assert!(other.lock("k").try_acquire().await.unwrap().is_none());
-    let mut transaction = place.begin().await;
+    let mut transaction = fixture.begin().await;
     store.pin(&guard.held(), &mut transaction).await.unwrap();
     transaction.commit().await.unwrap();
 
@@ -90,40 +90,40 @@ async fn a_pool_has_its_lock_file_beside_its_database() {
 
 #[tokio::test]
 async fn an_overtaken_holder_cannot_commit() {
-    let place = Place::new().await;
-    let (locker, other) = (Locker::new(place.store.clone()), Locker::new(place.store.clone()));
+    let fixture = Place::new().await;
+    let (locker, other) = (Locker::new(fixture.store.clone()), Locker::new(fixture.store.clone()));
     let guard = lock(&locker, "k").await;
-    let mut transaction = place.begin().await;
+    let mut transaction = fixture.begin().await;
     let next = overtake(&other, &guard).await;
-    is_lost(place.store.pin(&guard.held(), &mut transaction).await);
+    is_lost(fixture.store.pin(&guard.held(), &mut transaction).await);
     transaction.rollback().await.unwrap();
-    assert_eq!(place.written().await, 0);
+    assert_eq!(fixture.written().await, 0);
     assert!(!guard.is_held(), "the guard has learned of its loss");
     assert!(next.is_held());
 }
 
 #[tokio::test]
 async fn a_lease_that_expired_in_the_file_is_lost() {
-    let place = Place::new().await;
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
-    let mut transaction = place.begin().await;
-    let attach = format!("attach '{}' as locks", place.directory.path().join("locks.db").display());
-    let mut admin = place.pool.acquire().await.unwrap();
+    let mut transaction = fixture.begin().await;
+    let attach = format!("attach '{}' as locks", fixture.directory.path().join("locks.db").display());
+    let mut admin = fixture.pool.acquire().await.unwrap();
     admin.execute(sqlx::raw_sql(AssertSqlSafe(attach))).await.unwrap();
     admin.execute("update locks.lockattr_lock set expires = 1").await.unwrap();
-    is_lost(place.store.pin(&guard.held(), &mut transaction).await);
+    is_lost(fixture.store.pin(&guard.held(), &mut transaction).await);
 }
 
 #[tokio::test]
 async fn the_next_grant_comes_after_the_commit() {
-    let place = Place::new().await;
-    let locker = Locker::new(place.store.clone());
-    // This store has a connection of its own, like another process.
-    let other = Locker::new(SqliteStore::open(place.directory.path().join("locks.db")).await.unwrap());
+    let fixture = Place::new().await;
+    let locker = Locker::new(fixture.store.clone());
+    // This store has its own connection, like another process.
+    let other = Locker::new(SqliteStore::open(fixture.directory.path().join("locks.db")).await.unwrap());
     let guard = locker.lock("k").expires(Duration::from_secs(3)).renew(false).acquire().await.unwrap();
-    let mut transaction = place.begin().await;
-    place.store.pin(&guard.held(), &mut transaction).await.unwrap();
+    let mut transaction = fixture.begin().await;
+    fixture.store.pin(&guard.held(), &mut transaction).await.unwrap();
     let next = tokio::spawn(async move { lock(&other, "k").await });
     sleep(Duration::from_secs(5)).await;
     assert!(!guard.is_held(), "the lease has expired");
@@ -131,18 +131,18 @@ async fn the_next_grant_comes_after_the_commit() {
     transaction.commit().await.unwrap();
     let next = next.await.unwrap();
     assert!(next.token() > guard.token());
-    assert_eq!(place.written().await, 1);
+    assert_eq!(fixture.written().await, 1);
 }
 
 #[tokio::test]
 async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
-    let place = Place::new().await;
-    let locker = Locker::new(place.store.clone());
-    let others = Locker::new(SqliteStore::open(place.directory.path().join("locks.db")).await.unwrap());
+    let fixture = Place::new().await;
+    let locker = Locker::new(fixture.store.clone());
+    let others = Locker::new(SqliteStore::open(fixture.directory.path().join("locks.db")).await.unwrap());
     let request = locker.lock("k").expires(2 * SECOND);
     let mut next = Vec::new();
     let ended = request.clone().run(async |held| {
-        let mut transaction = place.begin().await;
+        let mut transaction = fixture.begin().await;
         held.pin(&mut transaction).await.unwrap();
         next.push(tokio::spawn(async move { lock(&others, "k").await }));
         sleep(12 * SECOND).await;
@@ -151,10 +151,10 @@ async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
     });
     ended.await.expect("the body's own result");
     next.remove(0).await.unwrap().release().await.unwrap();
-    assert_eq!(place.written().await, 1);
+    assert_eq!(fixture.written().await, 1);
 
     let ended = request.run(async |held| {
-        let mut transaction = place.begin().await;
+        let mut transaction = fixture.begin().await;
         held.pin(&mut transaction).await.unwrap();
         sleep(4 * SECOND).await;
         drop(transaction);
@@ -165,85 +165,85 @@ async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
 
 #[tokio::test]
 async fn several_keys_are_pinned_together() {
-    let place = Place::new().await;
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let locker = Locker::new(fixture.store.clone());
     let guard = locker.lock_many(["b", "a", "c"]).acquire().await.unwrap();
-    let mut transaction = place.begin().await;
-    place.store.pin(&guard.held(), &mut transaction).await.unwrap();
+    let mut transaction = fixture.begin().await;
+    fixture.store.pin(&guard.held(), &mut transaction).await.unwrap();
     transaction.commit().await.unwrap();
 
     let b = locker.inspect("b").await.unwrap().unwrap();
     locker.force_release("b", b.token).await.unwrap();
-    is_lost(place.store.pin(&guard.held(), &mut place.begin().await).await);
+    is_lost(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await);
 }
 
 #[tokio::test]
 async fn a_lock_of_another_store_is_not_pinned_and_stays() {
-    let place = Place::new().await;
+    let fixture = Place::new().await;
     let memory = Locker::new(MemoryStore::new());
     let guard = lock(&memory, "k").await;
-    is_elsewhere(place.store.pin(&guard.held(), &mut place.begin().await).await, "memory");
-    is_elsewhere(guard.held().pin(&mut place.begin().await).await, "memory");
+    is_elsewhere(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await, "memory");
+    is_elsewhere(guard.held().pin(&mut fixture.begin().await).await, "memory");
 
-    let locker = Locker::new(place.store.clone());
+    let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
-    let other = SqliteStore::open(place.directory.path().join("other.db")).await.unwrap();
+    let other = SqliteStore::open(fixture.directory.path().join("other.db")).await.unwrap();
     let others = Locker::new(other.clone());
     for held_there in [true, false] {
         let there = if held_there { Some(lock(&others, "k").await) } else { None };
-        is_elsewhere(other.pin(&guard.held(), &mut place.begin().await).await, "not visible");
+        is_elsewhere(other.pin(&guard.held(), &mut fixture.begin().await).await, "not visible");
         drop(there);
     }
     assert!(guard.is_held());
     // A second lock file on the same connection.
-    let of_other = lock(&others, "k").await;
-    let mut transaction = place.begin().await;
-    place.store.pin(&guard.held(), &mut transaction).await.unwrap();
-    other.pin(&of_other.held(), &mut transaction).await.unwrap();
+    let other_guard = lock(&others, "k").await;
+    let mut transaction = fixture.begin().await;
+    fixture.store.pin(&guard.held(), &mut transaction).await.unwrap();
+    other.pin(&other_guard.held(), &mut transaction).await.unwrap();
     transaction.commit().await.unwrap();
 }
 
 #[cfg(unix)]
 #[tokio::test]
 async fn a_file_that_replaces_the_lock_file_is_noticed() {
-    let place = Place::new().await;
-    let path = place.directory.path().join("locks.db");
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let path = fixture.directory.path().join("locks.db");
+    let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
-    let mut transaction = place.begin().await;
-    place.store.pin(&guard.held(), &mut transaction).await.unwrap();
+    let mut transaction = fixture.begin().await;
+    fixture.store.pin(&guard.held(), &mut transaction).await.unwrap();
     transaction.commit().await.unwrap();
 
     for end in ["", "-wal", "-shm"] {
         std::fs::remove_file(format!("{}{end}", path.display())).unwrap();
     }
-    // The lock is forgotten. Another caller creates the file again and takes the lock.
+    // The lock was deleted with the file. Another caller recreates the file and acquires the lock.
     let other = Locker::new(SqliteStore::open(&path).await.unwrap());
     let next = lock(&other, "k").await;
-    assert!(place.store.pin(&guard.held(), &mut place.begin().await).await.is_err());
+    assert!(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await.is_err());
     assert!(next.is_held());
 }
 
 #[tokio::test]
 async fn a_file_that_the_application_has_attached_or_open_is_used() {
-    let place = Place::new().await;
-    let path = place.directory.path().join(if cfg!(windows) { "LOCKS.DB" } else { "locks.db" });
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let path = fixture.directory.path().join(if cfg!(windows) { "LOCKS.DB" } else { "locks.db" });
+    let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
     let attached: &str = "select group_concat(name) from pragma_database_list";
 
-    let mut connection = place.pool.acquire().await.unwrap();
+    let mut connection = fixture.pool.acquire().await.unwrap();
     let attach = format!("attach '{}' as mine", path.display());
     connection.execute(sqlx::raw_sql(AssertSqlSafe(attach))).await.unwrap();
     let mut transaction = sqlx::Connection::begin_with(&mut *connection, BEGIN).await.unwrap();
-    place.store.pin(&guard.held(), &mut transaction).await.unwrap();
+    fixture.store.pin(&guard.held(), &mut transaction).await.unwrap();
     let names: String = sqlx::query_scalar(attached).fetch_one(&mut *transaction).await.unwrap();
     assert_eq!(names, "main,mine");
     transaction.commit().await.unwrap();
 
     let pool = SqlitePool::connect_with(SqliteConnectOptions::new().filename(&path)).await.unwrap();
     let mut transaction = pool.begin_with(BEGIN).await.unwrap();
-    place.store.pin(&guard.held(), &mut transaction).await.unwrap();
+    fixture.store.pin(&guard.held(), &mut transaction).await.unwrap();
     let names: String = sqlx::query_scalar(attached).fetch_one(&mut *transaction).await.unwrap();
     assert_eq!(names, "main");
     transaction.commit().await.unwrap();
@@ -251,15 +251,15 @@ async fn a_file_that_the_application_has_attached_or_open_is_used() {
 
 #[tokio::test]
 async fn an_unusable_file_is_a_failure_of_the_store() {
-    let place = Place::new().await;
-    let path = place.directory.path();
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let path = fixture.directory.path();
+    let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
     let mut failures = Vec::new();
 
     let options = SqliteConnectOptions::new().filename(path.join("app.db")).read_only(true);
     let pool = SqlitePool::connect_with(options.clone()).await.unwrap();
-    failures.push(place.store.pin(&guard.held(), &mut pool.begin().await.unwrap()).await);
+    failures.push(fixture.store.pin(&guard.held(), &mut pool.begin().await.unwrap()).await);
 
     // Another process has the lock file locked.
     let lock_file = SqliteConnectOptions::new().filename(path.join("locks.db"));
@@ -268,26 +268,26 @@ async fn an_unusable_file_is_a_failure_of_the_store() {
     let options = options.read_only(false).busy_timeout(Duration::from_millis(50));
     let pool = SqlitePool::connect_with(options).await.unwrap();
     let mut transaction = pool.begin_with(BEGIN).await.unwrap();
-    failures.push(place.store.pin(&guard.held(), &mut transaction).await);
+    failures.push(fixture.store.pin(&guard.held(), &mut transaction).await);
     drop(blocking);
 
-    for (failure, says) in failures.into_iter().zip(["read-only connection", "busy_timeout"]) {
+    for (failure, expected) in failures.into_iter().zip(["read-only connection", "busy_timeout"]) {
         let error = failure.unwrap_err();
         assert!(matches!(error, LockError::Store { .. }), "{error}");
-        assert!(error.to_string().contains(says), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn a_pinned_lock_is_renewed_after_the_commit() {
-    let place = Place::new().await;
-    let locker = Locker::new(place.store.clone());
+    let fixture = Place::new().await;
+    let locker = Locker::new(fixture.store.clone());
     let ttl = Duration::from_secs(3);
     let pinned = locker.lock("pinned").expires(ttl).acquire().await.unwrap();
     let other = locker.lock("other").expires(ttl).acquire().await.unwrap();
-    let mut transaction = place.begin().await;
-    place.store.pin(&pinned.held(), &mut transaction).await.unwrap();
+    let mut transaction = fixture.begin().await;
+    fixture.store.pin(&pinned.held(), &mut transaction).await.unwrap();
     // Renewals begin after a third of the lease, and have to wait for the transaction.
     sleep(ttl / 2).await;
     assert!(pinned.is_held() && other.is_held());

@@ -20,8 +20,7 @@ async fn the_statement_pins_like_the_method() {
     assert_eq!(pool.fetch_all(free).await.unwrap().len(), 0);
     transaction.commit().await.unwrap();
 
-    // The statement fails if one of its keys was freed by force, went to another caller, or is kept by a minimum
-    // hold.
+    // The statement fails if one of its keys was force-released, acquired by another caller, or is in a minimum hold.
     for _ in 0..2 {
         let mut transaction = pool.begin().await.unwrap();
         let _next = overtake(&other, &guard).await;
@@ -36,7 +35,7 @@ async fn the_statement_pins_like_the_method() {
     is_lost(held.pin_statement().map(drop));
     assert!(pool.execute(sqlx::raw_sql(AssertSqlSafe(statement))).await.is_err());
 
-    // When a lease passes from task to task, each section has a token of its own.
+    // When a lease is handed off between tasks, each hold has its own token.
     let waiting = (0..3).map(|_| {
         tokio::spawn({
             let (pool, locker) = (pool.clone(), locker.clone());

@@ -1,7 +1,7 @@
 //! A process is stopped while it holds the lock, and continues after another process has had it.
 //!
-//! A child is this test program again, with an environment variable that names its part. It reads a balance and
-//! writes back one cent more. It is stopped in between, or between its pin and its commit.
+//! The child runs this test binary, with an environment variable that selects its role. It reads a balance and writes
+//! back one cent more. It is stopped in between, or between its pin and its commit.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -106,7 +106,7 @@ impl Database {
         pins: bool,
         then: impl AsyncFnOnce(),
     ) -> Result<(), LockError> {
-        // The three transactions have types of their own.
+        // A macro, because the three transactions have different types.
         macro_rules! write_in {
             ($store:ident, $transaction:expr) => {{
                 let mut transaction = $transaction.await.unwrap();
@@ -128,11 +128,11 @@ impl Database {
     }
 }
 
-/// The child's part: it adds one cent.
+/// Runs in the child: adds one cent.
 async fn deposit(directory: &Path, stop: Stop) {
     let database = Database::open(directory).await;
     let locker = database.locker();
-    // A guard does not stop its holder. Only the pin does.
+    // A guard does not interrupt its holder when the lock is lost. Only the pin prevents the write.
     let guard = locker.lock("balance").expires(EXPIRES).acquire().await.unwrap();
     let cents = database.read().await;
     let pause = async || {
