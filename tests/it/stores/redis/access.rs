@@ -1,4 +1,4 @@
-//! The store uses every suitable Redis server and user, and says what is wrong with the others.
+//! The store works with every suitable Redis server and user, and explains why it rejects the others.
 
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::server::{Server, lease};
 use crate::stores::common::{self, TTL, take, told, use_all, why};
 use crate::support::Warnings;
 
-/// The rights that the store's documentation lists.
+/// The ACL permissions that the store's documentation lists.
 pub(crate) const LEAST: [&str; 17] = [
     "+ping", "+hello", "+select", "+info", "+eval", "+evalsha", "+time", "+hmget", "+hgetall", "+hset",
     "+hdel", "+persist", "+pexpire", "+scan", "+publish", "+subscribe", "+pubsub|numsub",
@@ -26,11 +26,11 @@ async fn outage(url: &str) -> String {
     common::outage(RedisStore::connect(url).await)
 }
 
-/// Makes a user who has only these rights.
-fn user(server: &Server, name: &str, rights: &[&str]) {
+/// Creates a user who has only these permissions.
+fn user(server: &Server, name: &str, permissions: &[&str]) {
     let mut command = vec!["ACL", "SETUSER", name, "reset", "on", ">hunter2", "~lockattr:*", "resetchannels"];
     command.push("&lockattr:*");
-    command.extend(rights);
+    command.extend(permissions);
     server.tell(&command);
 }
 
@@ -46,31 +46,31 @@ async fn the_least_rights_are_enough() {
     use_all(&store).await.unwrap();
     RedisStore::connect(&format!("{}&db=2", server.url_as("ann", "hunter2"))).await.unwrap();
     assert_eq!(server.ask::<String>(&["HGET", "session:7", "user"]), "bob");
-    for right in ["KEYS *", "GET x", "FLUSHALL", "CONFIG GET *"] {
+    for permission in ["KEYS *", "GET x", "FLUSHALL", "CONFIG GET *"] {
         let mut ann = redis::Client::open(server.url_as("ann", "hunter2")).unwrap().get_connection().unwrap();
-        let words: Vec<_> = right.split(' ').collect();
-        assert!(redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).is_err(), "the user may run {right}");
+        let words: Vec<_> = permission.split(' ').collect();
+        assert!(redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).is_err(), "the user may run {permission}");
     }
 }
 
 #[tokio::test]
 async fn a_right_that_is_missing_is_named() {
-    // A server that cannot evict anything does without `PERSIST`.
+    // The store needs `PERSIST` only on a server that can evict keys.
     let server = Server::start(&["--maxmemory-policy", "volatile-lru"]);
-    // The store can do without these rights, as other tests show.
-    let spare = ["+ping", "+hello", "+select", "+info", "+publish", "+subscribe", "+pubsub|numsub"];
+    // These permissions are optional, as other tests show.
+    let optional = ["+ping", "+hello", "+select", "+info", "+publish", "+subscribe", "+pubsub|numsub"];
     for missing in LEAST {
-        if spare.contains(&missing) {
+        if optional.contains(&missing) {
             continue;
         }
-        let rights: Vec<_> = LEAST.into_iter().filter(|right| *right != missing).collect();
-        user(&server, "ann", &rights);
+        let permissions: Vec<_> = LEAST.into_iter().filter(|permission| *permission != missing).collect();
+        user(&server, "ann", &permissions);
         server.tell(&["SCRIPT", "FLUSH"]);
         for key in ["lockattr:a", "lockattr:b"] {
             server.tell(&["DEL", key]);
         }
         let name = &missing[1..];
-        let said = match RedisStore::connect(&server.url_as("ann", "hunter2")).await {
+        let message = match RedisStore::connect(&server.url_as("ann", "hunter2")).await {
             Err(error) => error.to_string(),
             Ok(store) => {
                 let error = use_all(&store).await.expect_err(name);
@@ -80,12 +80,12 @@ async fn a_right_that_is_missing_is_named() {
                 why(&error)
             }
         };
-        assert!(said.contains(&format!("{name}`")) || said.contains(&format!("'{name}'")), "{name}: {said}");
-        assert!(said.contains("+evalsha"), "{said}");
+        assert!(message.contains(&format!("{name}`")) || message.contains(&format!("'{name}'")), "{name}: {message}");
+        assert!(message.contains("+evalsha"), "{message}");
     }
 }
 
-/// Such users have no right to `INFO`.
+/// Such users may not run `INFO`.
 #[tokio::test]
 async fn a_user_without_dangerous_commands_can_lock() {
     let server = Server::start(&[]);
@@ -112,15 +112,15 @@ async fn a_missing_right_to_a_key_is_reported() {
 #[tokio::test]
 async fn without_a_right_to_the_channel_waiters_poll() {
     let server = Server::start(&[]);
-    let rights: Vec<_> =
-        LEAST.into_iter().filter(|right| !["+publish", "+subscribe"].contains(right)).collect();
-    user(&server, "ann", &rights);
+    let permissions: Vec<_> =
+        LEAST.into_iter().filter(|permission| !["+publish", "+subscribe"].contains(permission)).collect();
+    user(&server, "ann", &permissions);
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     use_all(&store).await.unwrap();
     common::assert_waiter_polls(&Locker::new(store.clone()), store).await;
 }
 
-/// Tasks that want one lock all the time, until they are dropped.
+/// Spawns tasks that contend for one lock continuously, until they are dropped.
 fn keep_busy(locker: &Locker) -> JoinSet<()> {
     let work = async |locker: Locker| loop {
         let guard = locker.lock("job").wait(Wait::Forever).acquire().await.unwrap();
@@ -130,7 +130,7 @@ fn keep_busy(locker: &Locker) -> JoinSet<()> {
     (0..8).map(|_| work(locker.clone())).collect()
 }
 
-/// Takes the same lock now and then, for long enough that a busy locker could believe that nobody else waits.
+/// Acquires the same lock occasionally, for long enough that a busy locker could assume that nobody else waits.
 async fn gets_it_as_well(locker: &Locker) {
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(4) {
@@ -140,12 +140,13 @@ async fn gets_it_as_well(locker: &Locker) {
     }
 }
 
-/// A locker that may not listen has no place in the queue, and its silence does not mean that nobody else waits.
+/// A locker that may not subscribe does not join the store's queue. It gets no notifications, but must not conclude
+/// that nobody else waits.
 #[tokio::test]
 async fn lockers_with_and_without_the_right_to_listen_leave_each_other_their_turns() {
     let server = Server::start(&[]);
-    let rights: Vec<_> = LEAST.into_iter().filter(|right| *right != "+subscribe").collect();
-    user(&server, "ann", &rights);
+    let permissions: Vec<_> = LEAST.into_iter().filter(|permission| *permission != "+subscribe").collect();
+    user(&server, "ann", &permissions);
     for ann_is_busy in [true, false] {
         let ann = Locker::connect(&server.url_as("ann", "hunter2")).await.unwrap();
         let bob = Locker::connect(&server.url()).await.unwrap();
@@ -172,7 +173,7 @@ async fn a_release_by_another_store_is_notified_if_a_caller_waits() {
         there.release(&nobody_waits, None).await.unwrap();
         there.release(&job, None).await.unwrap();
         assert_eq!(next().await, Some(Wake::Freed(job.key)), "{round}");
-        // The store listens again by itself.
+        // The store resubscribes by itself.
         server.tell(&["CLIENT", "KILL", "TYPE", "pubsub"]);
         server.tell(&["CLIENT", "KILL", "TYPE", "normal"]);
         assert_eq!(next().await, Some(Wake::Missed), "{round}");
@@ -180,13 +181,13 @@ async fn a_release_by_another_store_is_notified_if_a_caller_waits() {
     }
 }
 
-/// Asks for a key that is taken, as a caller that goes on waiting.
+/// Joins the queue of a key, which must be held.
 async fn is_refused(store: &RedisStore, lease: &Lease) {
-    let answer = store.join(lease, Waiting::new(0, Moment::now(), TTL)).await;
-    assert!(matches!(answer, Ok(Acquired::Taken { .. })), "{answer:?}");
+    let response = store.join(lease, Waiting::new(0, Moment::now(), TTL)).await;
+    assert!(matches!(response, Ok(Acquired::Taken { .. })), "{response:?}");
 }
 
-/// Each message wakes every process that listens.
+/// Each message wakes every subscribed process.
 #[tokio::test]
 async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
     let server = Server::start(&[]);
@@ -216,14 +217,14 @@ async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
     }
 }
 
-/// The release came after the refusal, and before the record said that somebody waits.
+/// The release came after the waiter's failed attempt, and before the record showed that somebody waits.
 #[tokio::test]
 async fn a_release_that_told_nobody_is_told_to_the_next_waiter() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let mut watch = store.watch().unwrap();
     told(&mut watch, &Wake::Missed).await;
-    // Nobody holds the key, and its window still keeps the waiter out.
+    // Nobody holds the key, but its window still blocks the waiter.
     let daily = |name: &str| {
         let mut lease = lease(name);
         lease.once_per = Some(Duration::from_secs(86_400));
@@ -233,7 +234,7 @@ async fn a_release_that_told_nobody_is_told_to_the_next_waiter() {
         let job = daily(name);
         take(&store, &job).await;
         store.release(&job, None).await.unwrap();
-        // It is told once, or waiters would ask all the time.
+        // The waiter is notified only once, or it would retry in a busy loop.
         for _ in 0..3 {
             is_refused(&store, &daily(name)).await;
         }

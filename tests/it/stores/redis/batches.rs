@@ -1,4 +1,4 @@
-//! Many requests at once, of which Redis gets several in one message.
+//! Concurrent requests, which the store sends to Redis in batches.
 
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Released};
@@ -9,16 +9,16 @@ use crate::stores::common::{lease, take, why};
 
 const MANY: usize = 300;
 
-/// Runs all of them at once, and returns what they return, in their order.
+/// Runs the futures concurrently, and returns their outputs in order.
 async fn at_once<T: Send + 'static>(
     all: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> Vec<T> {
     let tasks: Vec<_> = all.map(tokio::spawn).collect();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for task in tasks {
-        answers.push(task.await.unwrap());
+        responses.push(task.await.unwrap());
     }
-    answers
+    responses
 }
 
 async fn acquire(store: RedisStore, lease: Lease) -> Result<Acquired, String> {
@@ -50,7 +50,7 @@ async fn many_tasks_share_messages() {
     });
     at_once(tasks).await;
     let sent = calls(&server) - before;
-    // How many go together depends on how busy the machine is.
+    // The size of the batches depends on how busy the machine is.
     assert!(sent < 2 * MANY, "{sent} messages for {} requests", 2 * MANY);
     let held = at_once((0..MANY).map(|n| {
         let locker = locker.clone();
@@ -69,8 +69,8 @@ async fn each_request_has_its_own_answer() {
     server.tell(&["SET", "key:2", "x"]);
 
     let granted = at_once(leases.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
-    for (n, answer) in granted.iter().enumerate() {
-        match (n, answer) {
+    for (n, response) in granted.iter().enumerate() {
+        match (n, response) {
             (1, Ok(Acquired::Taken { .. })) | (0 | 3.., Ok(Acquired::Granted { .. })) => {}
             (2, Err(why)) => assert!(why.contains("did not write"), "{why}"),
             other => panic!("{other:?}"),
@@ -79,11 +79,11 @@ async fn each_request_has_its_own_answer() {
     assert_eq!(server.ask::<String>(&["GET", "key:2"]), "x");
 
     let strangers = leases.iter().skip(3).map(|held| lease(&held.key));
-    let refused = at_once(strangers.map(|lease| release(store.clone(), lease))).await;
-    assert!(refused.iter().all(|answer| *answer == Released::NotHeld), "{refused:?}");
+    let responses = at_once(strangers.map(|lease| release(store.clone(), lease))).await;
+    assert!(responses.iter().all(|response| *response == Released::NotHeld), "{responses:?}");
     for expected in [Released::Released, Released::AlreadyReleased] {
-        let answers = at_once(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
-        assert!(answers.iter().all(|answer| *answer == expected), "{answers:?}");
+        let responses = at_once(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
+        assert!(responses.iter().all(|response| *response == expected), "{responses:?}");
     }
 }
 
@@ -91,26 +91,26 @@ async fn each_request_has_its_own_answer() {
 async fn one_of_many_gets_the_key() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    let answers = at_once((0..MANY).map(|_| acquire(store.clone(), lease("job")))).await;
-    let granted = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Granted { .. }))).count();
-    let taken = answers.iter().filter(|answer| matches!(answer, Ok(Acquired::Taken { .. }))).count();
+    let responses = at_once((0..MANY).map(|_| acquire(store.clone(), lease("job")))).await;
+    let granted = responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
+    let taken = responses.iter().filter(|response| matches!(response, Ok(Acquired::Taken { .. }))).count();
     assert_eq!((granted, taken), (1, MANY - 1));
 }
 
-/// The server refuses the message as a whole, because of one key.
+/// The server rejects the whole batch because of one key.
 #[tokio::test]
 async fn a_key_that_the_user_may_not_touch_fails_alone() {
     let server = Server::start(&[]);
     server.tell(&["ACL", "SETUSER", "app", "on", ">hunter2", "~key:*", "&*", "+@all"]);
     let store = RedisStore::connect(&server.url_as("app", "hunter2")).await.unwrap();
     let keys = (0..MANY).map(|n| if n == 99 { "secret".to_owned() } else { format!("key:{n}") });
-    let answers = at_once(keys.map(|key| acquire(store.clone(), lease(&key)))).await;
-    for (n, answer) in answers.iter().enumerate() {
-        assert_eq!(matches!(answer, Ok(Acquired::Granted { .. })), n != 99, "{n}: {answer:?}");
+    let responses = at_once(keys.map(|key| acquire(store.clone(), lease(&key)))).await;
+    for (n, response) in responses.iter().enumerate() {
+        assert_eq!(matches!(response, Ok(Acquired::Granted { .. })), n != 99, "{n}: {response:?}");
     }
 }
 
-/// New locks need memory, and releases do not, even if one message has both.
+/// New locks need memory, and releases do not, even in the same batch.
 #[tokio::test]
 async fn full_memory_stops_new_locks_and_no_release() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);

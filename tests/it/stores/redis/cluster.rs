@@ -1,4 +1,4 @@
-//! A node of a Redis Cluster: keys in different slots, and waiters that are only notified.
+//! A single-node Redis Cluster: keys in different slots, and waiters that get notifications but no queue grants.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ async fn eviction_spares_held_and_kept_keys_and_open_windows() {
             freed.push(free);
         }
         server.tell(&["CONFIG", "SET", "maxmemory", "2500000"]);
-        // Write more than fits. These keys have no ttl, so the server cannot evict them, and refuses them in the end.
+        // Write more than fits. These keys have no TTL, so the server cannot evict them, and eventually rejects them.
         for number in 0..2000 {
             let filler = format!("filler:{number}");
             let value = "x".repeat(2000);
@@ -49,21 +49,21 @@ async fn eviction_spares_held_and_kept_keys_and_open_windows() {
         for lease in &held {
             let mut rival = lease.clone();
             rival.owner = Owner::random();
-            let refused = store.acquire(&rival).await.unwrap();
-            assert!(matches!(refused, Acquired::Taken { .. }), "{policy}: {} is {refused:?}", lease.key);
+            let response = store.acquire(&rival).await.unwrap();
+            assert!(matches!(response, Acquired::Taken { .. }), "{policy}: {} is {response:?}", lease.key);
         }
     }
 }
 
-/// A record in use has a key ttl only if the server would not evict it for that.
+/// A record in use has a Redis TTL only if that does not make it evictable.
 #[tokio::test]
 async fn records_that_nobody_uses_disappear() {
     for (policy, is_safe) in [("noeviction", true), ("volatile-ttl", false)] {
         let server = Server::start(&["--maxmemory-policy", policy]);
         let store = server.store().await;
-        let lasts = |key: &str, least: i64| {
+        let lasts = |key: &str, min: i64| {
             let left = server.ask::<i64>(&["PTTL", key]);
-            assert!((least..=least + 3_070_000).contains(&left), "{policy}: {left}");
+            assert!((min..=min + 3_070_000).contains(&left), "{policy}: {left}");
         };
         let used = |key: &str| if is_safe { lasts(key, WEEK_MS) } else { lasts(key, -1) };
         for _ in 0..2 {
@@ -87,16 +87,16 @@ async fn records_that_nobody_uses_disappear() {
     }
 }
 
-/// Lets others wait for the key, whose places last this long, until the queue is full. Returns the first without a place.
-async fn fill_queue(store: &RedisStore, watch: &Watch, places_last: Duration) -> Lease {
-    let mut places = 0;
+/// Adds waiters, whose entries last `entry_ttl`, until the queue is full. Returns the first that was not queued.
+async fn fill_queue(store: &RedisStore, watch: &Watch, entry_ttl: Duration) -> Lease {
+    let mut entries = 0;
     loop {
         let mut waiter = lease("job");
         waiter.holder = Arc::new(Holder::new("host", 7, "x".repeat(10_000)));
-        let waiting = Waiting::new(watch.number(), Moment::now(), places_last);
+        let waiting = Waiting::new(watch.number(), Moment::now(), entry_ttl);
         match store.join(&waiter, waiting).await.unwrap() {
-            Acquired::Taken { queued: true, .. } => places += 1,
-            Acquired::Taken { .. } if places > 0 => return waiter,
+            Acquired::Taken { queued: true, .. } => entries += 1,
+            Acquired::Taken { .. } if entries > 0 => return waiter,
             // The server has not confirmed the subscription yet.
             Acquired::Taken { .. } => tokio::time::sleep(Duration::from_millis(10)).await,
             other => panic!("{other:?}"),
@@ -104,7 +104,7 @@ async fn fill_queue(store: &RedisStore, watch: &Watch, places_last: Duration) ->
     }
 }
 
-/// The others have places in the queue, which would hand the key on for ever.
+/// Otherwise the key would pass among the queued waiters forever.
 #[tokio::test]
 async fn a_waiter_finds_the_key_free_although_the_queue_is_full() {
     let server = Server::start(&[]);
@@ -125,8 +125,8 @@ async fn waiters_that_crashed_leave_room_for_others() {
     fill_queue(&store, &watch, Duration::from_secs(2)).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let waiting = Waiting::new(watch.number(), Moment::now(), TTL);
-    let answer = store.join(&lease("job"), waiting).await.unwrap();
-    assert!(matches!(answer, Acquired::Taken { queued: true, .. }), "{answer:?}");
+    let response = store.join(&lease("job"), waiting).await.unwrap();
+    assert!(matches!(response, Acquired::Taken { queued: true, .. }), "{response:?}");
     let queue: String = server.ask(&["HGET", "job", "queue"]);
     assert!(queue.len() < 1_000, "{queue}");
 }
@@ -140,7 +140,8 @@ async fn records_stay_as_long_as_the_options_say() {
     let left = server.ask::<i64>(&["PTTL", "job"]);
     assert!((7_200_000..=10_270_000).contains(&left), "{left}");
 
-    // A process of the first version may be next, and keep the key for a day without another word about that.
+    // The next waiter may run the first release of lockattr, which can hold the key for a day without extending the
+    // record's Redis TTL.
     let (watch, held) = (store.watch().unwrap(), lease("next"));
     take(&store, &held).await;
     let next = lease("next");
@@ -153,7 +154,7 @@ async fn records_stay_as_long_as_the_options_say() {
     assert!(left > 86_400_000, "{left}");
 }
 
-/// Other programs may have millions of keys there.
+/// Other applications may have millions of keys in the database.
 #[tokio::test]
 async fn no_locker_reads_through_the_database() {
     let server = Server::start(&[]);
@@ -291,7 +292,7 @@ async fn a_clock_that_went_back_holds_nobody_out_for_longer_than_a_ttl() {
     }
 }
 
-/// Where replicas have to confirm a grant, they confirm what the connection has written.
+/// Replicas acknowledge only what the same connection has written, so a repeated request must write again.
 #[tokio::test]
 async fn a_grant_that_is_asked_for_again_is_written_again() {
     let server = Server::start(&[]);
@@ -308,7 +309,7 @@ async fn a_grant_that_is_asked_for_again_is_written_again() {
     assert!(changes() > before);
 }
 
-/// As after a lock that one holder had alone. The scripts read this from the text of those who shared the key.
+/// The same holds after an exclusive lock. The scripts read the minimum hold from the encoded group.
 #[tokio::test]
 async fn a_minimum_hold_of_readers_needs_no_lock_delay() {
     let server = Server::start(&[]);

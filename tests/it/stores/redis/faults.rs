@@ -1,4 +1,4 @@
-//! Redis servers and connections that fail. The store says whether a request certainly did nothing, and works again
+//! Redis servers and connections that fail. The store reports whether a request certainly had no effect, and recovers
 //! afterwards.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::server::{Server, lease};
 use crate::servers::free_port;
 use crate::stores::common::{self, TTL, eventually, take, why};
 
-/// A program that listens to all channels, as monitoring does, cannot take the turn of a waiter that is gone.
+/// A monitoring client that subscribes to all channels must not make a disconnected waiter look alive.
 #[tokio::test]
 async fn a_waiter_that_is_gone_gets_no_turn() {
     let server = Server::start(&[]);
@@ -48,7 +48,7 @@ async fn a_server_without_another_connection_renews_and_releases() {
     assert!(server.try_tell(&["PING"]).is_err());
 }
 
-/// Redis knows the last two owners of a key. After two others have had it, a late request is from somebody new.
+/// Redis remembers the last two owners of a key. After two more holders, a late request looks like a new owner's.
 #[tokio::test]
 async fn a_request_that_arrives_after_its_owner_has_left_keeps_no_key_taken() {
     let server = Server::start(&[]);
@@ -57,7 +57,7 @@ async fn a_request_that_arrives_after_its_owner_has_left_keeps_no_key_taken() {
     let lockers = [Locker::new(late), Locker::new(server.store().await), Locker::new(server.store().await)];
     let mut last = FencingToken::new(0);
     for locker in &lockers {
-        // A short wait, so that the first attempt is given up after a second.
+        // A short wait, so that the first attempt times out after a second.
         let request = locker.lock("job").expires(TTL).wait(Duration::from_millis(10));
         let guard = request.acquire().await.unwrap();
         last = guard.token();
@@ -120,8 +120,8 @@ async fn a_restart_with_the_append_only_file_keeps_what_is_held() {
     let token = take(&store, &old).await;
     server.kill();
     server.start_again();
-    let answer = eventually(async || store.acquire(&lease("job")).await).await;
-    assert!(matches!(answer, Acquired::Taken { .. }), "{answer:?}");
+    let response = eventually(async || store.acquire(&lease("job")).await).await;
+    assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
     assert!(matches!(store.renew(&old).await, Ok(Renewed::Renewed { .. })));
     assert_eq!(take(&store, &old).await, token);
 }
@@ -189,8 +189,8 @@ async fn a_connection_that_answers_nothing_is_replaced() {
     take(&store, &job).await;
     server.pause();
     let started = Instant::now();
-    let answer = tokio::time::timeout(TTL, store.renew(&job)).await;
-    let error = answer.expect("the request is given up").unwrap_err();
+    let response = tokio::time::timeout(TTL, store.renew(&job)).await;
+    let error = response.expect("the request is given up").unwrap_err();
     let waited = started.elapsed();
     assert!(error.is_unknown(), "{error:?}");
     assert!((9..15).contains(&waited.as_secs()), "{waited:?}");
@@ -225,7 +225,7 @@ async fn requests_of_a_killed_connection_fail_or_answer_and_the_next_ones_work()
     let killing = tokio::task::spawn_blocking({
         let enough = Arc::clone(&enough);
         move || {
-            // This ends even if the test fails before it says so.
+            // Bounded, in case the test fails before it sets the flag.
             for _ in 0..3000 {
                 if enough.load(Ordering::Relaxed) {
                     break;
@@ -239,8 +239,7 @@ async fn requests_of_a_killed_connection_fail_or_answer_and_the_next_ones_work()
     let (mut done, mut failed) = (0, 0);
     while done < 20 || failed < 20 {
         let job = lease("job");
-        // As in the core, a request repeats its owner until it has an answer. Then the release is repeated until it
-        // has one.
+        // Like the locker, retry the acquisition with the same owner until it gets a response, and then the release.
         let granted = eventually(async || store.acquire(&job).await.inspect_err(|_| failed += 1)).await;
         assert!(matches!(granted, Acquired::Granted { .. }), "{granted:?}");
         let released =

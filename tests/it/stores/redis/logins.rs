@@ -19,9 +19,9 @@ async fn a_password_that_changes_is_followed() {
     };
     change("hunter2");
     let password = Arc::new(Mutex::new("hunter2"));
-    let given = Arc::clone(&password);
+    let current = Arc::clone(&password);
     let options = RedisOptions::new().credentials(move || {
-        let password = *given.lock().unwrap();
+        let password = *current.lock().unwrap();
         async move { Ok::<_, String>(Credentials::password(password)) }
     });
     let store = options.connect(&server.url_as("ann", "old")).await.unwrap();
@@ -31,8 +31,8 @@ async fn a_password_that_changes_is_followed() {
         *password.lock().unwrap() = next;
         server.tell(&["CLIENT", "KILL", "USER", "ann"]);
         // The first request may find the connection broken.
-        let answer = eventually(async || store.acquire(&lease(next)).await).await;
-        assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+        let response = eventually(async || store.acquire(&lease(next)).await).await;
+        assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
     }
 
     let options =

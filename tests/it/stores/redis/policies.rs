@@ -1,4 +1,4 @@
-//! Redis servers whose eviction policy changes, or that refuse to answer.
+//! Redis servers whose eviction policy changes, or that reject some commands.
 
 use lockattr::Locker;
 use lockattr::lease::{Mode, Released, Renewed};

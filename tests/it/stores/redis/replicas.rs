@@ -1,4 +1,4 @@
-//! A replica that must have each lock (`replicas=1`), and is missing for a while.
+//! A replica that must acknowledge each lock (`replicas=1`), and is temporarily down.
 
 use std::time::{Duration, Instant};
 
@@ -29,8 +29,8 @@ fn lease(key: &str, mode: Mode) -> Lease {
 }
 
 async fn take(store: &RedisStore, lease: &Lease) {
-    let answer = eventually(async || store.acquire(lease).await).await;
-    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+    let response = eventually(async || store.acquire(lease).await).await;
+    assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn a_reader_leaves_while_a_replica_is_missing() {
     }
 }
 
-/// The store asks over a new connection after each failure, and that has written nothing before.
+/// After each failure the store retries on a new connection, which has no earlier write for the replica to acknowledge.
 #[tokio::test]
 async fn a_minimum_hold_that_is_asked_for_again_still_needs_the_replica() {
     let (_primary, replica, store) = servers().await;
@@ -55,13 +55,13 @@ async fn a_minimum_hold_that_is_asked_for_again_still_needs_the_replica() {
         take(&store, &job).await;
         replica.pause().unwrap();
         for attempt in 1..=3 {
-            let answer = store.release(&job, Some(TTL)).await;
-            let is_missing = answer.as_ref().is_err_and(|error| why(error).contains(MISSING));
-            assert!(is_missing, "{key}, attempt {attempt}: {answer:?}");
+            let response = store.release(&job, Some(TTL)).await;
+            let is_missing = response.as_ref().is_err_and(|error| why(error).contains(MISSING));
+            assert!(is_missing, "{key}, attempt {attempt}: {response:?}");
         }
         replica.resume().unwrap();
-        let answer = eventually(async || store.release(&job, Some(TTL)).await).await;
-        assert_eq!(answer, Released::AlreadyReleased);
+        let response = eventually(async || store.release(&job, Some(TTL)).await).await;
+        assert_eq!(response, Released::AlreadyReleased);
     }
 }
 

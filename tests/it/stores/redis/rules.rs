@@ -1,16 +1,16 @@
-//! Redis decides about a key that one holder has alone in its scripts, and the other stores in Rust. Random requests get
-//! the same answers from a server and from the memory store, whose clock has the same time, and leave records that mean
-//! the same. `LOCKATTR_RULES_SEED=7` runs one sequence.
+//! Redis implements the rules for exclusive locks in Lua, and the other stores in Rust. Random requests must get the
+//! same responses from a server and from the memory store, whose clocks agree, and leave equivalent records.
+//! `LOCKATTR_RULES_SEED=7` runs one sequence.
 //!
 //! These differences are allowed:
-//! - Redis remembers one owner more. While the key is free, it also knows the owner before the last one: a late request of
-//!   that owner is spent. A sequence ends there.
-//! - Redis hands a key on only after a holder that had it alone. After several holders its waiters are told that it is
-//!   free. The sequences have no such keys, since the rules for them are the same code.
-//! - A request for several keys that is refused gives back those that its owner had. Redis frees them, and the others may
-//!   hand them to the next waiter. A sequence ends there.
-//! - After a minimum hold Redis does not know who had the key last. It cannot name the holder that used up a window.
-//! - A queue of Redis is limited by its bytes, the other by its places. The sequences stay far below both.
+//! - Redis remembers one more owner. While the key is free, it also knows the owner before the last one, whose late
+//!   request is therefore spent. A sequence ends there.
+//! - Redis grants a key to the next waiter only after an exclusive holder. After a group, it only notifies the waiters.
+//!   The sequences have no shared keys, since all stores use the same code for those.
+//! - A rejected request for several keys releases those that its owner had. Redis frees them, while the other stores may
+//!   grant them to the next waiter. A sequence ends there.
+//! - After a minimum hold Redis does not know the last holder, so it cannot name the holder that used up a window.
+//! - Redis limits a queue by its size in bytes, the others by its length. The sequences stay far below both limits.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -35,7 +35,7 @@ const REQUESTS: u64 = 40;
 /// The wall clock at the start, in milliseconds.
 const START: u64 = 1_700_000_009_000;
 
-/// A store, and the watch on which it tells of turns.
+/// A store, and the watch on which it delivers queue grants.
 struct Side<S> {
     store: S,
     watch: Watch,
@@ -47,15 +47,15 @@ impl<S: Store> Side<S> {
         Self { store, watch }
     }
 
-    async fn turn(&mut self, patience: Duration) -> Option<Turn> {
-        let turn = async {
+    async fn turn(&mut self, timeout: Duration) -> Option<Turn> {
+        let grant = async {
             loop {
-                if let Wake::Granted(turn) = self.watch.next().await? {
-                    return Some(turn);
+                if let Wake::Granted(grant) = self.watch.next().await? {
+                    return Some(grant);
                 }
             }
         };
-        tokio::time::timeout(patience, turn).await.ok().flatten()
+        tokio::time::timeout(timeout, grant).await.ok().flatten()
     }
 
     async fn records(&self, keys: &[Arc<str>]) -> Vec<Option<(FencingToken, RecordState)>> {
@@ -75,21 +75,21 @@ struct Sequence<'a> {
     now: Arc<AtomicU64>,
     keys: [Arc<str>; 2],
     owners: [Owner; 5],
-    /// The owners that have had each key, in this order.
+    /// The owners that have held each key, oldest first.
     had: BTreeMap<Arc<str>, Vec<Owner>>,
     trace: Vec<String>,
 }
 
 impl Sequence<'_> {
     fn lease(&mut self) -> Lease {
-        let chance = &mut self.chance;
-        let key = Arc::clone(&self.keys[chance.below(2)]);
-        let ttl = Duration::from_millis(chance.pick(&[100, 900, 2_500, 60_000]));
-        let mut lease = Lease::new(key, chance.pick(&self.owners), ttl);
-        lease.lock_delay = Duration::from_millis(chance.pick(&[0, 0, 0, 700]));
-        lease.tokens = chance.pick(&[1, 1, 5]);
-        lease.token_floor = chance.pick(&[None, None, None, Some((START + 50_000) * 1000)]);
-        lease.once_per = chance.pick(&[None, None, None, None, Some(Duration::from_secs(10))]);
+        let rng = &mut self.chance;
+        let key = Arc::clone(&self.keys[rng.below(2)]);
+        let ttl = Duration::from_millis(rng.pick(&[100, 900, 2_500, 60_000]));
+        let mut lease = Lease::new(key, rng.pick(&self.owners), ttl);
+        lease.lock_delay = Duration::from_millis(rng.pick(&[0, 0, 0, 700]));
+        lease.tokens = rng.pick(&[1, 1, 5]);
+        lease.token_floor = rng.pick(&[None, None, None, Some((START + 50_000) * 1000)]);
+        lease.once_per = rng.pick(&[None, None, None, None, Some(Duration::from_secs(10))]);
         if lease.once_per.is_some() && lease.key == self.keys[1] {
             lease.window_offset = Duration::from_millis(9_500);
         }
@@ -109,7 +109,7 @@ impl Sequence<'_> {
         }
     }
 
-    /// Whether only Redis can know that this owner has had the key.
+    /// Whether only Redis still remembers that this owner has held the key.
     fn is_forgotten(&self, lease: &Lease) -> bool {
         self.had.get(&lease.key).is_some_and(|had| had.iter().rev().nth(1) == Some(&lease.owner))
     }
@@ -120,11 +120,11 @@ impl Sequence<'_> {
         assert!(redis == memory, "{:#?}\nbut `step` says {memory:?}", self.trace);
     }
 
-    /// Sends one random request to both. Returns whether the sequence can go on.
+    /// Sends one random request to both stores. Returns whether the sequence can continue.
     async fn ask(&mut self, redis: &mut Side<RedisStore>, memory: &mut Side<MemoryStore>) -> bool {
-        let (lease, stays) =
+        let (lease, entry_ttl) =
             (self.lease(), Duration::from_millis(self.chance.pick(&[0, 400, 60_000, 60_000])));
-        let asked = Moment::from_nanos(self.now.load(Ordering::SeqCst));
+        let sent_at = Moment::from_nanos(self.now.load(Ordering::SeqCst));
         let (one, other) = (&redis.store, &memory.store);
         let is_forgotten = self.is_forgotten(&lease);
         match self.chance.below(16) {
@@ -134,29 +134,29 @@ impl Sequence<'_> {
                 self.trace.push(format!("{span} ms pass"));
             }
             choice @ 4..=8 => {
-                let wait = |watch: &Watch| Waiting::new(watch.number(), asked, stays);
+                let wait = |watch: &Watch| Waiting::new(watch.number(), sent_at, entry_ttl);
                 let joins = choice < 7;
                 let first = if joins {
                     one.join(&lease, wait(&redis.watch)).await
                 } else {
                     one.acquire(&lease).await
                 };
-                let said = lease.take_remark();
+                let redis_remark = lease.take_remark();
                 let second = if joins {
                     other.join(&lease, wait(&memory.watch)).await
                 } else {
                     other.acquire(&lease).await
                 };
-                let answers = (first.unwrap(), second.unwrap());
-                if is_forgotten && answers.0 == Acquired::Spent && answers.1 != Acquired::Spent {
+                let responses = (first.unwrap(), second.unwrap());
+                if is_forgotten && responses.0 == Acquired::Spent && responses.1 != Acquired::Spent {
                     return false;
                 }
-                self.same(&format!("{lease:?}, {stays:?}"), &answers.0, &answers.1);
+                self.same(&format!("{lease:?}, {entry_ttl:?}"), &responses.0, &responses.1);
                 match lease.take_remark() {
-                    Some(Remark::WindowUsed(_)) if said == Some(Remark::WindowUsed(None)) => {}
-                    remark => self.same("remark", &said, &remark),
+                    Some(Remark::WindowUsed(_)) if redis_remark == Some(Remark::WindowUsed(None)) => {}
+                    remark => self.same("remark", &redis_remark, &remark),
                 }
-                if matches!(answers.1, Acquired::Granted { .. }) {
+                if matches!(responses.1, Acquired::Granted { .. }) {
                     self.granted(&lease);
                 }
             }
@@ -166,14 +166,14 @@ impl Sequence<'_> {
                     lease.key = key;
                     lease
                 });
-                let answers =
+                let responses =
                     (one.acquire_many(&leases).await.unwrap(), other.acquire_many(&leases).await.unwrap());
-                let is_spent = matches!(answers.0, AcquiredMany::Spent { .. });
-                if is_spent && answers.0 != answers.1 && leases.iter().any(|lease| self.is_forgotten(lease)) {
+                let is_spent = matches!(responses.0, AcquiredMany::Spent { .. });
+                if is_spent && responses.0 != responses.1 && leases.iter().any(|lease| self.is_forgotten(lease)) {
                     return false;
                 }
-                self.same(&format!("both: {lease:?}"), &answers.0, &answers.1);
-                if matches!(answers.1, AcquiredMany::Granted { .. }) {
+                self.same(&format!("both: {lease:?}"), &responses.0, &responses.1);
+                if matches!(responses.1, AcquiredMany::Granted { .. }) {
                     for lease in &leases {
                         self.granted(lease);
                     }
@@ -182,19 +182,19 @@ impl Sequence<'_> {
                 }
             }
             10 | 11 => {
-                let answers = (one.renew(&lease).await.unwrap(), other.renew(&lease).await.unwrap());
-                self.same(&format!("renew {lease:?}"), &answers.0, &answers.1);
+                let responses = (one.renew(&lease).await.unwrap(), other.renew(&lease).await.unwrap());
+                self.same(&format!("renew {lease:?}"), &responses.0, &responses.1);
             }
             12..=14 => {
                 let keep = self.chance.pick(&[None, None, Some(Duration::from_millis(700)), Some(TTL)]);
-                let answers =
+                let responses =
                     (one.release(&lease, keep).await.unwrap(), other.release(&lease, keep).await.unwrap());
-                self.same(&format!("release {lease:?}, {keep:?}"), &answers.0, &answers.1);
-                if let Some(turn) = memory.turn(Duration::ZERO).await {
-                    self.same("turn", &redis.turn(TTL).await, &Some(turn.clone()));
-                    self.granted(&Lease::new(turn.key, turn.owner, TTL));
+                self.same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);
+                if let Some(grant) = memory.turn(Duration::ZERO).await {
+                    self.same("turn", &redis.turn(TTL).await, &Some(grant.clone()));
+                    self.granted(&Lease::new(grant.key, grant.owner, TTL));
                 }
-                if answers.1 == Released::Released && self.chance.percent(60) {
+                if responses.1 == Released::Released && self.chance.percent(60) {
                     let next = Owner::random();
                     self.owners = self.owners.map(|owner| if owner == lease.owner { next } else { owner });
                 }
@@ -202,11 +202,11 @@ impl Sequence<'_> {
             _ => {
                 let token = other.inspect(&lease.key).await.unwrap().map_or(1, |record| record.token.get());
                 let token = FencingToken::new(token - self.chance.pick(&[0, 0, 1]));
-                let answers = (
+                let responses = (
                     one.force_release(&lease.key, token).await,
                     other.force_release(&lease.key, token).await,
                 );
-                self.same(&format!("force {} {token}", lease.key), &answers.0.unwrap(), &answers.1.unwrap());
+                self.same(&format!("force {} {token}", lease.key), &responses.0.unwrap(), &responses.1.unwrap());
             }
         }
         let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);
@@ -231,7 +231,7 @@ async fn compare(pending: usize) -> bool {
     let (program, clock) = Clocked::new(Redis::default(), directory.path()).unwrap();
     let server = Server::start(program).unwrap();
     let mut redis = Side::new(RedisStore::connect(&server.url()).await.unwrap());
-    // Until the server has confirmed the subscription, nobody has a place in a queue.
+    // Nobody is queued until the server has confirmed the subscription.
     let (holder, waiter) = (crate::stores::common::lease("held"), crate::stores::common::lease("held"));
     redis.store.acquire(&holder).await.unwrap();
     let waiting = Waiting::new(redis.watch.number(), Moment::now(), TTL);

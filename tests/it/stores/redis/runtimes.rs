@@ -20,7 +20,7 @@ fn on<T: Send + 'static>(runtime: &Runtime, work: impl Future<Output = T> + Send
     runtime.block_on(runtime.spawn(work)).unwrap()
 }
 
-/// How many connections the server has, without the one that asks.
+/// The server's number of connections, excluding the one that sends this command.
 fn connections(server: &Server) -> usize {
     server.ask::<String>(&["CLIENT", "LIST"]).lines().count() - 1
 }
@@ -81,7 +81,7 @@ fn a_blocked_runtime_holds_up_no_release_of_its_main_task() {
     assert!(started.elapsed() < Duration::from_secs(2));
 }
 
-/// The waiter's turn comes while nothing on its runtime can hear of it.
+/// The waiter is granted the key while its runtime is blocked, so it cannot accept the grant.
 #[test]
 fn a_blocked_runtime_keeps_no_key_from_others() {
     let server = Server::start(&[]);

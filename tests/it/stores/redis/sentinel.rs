@@ -1,4 +1,4 @@
-//! A primary with replicas that Sentinels watch: the suite with a replica that must have each lock, and fail-overs.
+//! A primary with replicas, monitored by Sentinels: the conformance suite with `replicas=1`, and failovers.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::servers::sentinel::{self, Sentinel, Watched};
 use crate::servers::{self, Program};
 use crate::stores::common::{self, eventually, refusal, why};
 
-/// A storage of the suite: a database on a primary that has one replica, and that three Sentinels watch.
+/// Opens a store for the conformance suite, in its own database on a primary with one replica and three Sentinels.
 async fn storage(name: String) -> RedisStore {
     let shared = |name: &str, program: Box<dyn Program>| servers::Server::shared(name, || program).unwrap();
     let primary = shared("redis-primary", Box::new(Redis::with(&["--databases", "1000"])));
@@ -47,8 +47,7 @@ lockattr::conformance! {
     }
 }
 
-/// A primary that was stopped goes on as one until it is told otherwise, and answers on the connections that stayed
-/// open.
+/// A paused primary resumes as a primary until it is reconfigured, and serves the connections that stayed open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_primary_grants_nothing_that_counts() {
     let watched = Watched::start(1).unwrap();
@@ -77,8 +76,8 @@ async fn a_former_primary_grants_nothing_that_counts() {
     let late = lease("other");
     let error = safe.acquire(&late).await.unwrap_err();
     assert!(error.is_unknown() && why(&error).contains("0 of the 1 replicas"), "{error:?}");
-    let answer = eventually(async || safe.acquire(&late).await).await;
-    assert!(matches!(answer, Acquired::Taken { .. }), "{answer:?}");
+    let response = eventually(async || safe.acquire(&late).await).await;
+    assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
 
     // The new primary has no replica yet.
     assert!(safe.renew(&held).await.is_err_and(|error| error.is_unknown()));
@@ -87,7 +86,7 @@ async fn a_former_primary_grants_nothing_that_counts() {
     assert_eq!(safe.release(&held, None).await.unwrap(), Released::Released);
 }
 
-/// A former primary that was cut off from its replicas and is reached again, before anybody has told it of the new one.
+/// A former primary that was partitioned from its replicas is reachable again, before it has learned of the new one.
 #[tokio::test]
 async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
     let [former, next] = [(); 2].map(|()| Server::start_with_port(&[]));
@@ -111,14 +110,14 @@ async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(refused().await, connection, "there is no other primary yet");
     }
-    let ask = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
-    ask(&["SENTINEL", "REMOVE", "locks"]);
-    ask(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
-    let answer = eventually(async || store.acquire(&lease("job")).await).await;
-    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+    let send = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
+    send(&["SENTINEL", "REMOVE", "locks"]);
+    send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
+    let response = eventually(async || store.acquire(&lease("job")).await).await;
+    assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
-/// A former primary that is cut off from the Sentinels and its replicas, and still answers this process.
+/// A former primary is partitioned from the Sentinels and its replicas, but still responds to this process.
 #[tokio::test]
 async fn a_primary_that_was_replaced_is_left_though_it_answers() {
     let [former, next] = [(); 2].map(|()| Server::start_with_port(&[]));
@@ -126,12 +125,12 @@ async fn a_primary_that_was_replaced_is_left_though_it_answers() {
     let sentinel = servers::Server::start(sentinel).unwrap();
     let store = RedisStore::connect(&sentinel.url()).await.unwrap();
     store.acquire(&lease("job")).await.unwrap();
-    let ask = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
-    ask(&["SENTINEL", "REMOVE", "locks"]);
-    ask(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
+    let send = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
+    send(&["SENTINEL", "REMOVE", "locks"]);
+    send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
     // Less than the lease: after that the former primary would grant the key too.
     for _ in 0..300 {
-        // No answer, while it connects.
+        // Requests fail while the store reconnects.
         if let Ok(Acquired::Granted { .. }) = store.acquire(&lease("job")).await {
             return;
         }
@@ -149,8 +148,8 @@ async fn a_lock_outlives_its_primary() {
     let former = watched.primary().unwrap();
     watched.servers[former].kill().unwrap();
     let primary = watched.promoted(former).unwrap();
-    let answer = eventually(async || store.acquire(&lease("held")).await).await;
-    assert!(matches!(answer, Acquired::Taken { .. }), "{answer:?}");
+    let response = eventually(async || store.acquire(&lease("held")).await).await;
+    assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
     watched.servers[former].start_again().unwrap();
     watched.follow(former, primary).unwrap();
     assert!(matches!(eventually(async || store.renew(&held).await).await, Renewed::Renewed { .. }));
@@ -177,7 +176,7 @@ async fn what_is_wrong_with_sentinels_is_named() {
     let text = common::outage(RedisStore::connect(&format!("redis+sentinel://:hunter2@{down}/locks")).await);
     assert!(text.contains(&format!("the Sentinel at {down}")) && text.contains("refused"), "{text}");
 
-    // Sentinels have users and passwords of their own.
+    // Sentinels have their own users and passwords.
     Redis::ask(address, &["ACL", "SETUSER", "default", "resetpass", ">other:@", "on"]).unwrap();
     assert!(refused(&named("locks")).await.contains("sentinel_password="));
     let url = format!("{}?sentinel_password=other%3A%40", named("locks"));

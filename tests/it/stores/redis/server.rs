@@ -1,4 +1,4 @@
-//! The tests' Redis servers, and how to ask them.
+//! Redis servers for tests.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use super::access::LEAST;
 use crate::servers::{self, Program, redis::Redis};
 use crate::stores::common;
 
-/// A running server for one test alone.
+/// A dedicated server for one test.
 pub(crate) struct Server(servers::Server);
 
 impl Server {
-    /// A server with these extra options. It keeps nothing over a restart, and only listens on a socket.
+    /// Starts a server with these extra options. It has no persistence, and listens only on a Unix socket.
     pub(crate) fn start(args: &[&str]) -> Self {
         Self(servers::Server::start_without_port(Redis::with(args)).unwrap())
     }
@@ -24,7 +24,7 @@ impl Server {
         Self(servers::Server::start(Redis::with(args)).unwrap())
     }
 
-    /// The URL for the user who may do everything.
+    /// The URL for the superuser.
     pub(crate) fn url(&self) -> String {
         url(&self.0.place.directory)
     }
@@ -42,7 +42,7 @@ impl Server {
         redis::Client::open(self.url()).unwrap()
     }
 
-    /// Sends a command as the user who may do everything.
+    /// Sends a command as the superuser.
     pub(crate) fn tell(&self, command: &[&str]) -> redis::Value {
         self.try_tell(command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
     }
@@ -52,7 +52,7 @@ impl Server {
         redis::cmd(command[0]).arg(&command[1..]).query(&mut admin)
     }
 
-    /// A command's answer, converted to the type that the caller wants.
+    /// Sends a command, and converts its reply to `T`.
     pub(crate) fn ask<T: redis::FromRedisValue>(&self, command: &[&str]) -> T {
         redis::from_redis_value(self.tell(command)).unwrap()
     }
@@ -69,12 +69,12 @@ impl Server {
         self.0.resume().unwrap();
     }
 
-    /// Ends the server like a crash.
+    /// Kills the server, as in a crash.
     pub(crate) fn kill(&mut self) {
         self.0.kill().unwrap();
     }
 
-    /// Starts the killed server again, with the data that it has left.
+    /// Restarts the killed server with its persisted data.
     pub(crate) fn start_again(&mut self) {
         self.0.start_again().unwrap();
     }
@@ -89,15 +89,15 @@ fn url(directory: &Path) -> String {
     format!("redis+unix://{}", Redis::socket(directory).to_str().unwrap())
 }
 
-/// A storage of the conformance suite: a database on a server that all storages share. The store's user has only the rights
-/// that the guide names.
+/// Opens a store for the conformance suite, in its own database on the shared server. Its user has only the permissions
+/// that the guide lists.
 pub(crate) async fn storage(name: String) -> RedisStore {
     let url = database("redis", &name);
     make_user(&url, &[]);
     RedisStore::connect(&format!("{url}&user=locks&pass=any")).await.unwrap()
 }
 
-/// Makes the suite's user, with the least rights and these besides.
+/// Creates the conformance suite's user, with the minimal permissions and `more`.
 pub(crate) fn make_user(url: &str, more: &[&str]) {
     let mut user = redis::cmd("ACL");
     user.arg(&["SETUSER", "locks", "on", "nopass", "~conformance:*", "resetchannels", "&lockattr:*"]);
@@ -107,14 +107,14 @@ pub(crate) fn make_user(url: &str, more: &[&str]) {
         .unwrap();
 }
 
-/// A storage of the suite that consists of five servers.
+/// Opens a quorum of five servers for the conformance suite.
 pub(crate) async fn quorum(name: String) -> Quorum {
     let servers = ["redis-a", "redis-b", "redis-c", "redis-d", "redis-e"];
     let quorum = QuorumOptions::new().node_timeout(Duration::from_secs(1));
     quorum.connect(servers.map(|server| database(server, &name))).await.unwrap()
 }
 
-/// The URL of the storage's database, on a server that this process shares with the processes that it starts.
+/// The URL of the database for `name`, on a server that this process shares with its children.
 fn database(server: &str, name: &str) -> String {
     let program = || -> Box<dyn Program> { Box::new(Redis::with(&["--databases", "1000"])) };
     let url = url(&servers::Server::shared(server, program).unwrap().directory);
@@ -122,7 +122,7 @@ fn database(server: &str, name: &str) -> String {
     format!("{url}?db={number}")
 }
 
-/// The number of the storage's database on the server with this URL.
+/// The number of the database for `name` on the server at `url`, allocated on first use.
 pub(crate) fn number(url: &str, name: &str) -> i64 {
     let mut names = redis::Client::open(url).unwrap().get_connection().unwrap();
     let number = "local n = redis.call('HGET', KEYS[1], ARGV[1]) \

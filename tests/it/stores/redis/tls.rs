@@ -1,4 +1,4 @@
-//! Redis over TLS: one server, the primary that Sentinels name, and the nodes of a cluster.
+//! Redis over TLS: a single server, Sentinel, and Cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -74,7 +74,7 @@ async fn the_nodes_of_a_cluster_are_used_over_tls() {
     let certificate = certificate();
     let ports = [free_port().unwrap(), free_port().unwrap()];
     let start = |port| {
-        // Otherwise the nodes tell a client the ports without TLS.
+        // Without `--tls-cluster`, the nodes announce their plaintext ports.
         let node = node().unwrap().and(&texts(&options(&certificate, port))).and(&["--tls-cluster", "yes"]);
         crate::servers::Server::start(node).unwrap()
     };

@@ -1,4 +1,4 @@
-//! Nodes that are silent, dead or cut off, callers that are not polled, and processes that were forked.
+//! Unresponsive, dead or partitioned nodes, callers that are not polled, and forked processes.
 
 use std::future::poll_fn;
 use std::net::{SocketAddr, TcpListener};
@@ -15,7 +15,7 @@ fn client(address: SocketAddr) -> Client {
     Client::open(format!("redis://{address}")).unwrap()
 }
 
-/// Hosts that accept connections and never answer.
+/// Hosts that accept connections and never respond.
 fn silent() -> [TcpListener; 4] {
     [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap())
 }
@@ -34,7 +34,7 @@ async fn a_caller_that_is_not_polled_holds_up_nobody() {
     assert_eq!(listed.expect("it waits for the other caller").unwrap(), []);
 }
 
-/// The store asks the first node for the others. That one has lost them, and still says that it has its keys.
+/// The store reads the slot map from the first node, which has lost its peers and still claims its old slots.
 #[tokio::test]
 async fn a_node_that_was_cut_off_is_not_believed() {
     let cluster = Cluster::start(2, false).unwrap();
@@ -49,10 +49,10 @@ async fn a_node_that_was_cut_off_is_not_believed() {
     while !cluster::ask(nodes[0], "CLUSTER INFO").unwrap().contains("cluster_state:fail") {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for place in PLACES {
-        take(&store, place).await;
+    for tag in PLACES {
+        take(&store, tag).await;
     }
-    // What it had before is not listed any more.
+    // The record on the partitioned node is no longer listed.
     let listed = eventually(async || store.list("lockattr:", None, 9).await).await;
     assert_eq!(listed.len(), 2, "{listed:?}");
 }
@@ -65,7 +65,7 @@ async fn hosts_that_never_answer_do_not_hide_the_others() {
     take(&RedisOptions::new().open_cluster(&hosts[0], &hosts[1..]), PLACES[0]).await;
 }
 
-/// The node that was asked for the others is dead, and the next ones do not answer.
+/// The node that supplied the slot map is dead, and the other seed nodes do not respond.
 #[tokio::test]
 async fn keys_are_used_while_there_is_nobody_to_ask_for_the_nodes() {
     let mut cluster = Cluster::start(3, false).unwrap();
@@ -77,7 +77,7 @@ async fn keys_are_used_while_there_is_nobody_to_ask_for_the_nodes() {
     let store = RedisOptions::new().open_cluster(&first, &clients(&silent).collect::<Vec<_>>());
     take(&store, PLACES[1]).await;
     cluster.nodes[0].kill().unwrap();
-    // Until the store has noticed.
+    // Wait until the store has noticed.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let leases = [1, 2].map(|number| lease(&format!("{}:of two, {number}", PLACES[1])));
     let used = async {
@@ -90,14 +90,14 @@ async fn keys_are_used_while_there_is_nobody_to_ask_for_the_nodes() {
 
 #[tokio::test]
 async fn a_forked_child_is_refused_at_once() {
-    fn is_refused<T>(answer: impl Future<Output = Result<T, StoreError>>) -> bool {
-        matches!(once(answer), Poll::Ready(Err(error)) if common::why(&error).contains("forked"))
+    fn is_refused<T>(request: impl Future<Output = Result<T, StoreError>>) -> bool {
+        matches!(once(request), Poll::Ready(Err(error)) if common::why(&error).contains("forked"))
     }
     let cluster = Cluster::start(2, false).unwrap();
     let store = RedisStore::connect(&cluster.url()).await.unwrap();
     take(&store, PLACES[0]).await;
     let code = in_a_child(|| {
-        let force = |place| is_refused(store.force_release(place, FencingToken::new(1)));
+        let force = |tag| is_refused(store.force_release(tag, FencingToken::new(1)));
         // The store has no connection to the second node yet.
         let all = [
             is_refused(store.list("", None, 1)),

@@ -1,4 +1,4 @@
-//! A Redis Cluster with all its nodes: the suite, keys that move to another node, and fail-overs.
+//! A multi-node Redis Cluster: the conformance suite, slot migration, and failovers.
 
 mod faults;
 
@@ -23,8 +23,8 @@ use crate::stores::common::{self, eventually, outage, refusal, told};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A storage of the suite. All share a cluster, which has one database, and whose primaries have a replica each. Where a case
-/// removes old records, which others still need, it has a cluster of its own.
+/// Opens a store for the conformance suite, on a shared cluster with one replica per primary. A cluster has only one
+/// database, so a case that collects old records gets a dedicated cluster.
 async fn storage(name: String) -> RedisStore {
     let primaries = if name.contains("collect") { 1 } else { 3 };
     let name = if primaries == 1 { &name } else { "nodes" };
@@ -80,12 +80,12 @@ async fn keys_of_all_nodes_are_used_listed_and_removed() {
     let mut watch = other.watch().unwrap();
     told(&mut watch, &Wake::Missed).await;
     assert!(store.release_many(&leases, None).await.unwrap().iter().all(|one| *one == Released::Released));
-    // The nodes tell it in any order.
-    let mut untold: BTreeSet<_> = leases.iter().map(|lease| Arc::clone(&lease.key)).collect();
-    while !untold.is_empty() {
+    // The notifications of different nodes arrive in any order.
+    let mut pending: BTreeSet<_> = leases.iter().map(|lease| Arc::clone(&lease.key)).collect();
+    while !pending.is_empty() {
         let wake = tokio::time::timeout(PATIENCE, watch.next()).await.expect("each release is told");
         if let Some(Wake::Freed(key)) = wake {
-            untold.remove(&key);
+            pending.remove(&key);
         }
     }
     let mut removed = 0;
@@ -110,8 +110,8 @@ async fn the_least_rights_are_enough() {
     }
     let url = cluster.url().replacen("//", "//ann:hunter2@", 1);
     common::use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
-    let refused = RedisStore::connect(&url.replacen("hunter2", "hunter22", 1)).await;
-    assert!(refusal(refused).contains("password"));
+    let rejected = RedisStore::connect(&url.replacen("hunter2", "hunter22", 1)).await;
+    assert!(refusal(rejected).contains("password"));
 }
 
 /// A slot moves from one node to another while its keys are used.
@@ -123,28 +123,28 @@ async fn keys_are_followed_to_another_node() {
         RedisStore::connect(&cluster.url()).await.unwrap(),
     );
     let nodes = [0, 1].map(|node: usize| cluster.nodes[node].place.address());
-    let ask = |node: usize, command: &str| {
-        let answer = cluster::ask(nodes[node], command).unwrap();
-        answer.lines().nth(1).unwrap_or(&answer).to_owned()
+    let send = |node: usize, command: &str| {
+        let response = cluster::ask(nodes[node], command).unwrap();
+        response.lines().nth(1).unwrap_or(&response).to_owned()
     };
     let (old, new) = (lease("{a}:old"), lease("{a}:new"));
     assert!(matches!(store.acquire(&old).await, Ok(Acquired::Granted { .. })));
-    let slot = ask(0, "CLUSTER KEYSLOT a").trim_start_matches(':').to_owned();
+    let slot = send(0, "CLUSTER KEYSLOT a").trim_start_matches(':').to_owned();
     let from = usize::from(slot.trim().parse::<u16>().unwrap() >= 8192);
-    let ids = [0, 1].map(|node| ask(node, "CLUSTER MYID"));
+    let ids = [0, 1].map(|node| send(node, "CLUSTER MYID"));
     let slot = slot.trim();
-    ask(1 - from, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", ids[from]));
-    ask(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", ids[1 - from]));
+    send(1 - from, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", ids[from]));
+    send(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", ids[1 - from]));
 
     // One is still on the old node, and the other has never been there.
     assert!(matches!(store.acquire(&new).await, Ok(Acquired::Granted { .. })));
     for key in ["{a}:old", "{a}:new"] {
         assert!(matches!(mover.acquire(&lease(key)).await, Ok(Acquired::Taken { .. })), "{key}");
     }
-    ask(from, &format!("MIGRATE 127.0.0.1 {} {} 0 5000", nodes[1 - from].port(), old.key));
+    send(from, &format!("MIGRATE 127.0.0.1 {} {} 0 5000", nodes[1 - from].port(), old.key));
     assert!(matches!(store.renew(&old).await, Ok(Renewed::Renewed { .. })));
     for node in [1 - from, from] {
-        ask(node, &format!("CLUSTER SETSLOT {slot} NODE {}", ids[1 - from]));
+        send(node, &format!("CLUSTER SETSLOT {slot} NODE {}", ids[1 - from]));
     }
     for held in [&old, &new] {
         assert!(matches!(
@@ -155,19 +155,19 @@ async fn keys_are_followed_to_another_node() {
     }
 }
 
-/// Takes a node out of a cluster of two, as `redis-cli --cluster del-node` does: it runs on, and belongs to no cluster.
+/// Removes a node from a cluster of two, as `redis-cli --cluster del-node` does: it keeps running, outside any cluster.
 fn remove(cluster: &Cluster, node: usize) {
     let [removed, other] = [node, 1 - node].map(|node| cluster.nodes[node].place.address());
-    let ask = |node, command: &str| cluster::ask(node, command).unwrap();
-    let id = ask(removed, "CLUSTER MYID");
+    let send = |node, command: &str| cluster::ask(node, command).unwrap();
+    let id = send(removed, "CLUSTER MYID");
     // It must have no keys.
-    ask(removed, "FLUSHALL");
-    ask(removed, "CLUSTER RESET SOFT");
-    ask(other, &format!("CLUSTER FORGET {}", id.lines().nth(1).unwrap()));
+    send(removed, "FLUSHALL");
+    send(removed, "CLUSTER RESET SOFT");
+    send(other, &format!("CLUSTER FORGET {}", id.lines().nth(1).unwrap()));
     take_over(other, ["0 8191", "8192 16383"][node]);
 }
 
-/// The node gets the slots of another one that it has forgotten.
+/// Assigns to `node` the slots of another node that it has forgotten.
 fn take_over(node: SocketAddr, slots: &str) {
     cluster::ask(node, &format!("CLUSTER ADDSLOTSRANGE {slots}")).unwrap();
     let started = Instant::now();
@@ -177,30 +177,30 @@ fn take_over(node: SocketAddr, slots: &str) {
     }
 }
 
-/// Keys on the first node of a cluster of two, and on the second.
+/// Hash tags that map to the first and the second node of a cluster of two.
 const PLACES: [&str; 2] = ["{b}", "{a}"];
 
-async fn take(store: &RedisStore, place: &str) {
+async fn take(store: &RedisStore, tag: &str) {
     static TAKEN: AtomicUsize = AtomicUsize::new(0);
-    let lease = lease(&format!("{place}:{}", TAKEN.fetch_add(1, Ordering::Relaxed)));
-    let answer = eventually(async || store.acquire(&lease).await).await;
-    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+    let lease = lease(&format!("{tag}:{}", TAKEN.fetch_add(1, Ordering::Relaxed)));
+    let response = eventually(async || store.acquire(&lease).await).await;
+    assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
 #[tokio::test]
 async fn a_node_that_was_removed_keeps_no_keys() {
     let cluster = Cluster::start(2, false).unwrap();
     let store = RedisStore::connect(&cluster.url()).await.unwrap();
-    for place in PLACES {
-        take(&store, place).await;
+    for tag in PLACES {
+        take(&store, tag).await;
     }
     remove(&cluster, 1);
-    for place in PLACES {
-        take(&store, place).await;
+    for tag in PLACES {
+        take(&store, tag).await;
     }
 }
 
-/// The connection that asks where the slots are leads to the first node of the URL.
+/// The store reads the slot map from the first node in the URL.
 #[tokio::test]
 async fn a_node_that_was_removed_is_not_asked_for_the_others() {
     let cluster = Cluster::start(2, false).unwrap();
@@ -208,16 +208,16 @@ async fn a_node_that_was_removed_is_not_asked_for_the_others() {
     take(&store, PLACES[0]).await;
     remove(&cluster, 0);
     let new = RedisStore::connect(&cluster.url()).await.unwrap();
-    for place in PLACES {
-        take(&store, place).await;
-        take(&new, place).await;
+    for tag in PLACES {
+        take(&store, tag).await;
+        take(&new, tag).await;
     }
     let removed = format!("redis+cluster://{}", cluster.nodes[0].place.address());
     let text = outage(RedisStore::connect(&removed).await);
     assert!(text.contains("not part of a Redis Cluster"), "{text}");
 }
 
-/// One primary after the other is killed or stopped, and its replica takes its place.
+/// One primary after the other is killed or paused, and its replica is promoted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
     let mut cluster = Cluster::start(3, true).unwrap();
@@ -230,7 +230,7 @@ async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
             && careless.findings.iter().any(|one| one.text.contains("`replicas=1`"))
     );
 
-    // Keys of all nodes.
+    // These keys cover all nodes.
     let keys = ["a", "b", "c", "d"];
     let (grants, is_over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     let inside = Arc::new(keys.map(|_| AtomicBool::new(false)));
@@ -276,7 +276,7 @@ async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
     }
     let store = RedisStore::connect(&url).await.unwrap();
     for key in keys {
-        let answer = store.acquire(&lease(key)).await;
-        assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
+        let response = store.acquire(&lease(key)).await;
+        assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
     }
 }
