@@ -16,7 +16,7 @@ use super::common::{TTL, lease, take, told};
 use crate::servers::{self, postgres::PgBouncer};
 
 const KEYS: usize = 300;
-/// Part of every key. It tells requests from handshakes and heartbeats.
+/// Part of every key, so that the proxy can distinguish requests from handshakes and heartbeats.
 const MARK: &str = "@@@@@@";
 
 #[derive(Default)]
@@ -28,8 +28,8 @@ struct Wire {
 
 /// Returns the proxy and its URL. It runs on the test's thread, so it forwards nothing until the test awaits.
 async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
-    let wire = Arc::new(Wire::default());
-    let shared = Arc::clone(&wire);
+    let proxy_state = Arc::new(Wire::default());
+    let shared = Arc::clone(&proxy_state);
     let forward = move |client: TcpStream, server: TcpStream| async move {
         let ((mut requests, mut client), (mut responses, mut server)) =
             (client.into_split(), server.into_split());
@@ -48,14 +48,14 @@ async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
         io::Result::Ok(())
     };
     let address = servers::proxy::start(server.place.address(), forward).await.unwrap();
-    (wire, server.url().replace(&server.place.address().to_string(), &address.to_string()))
+    (proxy_state, server.url().replace(&server.place.address().to_string(), &address.to_string()))
 }
 
 fn leases(name: &str, count: usize) -> Vec<Lease> {
     (0..count).map(|n| lease(&format!("{MARK}{name}{n}"))).collect()
 }
 
-/// Starts all `calls` before any can be answered.
+/// Starts all `calls` before any can get a response.
 async fn at_once<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut calls: Vec<_> = calls.map(Box::pin).collect();
     assert!(
@@ -94,13 +94,13 @@ impl Wire {
     }
 }
 
-async fn requests_share_messages(store: &impl Store, wire: &Wire, bad_key: &str) {
+async fn requests_share_messages(store: &impl Store, proxy_state: &Wire, bad_key: &str) {
     for _new_then_existing in 0..2 {
         let all = leases("key", KEYS);
-        assert_eq!(wire.batched(granted(store, &all)).await, KEYS);
-        assert_eq!(wire.batched(released(store, &leases("key", KEYS))).await, 0, "other owners");
-        assert_eq!(wire.batched(renewed(store, &all)).await, KEYS);
-        assert_eq!(wire.batched(released(store, &all)).await, KEYS);
+        assert_eq!(proxy_state.batched(granted(store, &all)).await, KEYS);
+        assert_eq!(proxy_state.batched(released(store, &leases("key", KEYS))).await, 0, "other owners");
+        assert_eq!(proxy_state.batched(renewed(store, &all)).await, KEYS);
+        assert_eq!(proxy_state.batched(released(store, &all)).await, KEYS);
         assert_eq!(granted(store, &all[..20]).await, 0, "a late duplicate revived its lease");
     }
     assert_eq!(granted(store, &[leases("twice", 20), leases("twice", 20)].concat()).await, 20);
@@ -115,20 +115,20 @@ async fn requests_share_messages(store: &impl Store, wire: &Wire, bad_key: &str)
     assert_eq!(renewed(store, &expired).await, 0);
 }
 
-async fn a_lost_response_is_unknown(store: &impl Store, wire: &Wire) {
-    wire.is_cut.store(true, SeqCst);
+async fn a_lost_response_is_unknown(store: &impl Store, proxy_state: &Wire) {
+    proxy_state.is_cut.store(true, SeqCst);
     let all = at_once(leases("lost", 20).iter().map(|lease| store.acquire(lease))).await;
     assert!(all.iter().all(|response| response.as_ref().is_err_and(StoreError::is_unknown)), "{all:?}");
 }
 
 /// A batch that waited for the row would time out, and its requests would be sent one by one.
-async fn a_pinned_row_is_skipped(store: &impl Store, wire: &Wire, pin: impl AsyncFnOnce()) {
+async fn a_pinned_row_is_skipped(store: &impl Store, proxy_state: &Wire, pin: impl AsyncFnOnce()) {
     let all = leases("pin", KEYS);
     assert_eq!(granted(store, &all).await, KEYS);
     pin().await;
-    assert_eq!(wire.batched(renewed(store, &all)).await, KEYS - 1);
-    assert_eq!(wire.batched(released(store, &all)).await, KEYS - 1);
-    assert_eq!(wire.batched(granted(store, &leases("pin", KEYS))).await, KEYS - 1);
+    assert_eq!(proxy_state.batched(renewed(store, &all)).await, KEYS - 1);
+    assert_eq!(proxy_state.batched(released(store, &all)).await, KEYS - 1);
+    assert_eq!(proxy_state.batched(granted(store, &leases("pin", KEYS))).await, KEYS - 1);
 }
 
 #[tokio::test]
@@ -136,29 +136,29 @@ async fn postgres_behind_pgbouncer() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     let listener = server.notifying_store().await;
     let bouncer = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
-    let (wire, url) = proxy(&bouncer).await;
+    let (proxy_state, url) = proxy(&bouncer).await;
     let store = PostgresStore::connect(&format!("{url}&lockattr_notify=true")).await.unwrap();
     let mut transaction = server.pool().await.begin().await.unwrap();
     let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' for share";
-    a_pinned_row_is_skipped(&store, &wire, async || _ = transaction.execute(pin).await.unwrap()).await;
-    requests_share_messages(&store, &wire, &"k".repeat(513)).await;
+    a_pinned_row_is_skipped(&store, &proxy_state, async || _ = transaction.execute(pin).await.unwrap()).await;
+    requests_share_messages(&store, &proxy_state, &"k".repeat(513)).await;
 
     let (mut watch, all) = (listener.watch().unwrap(), leases("told", 20));
     told(&mut watch, &Wake::Missed).await;
     assert_eq!((granted(&store, &all).await, released(&store, &all).await), (20, 20));
     told(&mut watch, &Wake::Freed(Arc::clone(&all[19].key))).await;
-    a_lost_response_is_unknown(&store, &wire).await;
+    a_lost_response_is_unknown(&store, &proxy_state).await;
 }
 
 #[tokio::test]
 async fn mysql() {
     let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
-    let (wire, url) = proxy(&server.0).await;
+    let (proxy_state, url) = proxy(&server.0).await;
     let store = MySqlStore::connect(&format!("{url}&lockattr_migrate=true")).await.unwrap();
     let mut transaction = server.pool().await.begin().await.unwrap();
     let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' lock in share mode";
-    a_pinned_row_is_skipped(&store, &wire, async || _ = transaction.execute(pin).await.unwrap()).await;
-    requests_share_messages(&store, &wire, &"k".repeat(513)).await;
+    a_pinned_row_is_skipped(&store, &proxy_state, async || _ = transaction.execute(pin).await.unwrap()).await;
+    requests_share_messages(&store, &proxy_state, &"k".repeat(513)).await;
 
     // This label fails inside the batch's transaction. If that stayed open, later grants would not be committed.
     transaction.rollback().await.unwrap();
@@ -167,17 +167,17 @@ async fn mysql() {
     all[19].holder = Arc::new(Holder::new("", 0, "too long"));
     assert_eq!(granted(&store, &all).await, 19);
     assert_eq!(server.store().await.list(&format!("{MARK}label"), None, 20).await.unwrap().len(), 19);
-    a_lost_response_is_unknown(&store, &wire).await;
+    a_lost_response_is_unknown(&store, &proxy_state).await;
 }
 
 #[tokio::test]
 async fn mongodb() {
     let server = super::mongodb::server::Server::start();
-    let (wire, url) = proxy(&server.0).await;
+    let (proxy_state, url) = proxy(&server.0).await;
     let store = MongoDbStore::connect(&format!("{url}&lockattr_collection=locks")).await.unwrap();
     let records = super::mongodb::server::database(&server.url()).await.collection("locks");
     let foreign = doc! {"_id": "foreign", "token": "text"};
     records.insert_one(foreign.clone()).await.unwrap();
-    requests_share_messages(&store, &wire, "foreign").await;
+    requests_share_messages(&store, &proxy_state, "foreign").await;
     assert_eq!(records.find_one(doc! {"_id": "foreign"}).await.unwrap(), Some(foreign));
 }

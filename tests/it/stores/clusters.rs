@@ -1,4 +1,4 @@
-//! Cases of the stores whose servers remove what a dead holder has left.
+//! Shared tests for etcd and ZooKeeper, whose servers remove the liveness markers of dead holders.
 
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
@@ -10,8 +10,8 @@ use super::common::{TTL, take};
 use super::contenders::Contenders;
 use crate::servers::Server;
 
-/// Takes a key and gives it back to nobody. Meanwhile others ask, each once, and with a store that has never seen the key.
-/// Returns how long the key was taken.
+/// Acquires a key and never releases it. Then polls it, each time with a new store that has never seen the key. Returns
+/// how long the key stayed held.
 pub(super) async fn a_dead_holders_key_is_free<S: Store>(
     open: impl AsyncFn() -> S,
     ttl: Duration,
@@ -33,7 +33,7 @@ pub(super) async fn a_dead_holders_key_is_free<S: Store>(
     waited
 }
 
-/// Four lockers want one key while one member after the other is killed, stopped, or no longer the leader.
+/// Four lockers compete for one key while each member in turn is killed, paused, or replaced as the leader.
 pub(super) async fn a_fail_over_lets_nobody_in(
     url: &str,
     members: &mut [Server],
@@ -57,7 +57,7 @@ pub(super) async fn a_fail_over_lets_nobody_in(
     contenders.stop().await;
 }
 
-/// Callers give up while the server is stalled. `reads` counts the reads of a key that have reached it.
+/// Callers cancel their requests while the server is stalled. `reads` counts the reads that have reached it.
 pub(super) async fn abandoned_requests_are_not_sent(
     server: &Server,
     store: &impl Store,
@@ -72,7 +72,7 @@ pub(super) async fn abandoned_requests_are_not_sent(
     }
     drop(requests);
     server.resume().unwrap();
-    // This one queues behind all that are left.
+    // This request queues behind all remaining ones.
     store.inspect("job").await.unwrap();
     let sent = reads() - before;
     assert!(sent < CALLERS / 2, "{sent} of {CALLERS} were sent");

@@ -17,7 +17,7 @@ pub(super) fn lease(key: &str) -> Lease {
     Lease::new(key, Owner::random(), TTL)
 }
 
-/// Takes a key that is free.
+/// Acquires a key, which must be free.
 pub(super) async fn take(store: &impl Store, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
@@ -67,19 +67,19 @@ pub(super) fn why(error: &StoreError) -> String {
     error.source().map(ToString::to_string).unwrap_or_default()
 }
 
-/// Asks until the store answers.
-pub(super) async fn eventually<T>(mut ask: impl AsyncFnMut() -> Result<T, StoreError>) -> T {
+/// Retries `request` until it succeeds.
+pub(super) async fn eventually<T>(mut request: impl AsyncFnMut() -> Result<T, StoreError>) -> T {
     let started = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
+        match request().await {
+            Ok(response) => return response,
             Err(error) if started.elapsed() > Duration::from_secs(20) => panic!("{error:?}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
 }
 
-/// What a user without the right `missing` is told, at the start or when a request needs it.
+/// The error message that a user without the privilege `missing` gets, when connecting or when a request needs it.
 pub(super) async fn complaint(opened: Result<impl Store, LockError>, missing: &str) -> String {
     match opened {
         Err(_) => refusal(opened),
@@ -91,7 +91,7 @@ pub(super) async fn complaint(opened: Result<impl Store, LockError>, missing: &s
     }
 }
 
-/// A store without its table says so long before the wait is over, and shows the statement that creates it once.
+/// A missing table is reported long before the wait times out. Only the first error shows the `create table` statement.
 pub(super) async fn a_missing_table_fails_at_once(store: impl Store) {
     let locker = Locker::new(store);
     let fails = async || {
@@ -106,21 +106,21 @@ pub(super) async fn a_missing_table_fails_at_once(store: impl Store) {
     assert!(!second.contains("create table") && second.contains("`lockattr_lock`"), "{second}");
 }
 
-/// Each store logs in again with the password that `change` has set, which also ends its connections.
+/// Each store logs in again after `change`, which sets a new password and closes the store's connections.
 pub(super) async fn a_password_that_changes_is_followed(stores: [impl Store; 2], change: impl AsyncFnOnce()) {
     for store in &stores {
         use_all(store).await.unwrap();
     }
     change().await;
     for (n, store) in stores.iter().enumerate() {
-        // The first request notices that its connection was ended.
+        // The first request notices that its connection was closed.
         assert!(store.acquire(&lease("job")).await.is_err());
-        let answer = store.acquire(&lease(&format!("job{n}"))).await;
-        assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
+        let response = store.acquire(&lease(&format!("job{n}"))).await;
+        assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
     }
 }
 
-/// Uses this many leases at once, on a server that makes no second connection for the store.
+/// Uses this many leases at once, on a server that rejects a second connection from the store.
 pub(super) async fn one_connection_is_enough<S: Store + Clone>(store: &S, leases: u32) {
     let uses = (0..leases).map(|n| {
         let store = store.clone();
@@ -163,11 +163,11 @@ pub(super) async fn use_all(store: &impl Store) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// `lock` locks the record of `job` like a transaction that pins it, and `let_go` unlocks it.
+/// `lock` locks the record of `job` like a transaction that pins it, and `unlock` unlocks it.
 pub(super) async fn a_pinned_key_is_held_beyond_its_lease(
     store: &impl Store,
     lock: impl AsyncFnOnce(),
-    let_go: impl AsyncFnOnce(),
+    unlock: impl AsyncFnOnce(),
 ) {
     let mut brief = lease("job");
     brief.ttl = Duration::from_millis(200);
@@ -176,13 +176,13 @@ pub(super) async fn a_pinned_key_is_held_beyond_its_lease(
     while matches!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Held { .. }) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let answer = store.acquire(&lease("job")).await;
-    assert!(matches!(answer, Ok(Acquired::Taken { holder: Some(_), .. })), "{answer:?}");
-    let_go().await;
+    let response = store.acquire(&lease("job")).await;
+    assert!(matches!(response, Ok(Acquired::Taken { holder: Some(_), .. })), "{response:?}");
+    unlock().await;
     assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
 }
 
-/// One of these `words` must be in the error after the server's end.
+/// While the server is down, the error must contain one of `words`.
 pub(super) async fn grants_outlive_a_crash(server: &mut servers::Server, store: &impl Store, words: &[&str]) {
     let job = lease("job");
     let token = take(store, &job).await;
@@ -216,8 +216,8 @@ pub(super) async fn a_server_that_hangs_is_a_store_failure_within_the_wait(
     guard.release().await.unwrap();
 }
 
-/// If the clock steps back, a lock lasts one more ttl at most. If it steps forward, the lock ends early. Tokens grow
-/// in both cases.
+/// If the clock steps back, a lock lasts at most one more TTL. If it steps forward, the lock expires early. Tokens
+/// increase in both cases.
 pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &mut Clock) {
     let short = Duration::from_secs(2);
     let lease = || Lease::new("job", Owner::random(), short);
@@ -231,15 +231,15 @@ pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &m
     tokio::time::sleep(short + Duration::from_millis(50)).await;
     let later = take(store, &next).await;
     assert_eq!(later.get(), token.get() + 1, "the clock is behind the token");
-    // The holder may renew its lease, but no more than a ttl is left.
+    // The holder may renew its lease, but at most one TTL remains.
     clock.back(Duration::from_secs(600)).unwrap();
     let Renewed::Renewed { remaining } = store.renew(&next).await.unwrap() else { panic!("the key is held") };
     assert!(remaining <= short, "{remaining:?}");
     clock.forward(Duration::from_secs(7200)).unwrap();
     let record = match store.inspect("job").await {
-        // MongoDB may take the first request after the step for one that has run out of time.
+        // MongoDB may treat the first request after the step as timed out.
         Err(error) if why(&error).contains("MaxTimeMSExpired") => store.inspect("job").await,
-        answer => answer,
+        response => response,
     };
     let record = record.unwrap();
     let Some(RecordState::Free) = record.map(|record| record.state) else { panic!("the lease is over") };
@@ -247,7 +247,7 @@ pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &m
     assert!(matches!(store.acquire(&lease()).await, Ok(Acquired::Granted { token, .. }) if token > later));
 }
 
-/// Four contenders ask for one key at once, again and again, and none sees an error.
+/// Four contenders repeatedly acquire one key at the same time, and none sees an error.
 pub(super) async fn many_share_one_key(stores: [impl Store; 4]) {
     let holders = Arc::new(AtomicUsize::new(0));
     let tasks = stores.map(|store| {
@@ -272,7 +272,7 @@ pub(super) async fn many_share_one_key(stores: [impl Store; 4]) {
     for task in tasks {
         granted += task.await.unwrap();
     }
-    // The number of grants depends on how the contenders meet.
+    // The number of grants depends on timing.
     assert!(granted > 0);
 }
 
@@ -295,8 +295,8 @@ pub(super) async fn assert_waiter_polls(holder: &Locker, store: impl Store) {
     next.release().await.unwrap();
 }
 
-/// Waits until the store tells `what`.
-pub(super) async fn told(watch: &mut Watch, what: &Wake) {
-    let told = async { while watch.next().await.as_ref() != Some(what) {} };
-    tokio::time::timeout(TTL, told).await.unwrap_or_else(|_| panic!("the store does not tell {what:?}"));
+/// Waits until `watch` yields `expected`.
+pub(super) async fn told(watch: &mut Watch, expected: &Wake) {
+    let notified = async { while watch.next().await.as_ref() != Some(expected) {} };
+    tokio::time::timeout(TTL, notified).await.unwrap_or_else(|_| panic!("the store does not tell {expected:?}"));
 }

@@ -55,7 +55,7 @@ impl Contenders {
 
 async fn contend(locker: Locker, expires: Duration, section: Arc<Section>) {
     while !section.is_closed.load(Ordering::SeqCst) {
-        // An election is a store error.
+        // Requests fail with a store error during an election.
         let Ok(guard) = locker.lock("job").expires(expires).wait(TTL).acquire().await else { continue };
         assert!(!section.is_occupied.swap(true, Ordering::SeqCst), "two hold it");
         let token = guard.token().get();

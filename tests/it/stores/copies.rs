@@ -1,4 +1,4 @@
-//! Records that were restored or copied, and have lost what the server used to time them.
+//! Restored or copied records, which have lost the server-side state that made them expire.
 
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Finding, Level, StoreError};
 use sha2::{Digest as _, Sha256};
 
-/// The stamps of files are as old as the last tick of the file server's clock.
+/// The resolution of the file server's timestamps.
 const TICK: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ impl Directory {
         Ok(Self(path))
     }
 
-    /// A file has the key, a line's end, and the bytes.
+    /// A file contains the key, a newline, and the record's bytes.
     fn file(&self, key: &str) -> PathBuf {
         let hex = |name: String, byte: &u8| name + &format!("{byte:02x}");
         self.0.join(Sha256::digest(key).iter().fold(String::new(), hex) + ".lock")
@@ -34,7 +34,7 @@ impl Directory {
         }
     }
 
-    /// How old the file is, by the file server's clock, which stamps another one now.
+    /// The file's age by the file server's clock, which is read by writing another file.
     fn age(&self, key: &str) -> io::Result<Duration> {
         let mut clock = File::create(self.0.join("clock"))?;
         clock.write_all(b".")?;
@@ -44,7 +44,7 @@ impl Directory {
     }
 
     fn cell(&self, key: &str) -> io::Result<Cell<Vec<u8>>> {
-        // If another process replaces the file now, its age is that of the newer bytes, and too short.
+        // If another process replaces the file now, the age is that of the newer bytes, and so an underestimate.
         let bytes = self.load(key)?;
         let age = self.age(key).unwrap_or_default();
         Ok(Cell::new(bytes.clone(), bytes).aged(age))
@@ -53,7 +53,7 @@ impl Directory {
     #[allow(clippy::incompatible_msrv, reason = "the tests need sqlx, and so a newer compiler")]
     fn swap(&self, key: &str, seen: &[u8], new: &[u8]) -> io::Result<bool> {
         let guard = File::create(self.0.join("guard"))?;
-        // Until it is dropped.
+        // The file stays locked until `guard` is dropped.
         guard.lock()?;
         if self.load(key)? != seen {
             return Ok(false);
@@ -71,7 +71,7 @@ impl Directory {
         for file in fs::read_dir(&self.0)? {
             let path = file?.path();
             if path.extension().is_some_and(|extension| extension == "lock")
-                // Otherwise it was removed meanwhile.
+                // The read fails if the file has been removed meanwhile.
                 && let Ok(text) = fs::read(&path)
                 && let Some(end) = text.iter().position(|byte| *byte == b'\n')
             {
@@ -82,7 +82,7 @@ impl Directory {
         Ok(keys)
     }
 
-    /// Runs `work` where it may block.
+    /// Runs `work` on the blocking thread pool.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,

@@ -1,4 +1,4 @@
-//! A check for stores that are far away.
+//! A shared check for stores behind a high-latency link.
 
 use std::time::Duration;
 

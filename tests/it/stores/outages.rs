@@ -1,4 +1,4 @@
-//! A server that is down, starting or loading is worth waiting for.
+//! Errors from a server that is down, starting or loading are retryable.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use lockattr::Locker;
 use super::common::outage;
 use crate::servers::{Program, Server};
 
-/// Connects again and again while the server recovers from a crash.
+/// Connects repeatedly while the server recovers from a crash.
 async fn every_failure_is_retryable(program: impl Program + 'static) {
     let mut server = Server::start(program).unwrap();
     let url = server.url();

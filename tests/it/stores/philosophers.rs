@@ -1,4 +1,4 @@
-//! Many tasks take overlapping sets of keys in any order. None waits for ever, and no two have a key at once.
+//! Many tasks lock overlapping sets of keys in any order. None waits forever, and no two hold a key at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// The keys that are held now, and the number of sections so far.
+/// The keys that are held now, and the number of completed critical sections.
 #[derive(Default)]
 struct Table {
     forks: [AtomicBool; KEYS.len()],
@@ -20,16 +20,16 @@ struct Table {
 }
 
 impl Table {
-    /// Takes the keys at `places`, in that order, and holds them for a while.
-    async fn eat(&self, locker: &Locker, places: &[usize], stay: Duration) {
-        let keys = places.iter().map(|place| KEYS[*place]);
-        let forks: BTreeSet<_> = places.iter().copied().collect();
+    /// Locks the keys at `indices`, in that order, and holds them for a while.
+    async fn eat(&self, locker: &Locker, indices: &[usize], hold_time: Duration) {
+        let keys = indices.iter().map(|index| KEYS[*index]);
+        let forks: BTreeSet<_> = indices.iter().copied().collect();
         let eating = locker.lock_many(keys).wait(Wait::Forever).run(async |held| {
             assert_eq!(held.keys().count(), forks.len());
             for fork in &forks {
                 assert!(!self.forks[*fork].swap(true, Ordering::SeqCst), "{} is shared", KEYS[*fork]);
             }
-            sleep(stay).await;
+            sleep(hold_time).await;
             for fork in &forks {
                 self.forks[*fork].store(false, Ordering::SeqCst);
             }
@@ -47,12 +47,12 @@ async fn dine<S: Store + Clone>(store: S, meals: u64) {
         .map(|seat| {
             let (table, locker) = (Arc::clone(&table), lockers[seat % 2].clone());
             tokio::spawn(async move {
-                let mut chance = u64::try_from(seat).unwrap() + 1;
+                let mut rng = u64::try_from(seat).unwrap() + 1;
                 for _ in 0..meals {
-                    chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    let mut places = [seat, (seat + 1) % KEYS.len()];
-                    places.rotate_left(usize::from(chance >> 63 == 1));
-                    table.eat(&locker, &places, Duration::from_millis(1)).await;
+                    rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                    let mut indices = [seat, (seat + 1) % KEYS.len()];
+                    indices.rotate_left(usize::from(rng >> 63 == 1));
+                    table.eat(&locker, &indices, Duration::from_millis(1)).await;
                 }
             })
         })
@@ -68,7 +68,7 @@ async fn philosophers_dine_over_memory() {
     dine(MemoryStore::new(), 20).await;
 }
 
-/// This store takes several keys one by one, like a store that has no single step for them.
+/// The locker must acquire several keys one by one, because the store cannot do so atomically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn philosophers_dine_over_a_store_without_a_step_for_all() {
     let store = FaultStore::new(MemoryStore::new());
@@ -99,7 +99,7 @@ fn paused_store() -> MemoryStore {
     })
 }
 
-/// The keys that a guest asks for, when, and for how long it holds them, in milliseconds.
+/// The indices of a task's keys, its start time, and how long it holds them, in milliseconds.
 type Guest = (Vec<usize>, u64, u64);
 
 fn sit_down(sets: &[Guest], one_by_one: bool) {
@@ -116,11 +116,11 @@ fn sit_down(sets: &[Guest], one_by_one: bool) {
             .iter()
             .cloned()
             .enumerate()
-            .map(|(number, (places, starts, stays))| {
+            .map(|(number, (indices, start_ms, hold_ms))| {
                 let (table, locker) = (Arc::clone(&table), lockers[number % 2].clone());
                 tokio::spawn(async move {
-                    sleep(Duration::from_millis(starts)).await;
-                    table.eat(&locker, &places, Duration::from_millis(stays)).await;
+                    sleep(Duration::from_millis(start_ms)).await;
+                    table.eat(&locker, &indices, Duration::from_millis(hold_ms)).await;
                 })
             })
             .collect();
@@ -133,10 +133,10 @@ fn sit_down(sets: &[Guest], one_by_one: bool) {
     });
 }
 
-/// A task that takes keys one by one releases some of them again and again. That must not wake the others for ever.
+/// A task that acquires keys one by one repeatedly releases some of them. That must not cause a livelock of wakeups.
 #[test]
 fn keys_that_are_released_on_the_way_wake_nobody_for_ever() {
-    let guest = |places: &[usize], starts, stays| (places.to_vec(), starts, stays);
+    let guest = |indices: &[usize], start_ms, hold_ms| (indices.to_vec(), start_ms, hold_ms);
     sit_down(
         &[
             guest(&[4, 1], 55, 303),
@@ -173,8 +173,8 @@ async fn busy_names_the_key_that_was_taken() {
     let [here, there] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let _guard = there.lock("c").acquire().await.unwrap();
     for wait in [0, 3] {
-        let asked = here.lock_many(["d", "c", "a"]).wait(Duration::from_secs(wait)).acquire().await;
-        let error = asked.unwrap_err();
+        let result = here.lock_many(["d", "c", "a"]).wait(Duration::from_secs(wait)).acquire().await;
+        let error = result.unwrap_err();
         assert!(error.is_busy() && error.key() == Some("c"), "{error}");
     }
 }

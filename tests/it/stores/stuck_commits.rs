@@ -1,11 +1,11 @@
-//! SQL servers whose synchronous standby is away.
+//! SQL servers whose synchronous standby is down.
 
 use lockattr::store::{MySqlStore, PostgresStore, Store};
 use tokio::task::JoinSet;
 
 use super::common::{eventually, lease, take, why};
 
-/// `fresh` stands for a process that starts during the outage.
+/// `fresh` simulates a process that starts during the outage.
 async fn no_further_session_is_left_waiting<S: Store + Clone>(
     [store, fresh]: [S; 2],
     set_standby_away: impl AsyncFn(bool),

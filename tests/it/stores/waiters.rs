@@ -7,11 +7,11 @@ use lockattr::{Locker, Wait};
 
 const KEYS: usize = 20;
 const WAITERS: usize = 3_000;
-/// For this long, the locker looks after what a cancelled request may have taken.
+/// Also how long the locker keeps trying to release what a cancelled request may have acquired.
 const EXPIRES: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Many wait for a few keys. A third gets them, a third gives up, and a third is cancelled.
+/// Many tasks wait for a few keys. A third acquire them, a third time out, and a third are cancelled.
 async fn wait_in_every_way(locker: &Locker) {
     let key = |n: usize| format!("k{}", n % KEYS);
     let mut held = Vec::new();
@@ -31,7 +31,7 @@ async fn wait_in_every_way(locker: &Locker) {
     held.clear();
     let mut released = 0;
     for waiter in waiters.split_off(1) {
-        // The other waiters gave up, or were cancelled.
+        // The other waiters timed out, or were cancelled.
         released += usize::from(matches!(waiter.await, Ok(Ok(()))));
     }
     assert!(released >= WAITERS / 3, "{released}");

@@ -1,5 +1,5 @@
-//! A store of bytes that breaks three rules: the versions of a key begin anew when it was removed, an update creates a
-//! missing key, and a mark ends with the handle that wrote it.
+//! A `Cells` store that breaks three rules: a key's version restarts after its removal, an update creates a missing
+//! key, and a marker is removed with the handle that wrote it.
 
 use std::collections::BTreeMap;
 use std::future::{Ready, ready};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
 
-/// The bytes of a key, how often they were written, and the handle of the mark.
+/// A key's bytes, its write count, and the session that owns its marker.
 type Record = (Vec<u8>, u64, Option<Weak<()>>);
 
 pub(super) struct Shelf {

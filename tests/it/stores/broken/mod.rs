@@ -1,4 +1,4 @@
-//! Stores that break a rule on purpose: the suite finds each of them, and says what is wrong.
+//! Deliberately broken stores: the conformance suite must detect each one and explain the violation.
 
 mod cells;
 
@@ -17,27 +17,27 @@ use lockattr::store::{
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
-    /// Every request for a lock fails.
+    /// Every acquisition fails.
     FailsAlways,
-    /// The floor is the last token of a block, and not the first.
+    /// Applies the token floor to the last token of a block instead of the first.
     FloorIsTheLast,
-    /// A lease that has expired is no longer its owner's, even if nobody else has had the key.
+    /// Treats an expired lease as not held by its owner, even if nobody else has acquired the key since.
     ForgetsTheExpired,
-    /// An operator cannot end a lease that has expired.
+    /// An operator cannot force-release an expired lease.
     KeepsTheExpired,
-    /// All windows begin where those of 1970 do.
+    /// Aligns all windows to the Unix epoch.
     IgnoresOffsets,
-    /// A store that was written before windows could have an offset. That is no fault.
+    /// Predates window offsets, and reports that it lacks them. This is not a violation.
     KnowsNoOffsets,
     /// A failed acquisition uses up its window.
     WastesWindows,
-    /// Of a lease of 1.9 seconds it keeps one.
+    /// Rounds TTLs down to whole seconds.
     WholeSeconds,
-    /// A repeated request is told the whole ttl, and not what is left of it.
+    /// Responds to a repeated request with the full TTL instead of the remaining time.
     SaysTheWholeTtl,
-    /// A shorter renewal does not shorten the lease, but has it end early all the same.
+    /// Reports that a shorter renewal left the lease unchanged, but still expires it early.
     EndsWithTheShorterTtl,
-    /// An owner that was overtaken is told that it had released the key.
+    /// Responds to the release of an overtaken owner with `AlreadyReleased` instead of `NotHeld`.
     TakesOvertakenForReleased,
 }
 
@@ -104,16 +104,16 @@ impl Store for Broken {
         if self.1 == Fault::FailsAlways {
             return Err(StoreError::refused("the table is missing"));
         }
-        let mut answer = self.0.acquire(&self.lowered(lease)).await?;
+        let mut response = self.0.acquire(&self.lowered(lease)).await?;
         if self.1 == Fault::SaysTheWholeTtl
-            && let Acquired::Granted { remaining, .. } = &mut answer
+            && let Acquired::Granted { remaining, .. } = &mut response
             && let Some(RecordState::Held { age, .. }) =
                 self.0.inspect(&lease.key).await?.map(|record| record.state)
         {
             // The record was read a moment later.
             *remaining += age.saturating_sub(Duration::from_millis(10));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
@@ -129,9 +129,9 @@ impl Store for Broken {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        let answer = self.0.renew(&self.lowered(lease)).await?;
+        let response = self.0.renew(&self.lowered(lease)).await?;
         if self.1 == Fault::EndsWithTheShorterTtl
-            && let Renewed::Renewed { remaining } = answer
+            && let Renewed::Renewed { remaining } = response
             && lease.ttl < remaining
         {
             let (store, lease) = (self.0.clone(), lease.clone());
@@ -140,7 +140,7 @@ impl Store for Broken {
                 store.release(&lease, None).await
             });
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
@@ -149,9 +149,9 @@ impl Store for Broken {
         }
         let mut lease = lease.clone();
         lease.is_unused &= self.1 != Fault::WastesWindows;
-        let answer = self.0.release(&lease, keep).await?;
-        let is_wrong = self.1 == Fault::TakesOvertakenForReleased && answer == Released::NotHeld;
-        Ok(if is_wrong { Released::AlreadyReleased } else { answer })
+        let response = self.0.release(&lease, keep).await?;
+        let is_wrong = self.1 == Fault::TakesOvertakenForReleased && response == Released::NotHeld;
+        Ok(if is_wrong { Released::AlreadyReleased } else { response })
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
@@ -203,7 +203,8 @@ fn with(fault: Fault) -> impl Fn(String) -> Ready<Broken> {
     move |_| ready(Broken(records.clone(), fault))
 }
 
-/// Puts a store with this fault, or one that is opened so, through one case, which must fail with all of `words`.
+/// Defines a test that runs one conformance case on a broken store, given as a fault or as a function that opens it.
+/// The case must fail with a message that contains all of `words`.
 macro_rules! finds {
     ($test:ident: $fault:ident, $($case:tt)*) => {
         finds!($test: with(Fault::$fault), $($case)*);
@@ -224,7 +225,7 @@ macro_rules! finds {
     };
 }
 
-finds!(errors_without_end_are_told: FailsAlways, contention::eight_tasks_never_overlap, [
+finds!(persistent_errors_are_reported: FailsAlways, contention::eight_tasks_never_overlap, [
     "store `broken` violates a rule: eight tasks never overlap",
     "100 consecutive failures",
     "the table is missing",
@@ -235,7 +236,7 @@ finds!(a_wrong_token_floor_is_found: FloorIsTheLast, fencing::a_token_floor_move
     "- acquire \"floor\" by owner 1 for 600s, 10 tokens → Granted",
     "- renew \"floor\" by owner 1 for 600s, 10 tokens, token floor ",
 ]);
-finds!(a_forgotten_lease_is_found: ForgetsTheExpired, release::an_expired_lease_is_released_without_a_lock_delay, [
+finds!(a_rejected_release_of_an_expired_lease_is_found: ForgetsTheExpired, release::an_expired_lease_is_released_without_a_lock_delay, [
     "violates a rule: an expired lease is released without a lock delay",
     "left: NotHeld",
     "release \"late\" by owner 1 for 1s → NotHeld",
@@ -246,14 +247,14 @@ finds!(a_lease_that_cannot_be_forced_is_found: KeepsTheExpired, operators::an_ex
     "→ Changed",
 ]);
 finds!(
-    an_owner_that_was_overtaken_has_not_released:
+    a_wrong_response_to_an_overtaken_owner_is_found:
     TakesOvertakenForReleased, expiry::an_expired_holder_does_not_disturb_its_successor, [
         "violates a rule: an expired holder does not disturb its successor",
         "right: NotHeld",
         "→ AlreadyReleased",
     ]
 );
-finds!(a_wasted_window_is_found: WastesWindows, windows::an_unused_grant_leaves_its_window_open, [
+finds!(a_window_consumed_by_an_unused_grant_is_found: WastesWindows, windows::an_unused_grant_leaves_its_window_open, [
     "violates a rule: an unused grant leaves its window open",
     "unused → Released",
 ]);
@@ -263,7 +264,7 @@ finds!(an_offset_that_is_ignored_is_found: IgnoresOffsets, windows::an_offset_mo
 ]);
 
 finds!(
-    version_numbers_that_begin_anew_are_found:
+    version_numbers_that_restart_are_found:
     cells::storage(), retention::earlier_holders_of_collected_keys_are_refused, [
         "collected1 to be held, got Ok(Granted",
         "collect (0ns, 1000)",
@@ -273,7 +274,7 @@ finds!(
     an_update_that_creates_a_missing_key_is_found:
     cells::storage(), retention::a_renewal_does_not_recreate_a_collected_key, ["a deleted lease was renewed",]
 );
-finds!(a_time_in_whole_seconds_is_found: WholeSeconds, expiry::an_expired_lease_is_taken_over_but_not_before_its_time, [
+finds!(a_ttl_rounded_down_to_seconds_is_found: WholeSeconds, expiry::an_expired_lease_is_taken_over_but_not_before_its_time, [
     "taken over after",
 ]);
 finds!(a_whole_ttl_for_a_repeated_request_is_found:
@@ -288,13 +289,13 @@ finds!(
     ]
 );
 finds!(
-    a_mark_that_ends_with_a_kept_keys_process_is_found:
+    a_minimum_hold_that_ends_with_its_process_is_found:
     cells::storage(), minimum_hold::a_minimum_hold_outlasts_its_process, [
         "kept to be held, got Ok(Granted",
     ]
 );
 finds!(
-    a_mark_that_ends_with_one_readers_process_is_found:
+    a_group_that_ends_with_one_readers_process_is_found:
     cells::storage(), sharing::a_reader_stays_in_when_the_process_of_another_ends, [
         "k to be held, got Ok(Granted",
     ]

@@ -1,4 +1,4 @@
-//! The suite on etcd, and what is particular to it: marks that the server removes, several members, users and TLS.
+//! The etcd store: the conformance suite, liveness markers, clusters, users and TLS.
 
 mod faults;
 mod proxy;
@@ -25,8 +25,8 @@ use crate::servers::{Program, Server, etcd::Etcd, free_port};
 
 const TTL: Duration = Duration::from_secs(2);
 
-/// A storage of the suite: a directory on a server that all storages share. The store's user has only the rights that the
-/// guide names.
+/// Opens a store for the conformance suite, in its own directory on the shared server. Its user has only the
+/// permissions that the guide lists.
 async fn storage(name: String) -> EtcdStore {
     static USERS: OnceCell<()> = OnceCell::const_new();
     // Passwords are checked at each login, and by default that takes a tenth of a second.
@@ -39,7 +39,7 @@ async fn storage(name: String) -> EtcdStore {
     USERS
         .get_or_init(async || {
             let _creating = crate::servers::shared::lock("etcd-users").unwrap();
-            // Another process of this run may have done it.
+            // Another test process may have enabled authentication already.
             if EtcdStore::connect(&format!("etcd://{address}")).await.is_ok() {
                 protect(address).await;
             }
@@ -138,7 +138,7 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
     }
     assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
-    // Nothing stays behind but the record, not even a lease.
+    // A release leaves only the record, and no etcd lease.
     let next = lease("job");
     assert!(matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }));
     store.release(&next, None).await.unwrap();
@@ -161,7 +161,7 @@ async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
     {
         assert!(common::why(&error).contains("`--auto-compaction-retention=1`"), "{error:?}");
     }
-    // What the error advises helps.
+    // The remedy that the error suggests works.
     let deleted = client.delete("old", None).await.unwrap().take_header().unwrap();
     let at_once = CompactionOptions::new().with_physical();
     client.compact(deleted.revision(), Some(at_once)).await.unwrap();
@@ -172,7 +172,7 @@ async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
     common::take(&store, &lease("other")).await;
 }
 
-/// Adds the users `root` and `ann`, who may use the locks, and from then on refuses everybody else.
+/// Adds the users `root` and `ann`, who may use the locks, and enables authentication.
 async fn protect(address: SocketAddr) {
     let client = Client::connect([address.to_string()], None).await.unwrap();
     let mut auth = client.auth_client();
@@ -186,7 +186,7 @@ async fn protect(address: SocketAddr) {
     auth.auth_enable().await.unwrap();
 }
 
-/// A client of the user who may do everything.
+/// A client that is logged in as `root`.
 async fn root(address: SocketAddr) -> Client {
     let root = ConnectOptions::new().with_user("root", "hunter2:@");
     Client::connect([address.to_string()], Some(root)).await.unwrap()
@@ -211,7 +211,7 @@ async fn users_need_their_password_and_the_right_to_the_directory() {
     assert!(error.is_lasting() && common::why(&error).contains("permission denied"), "{error:?}");
 }
 
-/// Forwards connections to `server`, and lets each wait for so long first.
+/// Starts a proxy to `server` that delays each new connection.
 async fn delayed(server: SocketAddr, by: Duration) -> SocketAddr {
     let forward = move |mut client: TcpStream, mut server: TcpStream| async move {
         tokio::time::sleep(by).await;
@@ -230,7 +230,7 @@ async fn a_program_starts_while_members_are_down_and_logins_are_slow() {
     store(&format!("etcd://ann:hunter2%3A%40@127.0.0.1:{one},{slow}")).await;
 }
 
-/// With these tokens each of them is refused then, and only a new login gives others.
+/// A change of users invalidates all JWT tokens, so the store must log in again.
 #[tokio::test]
 async fn leases_outlive_a_change_of_users() {
     let mut key = tempfile::NamedTempFile::new().unwrap();

@@ -1,4 +1,4 @@
-//! The records, as the contract describes them. Times are milliseconds since the start.
+//! A reference model of the records, written from the store contract. Times are milliseconds since the start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ pub(super) struct Ask {
     pub(super) delay: u64,
     pub(super) tokens: u16,
     pub(super) floor: Option<u64>,
-    /// The length of the windows, and by how much they begin later.
+    /// The length and the offset of the `once_per` windows.
     pub(super) once: Option<(u64, u64)>,
-    /// How long the caller will keep asking.
+    /// How long the caller will keep retrying.
     pub(super) waits: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
     One(usize),
-    /// The owners that share the key, by the number of their group.
+    /// A group of owners that share the key, identified by its ID.
     Group(u64),
 }
 
@@ -44,32 +44,31 @@ pub(super) struct Known {
     pub(super) group: Option<Group>,
 }
 
-/// When the window ends that contains `wall`.
-fn window_end(ask: &Ask, wall: u64) -> Option<u64> {
-    let (once, offset) = ask.once?;
+/// The end of the window that contains `wall`.
+fn window_end(request: &Ask, wall: u64) -> Option<u64> {
+    let (once, offset) = request.once?;
     Some(((wall - offset) / once + 1) * once + offset)
 }
 
 impl Known {
-    /// The answer to a request for the key alone, unless it is a new grant. Also the answer to a request that would
-    /// share the key, if no group has it.
-    pub(super) fn refusal(&self, ask: &Ask, now: u64) -> Option<Acquired> {
-        let (wall, me) = (EPOCH + now, Some(Who::One(ask.owner)));
+    /// The response to an exclusive request, or to a shared one if no group has the key. `None` means a new grant.
+    pub(super) fn refusal(&self, request: &Ask, now: u64) -> Option<Acquired> {
+        let (wall, me) = (EPOCH + now, Some(Who::One(request.owner)));
         let left = self.end.unwrap_or(0).saturating_sub(now);
         if self.holder == me && left > 0 {
-            let token = token(self.token + 1 - u64::from(ask.tokens));
+            let token = token(self.token + 1 - u64::from(request.tokens));
             return Some(Acquired::Granted { token, remaining: ms(left) });
         }
         if self.holder == me || self.last == me {
             return Some(Acquired::Spent);
         }
-        // Minimum holds need none, also where they are all that is left of a group.
+        // The lock delay does not apply to minimum holds, even if they are all that is left of a group.
         let is_held =
             self.holder.is_some() && self.group.as_ref().is_none_or(|group| group.first().is_some());
-        let delay = if is_held { ask.delay } else { 0 };
+        let delay = if is_held { request.delay } else { 0 };
         let left = (self.end.unwrap_or(0) + delay).saturating_sub(now);
         let window =
-            window_end(ask, EPOCH + self.granted).filter(|end| *end == window_end(ask, wall).unwrap());
+            window_end(request, EPOCH + self.granted).filter(|end| *end == window_end(request, wall).unwrap());
         let remaining = if left > 0 { left } else { window.map_or(0, |end| end - wall) };
         let holder = match &self.group {
             Some(group) => group.first(),
@@ -80,9 +79,9 @@ impl Known {
     }
 
     /// The first and the last token of a new grant.
-    pub(super) fn tokens(&self, ask: &Ask, wall: u64) -> (u64, u64) {
-        let first = (self.token + 1).max(wall * 1000).max(ask.floor.unwrap_or(0));
-        (first, first + u64::from(ask.tokens) - 1)
+    pub(super) fn tokens(&self, request: &Ask, wall: u64) -> (u64, u64) {
+        let first = (self.token + 1).max(wall * 1000).max(request.floor.unwrap_or(0));
+        (first, first + u64::from(request.tokens) - 1)
     }
 }
 
@@ -100,44 +99,44 @@ impl Book {
         EPOCH + self.now
     }
 
-    pub(super) fn acquire(&mut self, ask: &Ask) -> Acquired {
-        let mode = self.modes[ask.owner];
+    pub(super) fn acquire(&mut self, request: &Ask) -> Acquired {
+        let mode = self.modes[request.owner];
         if mode != Mode::Exclusive {
-            // Only a key that its holder has alone can have a window.
-            return self.share(&Ask { once: None, ..ask.clone() }, mode);
+            // Only exclusive leases have windows.
+            return self.share(&Ask { once: None, ..request.clone() }, mode);
         }
         let (now, wall) = (self.now, self.wall());
-        if let Some(known) = self.records.get_mut(&ask.key)
-            && let Some(refusal) = known.refusal(ask, now)
+        if let Some(record) = self.records.get_mut(&request.key)
+            && let Some(rejection) = record.refusal(request, now)
         {
-            let is_taken = matches!(refusal, Acquired::Taken { .. });
-            if is_taken && ask.waits > 0 && known.is_shared_beyond(now, ask.delay) {
-                known.shut(now, wall, ask.waits);
+            let is_held = matches!(rejection, Acquired::Taken { .. });
+            if is_held && request.waits > 0 && record.is_shared_beyond(now, request.delay) {
+                record.shut(now, wall, request.waits);
             }
-            return refusal;
+            return rejection;
         }
-        let known = self.records.get(&ask.key).cloned().unwrap_or_default();
-        let (first, last) = known.tokens(ask, wall);
-        let window_end = window_end(ask, wall).unwrap_or(0);
+        let record = self.records.get(&request.key).cloned().unwrap_or_default();
+        let (first, last) = record.tokens(request, wall);
+        let window_end = window_end(request, wall).unwrap_or(0);
         let granted = Known {
-            holder: Some(Who::One(ask.owner)),
-            last: known.holder.or(known.last),
+            holder: Some(Who::One(request.owner)),
+            last: record.holder.or(record.last),
             token: last,
-            end: Some(now + ask.ttl),
+            end: Some(now + request.ttl),
             granted: now,
-            window_end: known.window_end.max(window_end),
-            idle_from: wall + ask.ttl,
+            window_end: record.window_end.max(window_end),
+            idle_from: wall + request.ttl,
             group: None,
         };
-        self.records.insert(ask.key, granted);
-        Acquired::Granted { token: token(first), remaining: ms(ask.ttl) }
+        self.records.insert(request.key, granted);
+        Acquired::Granted { token: token(first), remaining: ms(request.ttl) }
     }
 
-    pub(super) fn acquire_both(&mut self, asks: &[Ask; 2]) -> AcquiredMany {
+    pub(super) fn acquire_both(&mut self, requests: &[Ask; 2]) -> AcquiredMany {
         let before = self.records.clone();
         let (mut tokens, mut shortest) = (Vec::new(), Duration::MAX);
-        for (index, ask) in asks.iter().enumerate() {
-            let refusal = match self.acquire(ask) {
+        for (index, request) in requests.iter().enumerate() {
+            let rejection = match self.acquire(request) {
                 Acquired::Granted { token, remaining } => {
                     tokens.push(token);
                     shortest = shortest.min(remaining);
@@ -148,75 +147,74 @@ impl Book {
                 _ => AcquiredMany::Spent { index },
             };
             self.records = before;
-            for ask in asks {
-                self.release(ask, None);
+            for request in requests {
+                self.release(request, None);
             }
-            let alone = self.modes[ask.owner] == Mode::Exclusive;
-            let waits = alone && ask.waits > 0 && matches!(refusal, AcquiredMany::Taken { .. });
-            self.wait(ask, waits);
-            return refusal;
+            let is_exclusive = self.modes[request.owner] == Mode::Exclusive;
+            let waits = is_exclusive && request.waits > 0 && matches!(rejection, AcquiredMany::Taken { .. });
+            self.wait(request, waits);
+            return rejection;
         }
         AcquiredMany::Granted { tokens, remaining: shortest }
     }
 
-    /// If owners that share the key of `ask` keep it waiting, this key and those before it let nobody new in for a
-    /// while.
-    fn wait(&mut self, ask: &Ask, waits: bool) {
+    /// If a group blocks the key of `request`, that key and the earlier ones admit no new members for a while.
+    fn wait(&mut self, request: &Ask, waits: bool) {
         let (now, wall) = (self.now, self.wall());
         let is_shared =
-            self.records.get(&ask.key).is_some_and(|known| known.is_shared_beyond(now, ask.delay));
+            self.records.get(&request.key).is_some_and(|record| record.is_shared_beyond(now, request.delay));
         if waits && is_shared {
-            self.records.range_mut(..=ask.key).for_each(|(_, known)| known.shut(now, wall, ask.waits));
+            self.records.range_mut(..=request.key).for_each(|(_, record)| record.shut(now, wall, request.waits));
         }
     }
 
-    pub(super) fn renew(&mut self, ask: &Ask) -> Renewed {
-        if self.modes[ask.owner] != Mode::Exclusive {
-            return self.renew_share(ask);
+    pub(super) fn renew(&mut self, request: &Ask) -> Renewed {
+        if self.modes[request.owner] != Mode::Exclusive {
+            return self.renew_share(request);
         }
         let (now, wall) = (self.now, self.wall());
-        match self.records.get_mut(&ask.key) {
-            Some(known) if known.holder == Some(Who::One(ask.owner)) && known.end > Some(now) => {
-                if known.end < Some(now + ask.ttl) {
-                    known.end = Some(now + ask.ttl);
-                    known.idle_from = wall + ask.ttl;
+        match self.records.get_mut(&request.key) {
+            Some(record) if record.holder == Some(Who::One(request.owner)) && record.end > Some(now) => {
+                if record.end < Some(now + request.ttl) {
+                    record.end = Some(now + request.ttl);
+                    record.idle_from = wall + request.ttl;
                 }
-                if let Some(floor) = ask.floor {
-                    known.token = known.token.max(floor + u64::from(ask.tokens) - 1);
+                if let Some(floor) = request.floor {
+                    record.token = record.token.max(floor + u64::from(request.tokens) - 1);
                 }
-                Renewed::Renewed { remaining: ms(known.end.unwrap_or(0) - now) }
+                Renewed::Renewed { remaining: ms(record.end.unwrap_or(0) - now) }
             }
             _ => Renewed::Lost,
         }
     }
 
-    pub(super) fn release(&mut self, ask: &Ask, keep: Option<u64>) -> Released {
-        if self.modes[ask.owner] != Mode::Exclusive {
-            return self.release_share(ask, keep);
+    pub(super) fn release(&mut self, request: &Ask, keep: Option<u64>) -> Released {
+        if self.modes[request.owner] != Mode::Exclusive {
+            return self.release_share(request, keep);
         }
-        let (now, wall, me) = (self.now, self.wall(), Some(Who::One(ask.owner)));
-        let Some(known) = self.records.get_mut(&ask.key) else { return Released::NotHeld };
-        if known.holder != me {
-            let was_the_last = known.holder.is_none() && known.last == me;
+        let (now, wall, me) = (self.now, self.wall(), Some(Who::One(request.owner)));
+        let Some(record) = self.records.get_mut(&request.key) else { return Released::NotHeld };
+        if record.holder != me {
+            let was_the_last = record.holder.is_none() && record.last == me;
             return if was_the_last { Released::AlreadyReleased } else { Released::NotHeld };
         }
         let kept =
-            keep.map(|keep| known.granted + keep).filter(|until| *until > now && known.end > Some(now));
-        known.last = known.holder.take();
-        known.end = kept;
-        known.idle_from = wall + kept.map_or(0, |until| until - now);
+            keep.map(|keep| record.granted + keep).filter(|until| *until > now && record.end > Some(now));
+        record.last = record.holder.take();
+        record.end = kept;
+        record.idle_from = wall + kept.map_or(0, |until| until - now);
         Released::Released
     }
 
     pub(super) fn force(&mut self, key: usize, token: FencingToken) -> Forced {
         let wall = self.wall();
         match self.records.get_mut(&key) {
-            Some(known) if known.token == token.get() && known.end.is_some() => {
-                known.last = known.holder.take().or(known.last);
-                known.end = None;
-                known.token += 1;
-                known.idle_from = wall;
-                if let Some(group) = &mut known.group {
+            Some(record) if record.token == token.get() && record.end.is_some() => {
+                record.last = record.holder.take().or(record.last);
+                record.end = None;
+                record.token += 1;
+                record.idle_from = wall;
+                if let Some(group) = &mut record.group {
                     group.end();
                 }
                 Forced::Released
@@ -227,26 +225,26 @@ impl Book {
 
     pub(super) fn collect(&mut self, retention: u64) -> usize {
         let (now, wall, before) = (self.now, self.wall(), self.records.len());
-        self.records.retain(|_, known| {
-            known.end > Some(now) || known.idle_from + retention > wall || known.window_end > wall
+        self.records.retain(|_, record| {
+            record.end > Some(now) || record.idle_from + retention > wall || record.window_end > wall
         });
         before - self.records.len()
     }
 
     pub(super) fn state(&self, key: usize) -> Option<(FencingToken, RecordState)> {
-        let known = self.records.get(&key)?;
-        let left = ms(known.end.unwrap_or(0).saturating_sub(self.now));
-        let state = match (&known.group, known.holder) {
+        let record = self.records.get(&key)?;
+        let left = ms(record.end.unwrap_or(0).saturating_sub(self.now));
+        let state = match (&record.group, record.holder) {
             _ if left.is_zero() => RecordState::Free,
             (Some(group), _) => group.state(self.now),
             (None, Some(_)) => RecordState::Held {
                 remaining: left,
-                age: ms(self.now - known.granted),
+                age: ms(self.now - record.granted),
                 holder: Arc::default(),
             },
             (None, None) => RecordState::Kept { remaining: left },
         };
-        Some((token(known.token), state))
+        Some((token(record.token), state))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sends random requests at random times, and compares the answers with a model of the contract that shares no code
+//! Sends random requests at random times, and compares the responses with a model of the contract that shares no code
 //! with the stores.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use shares::permits;
 
 const KEYS: [&str; 2] = ["a", "b"];
 const OWNERS: usize = 5;
-/// The wall clock at the start, in milliseconds: just before the end of a window of ten seconds.
+/// The wall clock at the start, in milliseconds: just before the end of a ten-second window.
 const EPOCH: u64 = 1_700_000_009_000;
 const BOOT: u64 = 500_000;
 
@@ -65,12 +65,12 @@ fn ask() -> impl Strategy<Value = Ask> {
         })
 }
 
-/// The mode of each owner. Some have their keys alone, and the others share them in one way, or now and then in two.
+/// The mode of each owner. Some are exclusive. The others use one shared mode, or occasionally two.
 fn modes() -> impl Strategy<Value = Vec<Mode>> {
     let shared = || prop_oneof![2 => Just(Mode::Shared), 1 => (1..4_u32).prop_map(permits)];
-    (0..=OWNERS, shared(), shared(), prop::bool::weighted(0.1)).prop_map(|(alone, mode, other, mixed)| {
+    (0..=OWNERS, shared(), shared(), prop::bool::weighted(0.1)).prop_map(|(exclusive, mode, other, mixed)| {
         let shared = |owner| if mixed && owner % 2 == 0 { other } else { mode };
-        (0..OWNERS).map(|owner| if owner < alone { Mode::Exclusive } else { shared(owner) }).collect()
+        (0..OWNERS).map(|owner| if owner < exclusive { Mode::Exclusive } else { shared(owner) }).collect()
     })
 }
 
@@ -79,7 +79,7 @@ fn op() -> impl Strategy<Value = Op> {
         6 => ask().prop_map(Op::Acquire),
         2 => ask().prop_map(Op::AcquireBoth),
         3 => ask().prop_map(Op::Renew),
-        4 => (ask(), prop::option::of(0..4000_u64)).prop_map(|(ask, keep)| Op::Release(ask, keep)),
+        4 => (ask(), prop::option::of(0..4000_u64)).prop_map(|(request, keep)| Op::Release(request, keep)),
         1 => (0..KEYS.len(), 0..2_u64).prop_map(|(key, behind)| Op::Force { key, behind }),
         1 => (0..2000_u64).prop_map(Op::Collect),
         5 => (1..2500_u64).prop_map(Op::Pass),
@@ -97,44 +97,44 @@ fn clock(passed: &Arc<AtomicU64>) -> impl Fn() -> (Moment, Duration) + Send + Sy
 
 async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &[Op]) {
     let owners: Vec<_> = (0..OWNERS).map(|_| Owner::random()).collect();
-    let lease = |ask: &Ask| {
-        let mut lease = Lease::new(KEYS[ask.key], owners[ask.owner], ms(ask.ttl));
-        lease.lock_delay = ms(ask.delay);
-        lease.tokens = ask.tokens;
-        lease.token_floor = ask.floor;
-        lease.mode = modes[ask.owner];
-        // Only a key that its holder has alone can have a window.
-        if let Some((once, offset)) = ask.once.filter(|_| lease.mode == Mode::Exclusive) {
+    let lease = |request: &Ask| {
+        let mut lease = Lease::new(KEYS[request.key], owners[request.owner], ms(request.ttl));
+        lease.lock_delay = ms(request.delay);
+        lease.tokens = request.tokens;
+        lease.token_floor = request.floor;
+        lease.mode = modes[request.owner];
+        // Only exclusive leases have windows.
+        if let Some((once, offset)) = request.once.filter(|_| lease.mode == Mode::Exclusive) {
             (lease.once_per, lease.window_offset) = (Some(ms(once)), ms(offset));
         }
-        lease.waits = ms(ask.waits);
+        lease.waits = ms(request.waits);
         lease
     };
-    let mut book = Book { now: 0, records: BTreeMap::new(), groups: 0, modes: modes.clone() };
+    let mut model = Book { now: 0, records: BTreeMap::new(), groups: 0, modes: modes.clone() };
     passed.store(0, Ordering::SeqCst);
     for op in ops {
         match op {
-            Op::Acquire(ask) => assert_eq!(store.acquire(&lease(ask)).await.unwrap(), book.acquire(ask)),
-            Op::AcquireBoth(ask) => {
-                let asks = [Ask { key: 0, ..ask.clone() }, Ask { key: 1, ..ask.clone() }];
-                let answer = store.acquire_many(&asks.each_ref().map(lease)).await.unwrap();
-                assert_eq!(answer, book.acquire_both(&asks));
+            Op::Acquire(request) => assert_eq!(store.acquire(&lease(request)).await.unwrap(), model.acquire(request)),
+            Op::AcquireBoth(request) => {
+                let requests = [Ask { key: 0, ..request.clone() }, Ask { key: 1, ..request.clone() }];
+                let response = store.acquire_many(&requests.each_ref().map(lease)).await.unwrap();
+                assert_eq!(response, model.acquire_both(&requests));
             }
-            Op::Renew(ask) => assert_eq!(store.renew(&lease(ask)).await.unwrap(), book.renew(ask)),
-            Op::Release(ask, keep) => {
-                let answer = store.release(&lease(ask), keep.map(ms)).await.unwrap();
-                assert_eq!(answer, book.release(ask, *keep));
+            Op::Renew(request) => assert_eq!(store.renew(&lease(request)).await.unwrap(), model.renew(request)),
+            Op::Release(request, keep) => {
+                let response = store.release(&lease(request), keep.map(ms)).await.unwrap();
+                assert_eq!(response, model.release(request, *keep));
             }
             Op::Force { key, behind } => {
-                let seen = token(book.records.get(key).map_or(1, |known| known.token) - behind);
-                assert_eq!(store.force_release(KEYS[*key], seen).await.unwrap(), book.force(*key, seen));
+                let seen = token(model.records.get(key).map_or(1, |record| record.token) - behind);
+                assert_eq!(store.force_release(KEYS[*key], seen).await.unwrap(), model.force(*key, seen));
             }
             Op::Collect(retention) => {
-                assert_eq!(store.collect(ms(*retention), 10).await.unwrap(), book.collect(*retention));
+                assert_eq!(store.collect(ms(*retention), 10).await.unwrap(), model.collect(*retention));
             }
             Op::Pass(span) => {
-                book.now += span;
-                passed.store(book.now, Ordering::SeqCst);
+                model.now += span;
+                passed.store(model.now, Ordering::SeqCst);
             }
         }
         // The model's clock starts at zero, the store's at its boot.
@@ -142,7 +142,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
         for (key, name) in KEYS.iter().enumerate() {
             let record = store.inspect(name).await.unwrap();
             let seen = record.clone().map(|record| (record.token, record.state));
-            assert_eq!(seen, book.state(key), "after {op:?}");
+            assert_eq!(seen, model.state(key), "after {op:?}");
             listed.extend(record.filter(|record| record.state != RecordState::Free));
         }
         assert_eq!(store.list("", None, 10).await.unwrap(), listed);

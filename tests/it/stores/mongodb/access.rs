@@ -1,4 +1,4 @@
-//! The store uses every suitable MongoDB server, user and collection, and says what is wrong with the others.
+//! The store works with every suitable MongoDB server, user and collection, and explains why it rejects the others.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -30,13 +30,13 @@ async fn tell(database: &Database, command: Document) -> Document {
     database.run_command(command).await.unwrap()
 }
 
-/// A server with another user, `ann`, whose password is `hunter2` too, and whose role `locks` has these rights on the
-/// collection.
-async fn server_with_users(rights: &[&str]) -> servers::Server {
+/// A server with a second user, `ann`, whose password is also `hunter2`, and whose role `locks` has these privileges on
+/// the collection.
+async fn server_with_users(privileges: &[&str]) -> servers::Server {
     let server = servers::Server::start(MongoDb::with_users()).unwrap();
     let app = database(&server.url()).await;
     let privilege =
-        doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": rights.to_vec()};
+        doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": privileges.to_vec()};
     tell(&app, doc! {"createRole": "locks", "privileges": [privilege], "roles": []}).await;
     tell(&app, doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["locks"]}).await;
     server
@@ -51,8 +51,8 @@ fn as_user(server: &servers::Server, user: &str, password: &str, source: &str) -
 
 #[tokio::test]
 async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
-    let rights = ["find", "insert", "update", "remove"];
-    let server = server_with_users(&rights).await;
+    let privileges = ["find", "insert", "update", "remove"];
+    let server = server_with_users(&privileges).await;
     let url = as_user(&server, "ann", "hunter2", "lockattr");
     let store = MongoDbStore::connect(&url).await.unwrap();
     use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
@@ -60,18 +60,18 @@ async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
     assert!(audit.findings.iter().any(|finding| finding.text.contains("listIndexes")), "{audit:?}");
 
     let app = database(&server.url()).await;
-    for missing in rights {
+    for missing in privileges {
         let privilege =
             doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": [missing]};
         tell(&app, doc! {"revokePrivilegesFromRole": "locks", "privileges": [privilege.clone()]}).await;
-        let said = common::complaint(MongoDbStore::connect(&url).await, missing).await;
-        assert!(said.contains("`find`, `insert`, `update` and `remove`"), "{missing}: {said}");
+        let message = common::complaint(MongoDbStore::connect(&url).await, missing).await;
+        assert!(message.contains("`find`, `insert`, `update` and `remove`"), "{missing}: {message}");
         tell(&app, doc! {"grantPrivilegesToRole": "locks", "privileges": [privilege]}).await;
         app.collection::<Document>("lockattr_lock").delete_many(doc! {}).await.unwrap();
     }
 }
 
-/// Vault, for one, removes the user of a lease that has ended. The server then logs out connections that are open.
+/// Vault, for example, drops a user whose credentials have expired. The server then logs out its open connections.
 #[tokio::test]
 async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
@@ -79,27 +79,27 @@ async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
     let create = async |user: &str| {
         tell(&app, doc! {"createUser": user, "pwd": "hunter2", "roles": ["locks"]}).await;
     };
-    let given = Arc::new(Mutex::new("ann"));
-    let give = Arc::clone(&given);
+    let current = Arc::new(Mutex::new("ann"));
+    let provided = Arc::clone(&current);
     let options = MongoDbOptions::new().credentials(move || {
-        let login = Credentials::new(*give.lock().unwrap(), "hunter2");
+        let login = Credentials::new(*provided.lock().unwrap(), "hunter2");
         async { Ok::<_, String>(login) }
     });
     let url = as_user(&server, "ann", "hunter2", "lockattr");
-    let (asks, knows) = (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
-    for (store, key) in [(&asks, "asks"), (&knows, "knows")] {
+    let (with_provider, with_url) = (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
+    for (store, key) in [(&with_provider, "asks"), (&with_url, "knows")] {
         common::take(store, &lease(key)).await;
     }
     create("bob").await;
-    *given.lock().unwrap() = "bob";
+    *current.lock().unwrap() = "bob";
     tell(&app, doc! {"dropUser": "ann"}).await;
-    let answer = common::eventually(async || asks.acquire(&lease("bob")).await).await;
-    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
-    let error = knows.acquire(&lease("ann")).await.unwrap_err();
+    let response = common::eventually(async || with_provider.acquire(&lease("bob")).await).await;
+    assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
+    let error = with_url.acquire(&lease("ann")).await.unwrap_err();
     assert!(!error.is_unknown() && !error.is_lasting() && why(&error).contains("user"), "{error:?}");
     create("ann").await;
-    let answer = common::eventually(async || knows.acquire(&lease("ann")).await).await;
-    assert!(matches!(answer, Acquired::Granted { .. }), "{answer:?}");
+    let response = common::eventually(async || with_url.acquire(&lease("ann")).await).await;
+    assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
 #[tokio::test]
@@ -134,11 +134,11 @@ async fn a_wrong_password_is_reported_and_never_shown() {
 #[tokio::test]
 async fn a_password_that_changes_is_asked_for_anew() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
-    let given = Arc::new(Mutex::new(Ok("hunter2")));
-    let give = Arc::clone(&given);
+    let current = Arc::new(Mutex::new(Ok("hunter2")));
+    let provided = Arc::clone(&current);
     let options = MongoDbOptions::new().credentials(move || {
-        let given = give.lock().unwrap().map(|password| Credentials::new("ann", password));
-        async move { given }
+        let current = provided.lock().unwrap().map(|password| Credentials::new("ann", password));
+        async move { current }
     });
     // No connection is used twice, so that each request logs in.
     let url = format!(
@@ -153,13 +153,13 @@ async fn a_password_that_changes_is_asked_for_anew() {
     tell(&app, doc! {"updateUser": "ann", "pwd": "hunter3"}).await;
     let text = why(&store.renew(&job).await.unwrap_err());
     assert!(text.contains("user name and password") && !text.contains("hunter"), "{text}");
-    *given.lock().unwrap() = Err("the vault is sealed");
-    // The first client stays for a second.
+    *current.lock().unwrap() = Err("the vault is sealed");
+    // The store keeps its first client for a second.
     let started = Instant::now();
     while !why(&store.renew(&job).await.unwrap_err()).contains("the vault is sealed") {
         assert!(started.elapsed() < TTL, "nobody is asked");
     }
-    *given.lock().unwrap() = Ok("hunter3");
+    *current.lock().unwrap() = Ok("hunter3");
     assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
     assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
 }
@@ -174,17 +174,17 @@ async fn a_missing_server_is_reported_within_seconds() {
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
-/// Answers every connection with the bytes that the function makes of a request.
-fn impostor(answer: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) -> SocketAddr {
+/// Starts a server that replies to every request with `respond(request)`.
+fn impostor(respond: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, answer) = (stream.unwrap(), answer.clone());
+            let (mut stream, respond) = (stream.unwrap(), respond.clone());
             std::thread::spawn(move || {
                 let mut request = [0; 16 * 1024];
                 while let Ok(read @ 1..) = stream.read(&mut request) {
-                    if stream.write_all(&answer(&request[..read])).is_err() {
+                    if stream.write_all(&respond(&request[..read])).is_err() {
                         break;
                     }
                 }
@@ -194,19 +194,19 @@ fn impostor(answer: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) -
     address
 }
 
-/// Speaks just enough of MongoDB's protocol to say what it is. It refuses everything else.
+/// Starts a fake MongoDB server that replies to the handshake with `hello`, and rejects everything else.
 fn saying(hello: Document) -> SocketAddr {
     impostor(move |request| {
         let int = |at: usize| i32::from_le_bytes(request[at..at + 4].try_into().unwrap());
         let (id, operation) = (int(4), int(12));
-        let asks = |name: &[u8]| request.windows(name.len()).any(|window| window == name);
-        let answer = if operation == 2004 || asks(b"hello\0") || asks(b"isMaster\0") || asks(b"ismaster\0") {
+        let mentions = |name: &[u8]| request.windows(name.len()).any(|window| window == name);
+        let response = if operation == 2004 || mentions(b"hello\0") || mentions(b"isMaster\0") || mentions(b"ismaster\0") {
             hello.clone()
         } else {
             doc! {"ok": 0.0, "code": 10107, "codeName": "NotWritablePrimary", "errmsg": "not primary"}
         };
-        let document = mongodb::bson::serialize_to_vec(&answer).unwrap();
-        // An old request gets an old answer, with flags, cursor, start and count before the document.
+        let document = mongodb::bson::serialize_to_vec(&response).unwrap();
+        // A legacy request gets a legacy reply, with flags, cursor, start and count before the document.
         let (code, head) = if operation == 2004 {
             (1, [8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0].to_vec())
         } else {
@@ -227,24 +227,24 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
         "minWireVersion": 0, "maxWireVersion": 25, "maxBsonObjectSize": 16_777_216,
         "maxMessageSizeBytes": 48_000_000, "maxWriteBatchSize": 100_000, "logicalSessionTimeoutMinutes": 30,
     };
-    let mut of_set = secondary.clone();
+    let mut member_hello = secondary.clone();
     let address = saying(secondary);
     let text = outage(&format!("mongodb://{address}/?directConnection=true")).await;
     assert!(text.contains("not the primary") && text.contains("directConnection"), "{text}");
 
-    of_set.insert("hosts", vec![address.to_string()]);
-    of_set.insert("me", address.to_string());
-    let listener = saying(of_set.clone());
-    of_set.insert("hosts", vec![listener.to_string()]);
-    of_set.insert("me", listener.to_string());
-    let listener = saying(of_set.clone());
+    member_hello.insert("hosts", vec![address.to_string()]);
+    member_hello.insert("me", address.to_string());
+    let listener = saying(member_hello.clone());
+    member_hello.insert("hosts", vec![listener.to_string()]);
+    member_hello.insert("me", listener.to_string());
+    let listener = saying(member_hello.clone());
     let text = outage(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
     assert!(text.contains("no primary") || text.contains("writable"), "{text}");
 
     // Behind a mapped port, a primary advertises an address that the client cannot reach.
     let inner = format!("127.0.0.1:{}", servers::free_port().unwrap());
-    of_set.extend(doc! {"isWritablePrimary": true, "secondary": false, "hosts": [&inner], "me": &inner});
-    let text = outage(&format!("mongodb://{}", saying(of_set))).await;
+    member_hello.extend(doc! {"isWritablePrimary": true, "secondary": false, "hosts": [&inner], "me": &inner});
+    let text = outage(&format!("mongodb://{}", saying(member_hello))).await;
     assert!(text.contains(&inner) && text.contains("`directConnection=true`"), "{text}");
 
     let old = saying(doc! {
@@ -334,7 +334,7 @@ async fn a_collation_lets_nobody_take_another_key() {
     let job = lease("Job");
     common::take(&store, &job).await;
     store.release(&job, None).await.unwrap();
-    // The last one has a character more, which the collation does not see.
+    // The last key has an extra character, which the collation ignores.
     for key in ["job", "Jób", "Job\u{200b}"] {
         let error = store.acquire(&lease(key)).await.expect_err(key);
         assert!(!error.is_unknown() && why(&error).contains("collation"), "{key}: {error:?}");
@@ -380,7 +380,7 @@ async fn a_client_of_the_application_is_used() {
     assert!(format!("{store:?}").contains("app.locks"), "{store:?}");
 }
 
-/// Otherwise a fail-over could forget a grant, whatever the URL says.
+/// Otherwise a failover could lose a grant. The URL cannot weaken this.
 #[tokio::test]
 async fn every_change_waits_for_the_disks_of_a_majority() {
     let server = Server::start();

@@ -1,4 +1,4 @@
-//! A MongoDB server that dies, hangs, waits for other transactions, or whose clock is set.
+//! A MongoDB server that crashes, hangs, waits for other transactions, or whose clock jumps.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,52 +45,52 @@ async fn a_call_without_a_wait_outlasts_an_election() {
     locker.lock("job").acquire().await.unwrap().release().await.unwrap();
 }
 
-/// Forwards connections to `server`. While `loses`, changes arrive there and their answers are dropped. When that ends,
-/// so do the connections of those.
-async fn that_loses_answers(server: SocketAddr, loses: watch::Receiver<bool>) -> SocketAddr {
-    proxy::start(server, |client, server| forward(client, server, loses)).await.unwrap()
+/// Starts a proxy to `server`. While `dropping` is true, it forwards writes but drops their responses. When that ends,
+/// it closes the affected connections.
+async fn that_loses_answers(server: SocketAddr, dropping: watch::Receiver<bool>) -> SocketAddr {
+    proxy::start(server, |client, server| forward(client, server, dropping)).await.unwrap()
 }
 
-async fn forward(client: TcpStream, server: TcpStream, mut loses: watch::Receiver<bool>) {
+async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Receiver<bool>) {
     const CHANGE: &[u8] = b"findAndModify";
-    let ((mut requests, mut client), (mut answers, mut server)) = (client.into_split(), server.into_split());
-    let (is_deaf, begun) = (AtomicBool::new(false), loses.clone());
-    let ask = async {
+    let ((mut requests, mut client), (mut responses, mut server)) = (client.into_split(), server.into_split());
+    let (is_muted, begun) = (AtomicBool::new(false), dropping.clone());
+    let forward_requests = async {
         let mut bytes = [0; 4096];
         while let Ok(read @ 1..) = requests.read(&mut bytes).await {
             if *begun.borrow() && bytes[..read].windows(CHANGE.len()).any(|word| word == CHANGE) {
-                is_deaf.store(true, Ordering::SeqCst);
+                is_muted.store(true, Ordering::SeqCst);
             }
             server.write_all(&bytes[..read]).await.unwrap();
         }
     };
-    let answer = async {
+    let forward_responses = async {
         let mut bytes = [0; 4096];
-        while let Ok(read @ 1..) = answers.read(&mut bytes).await {
-            if !is_deaf.load(Ordering::SeqCst) && client.write_all(&bytes[..read]).await.is_err() {
+        while let Ok(read @ 1..) = responses.read(&mut bytes).await {
+            if !is_muted.load(Ordering::SeqCst) && client.write_all(&bytes[..read]).await.is_err() {
                 return;
             }
         }
     };
     let end = async {
-        while !is_deaf.load(Ordering::SeqCst) || *loses.borrow_and_update() {
-            if loses.changed().await.is_err() {
+        while !is_muted.load(Ordering::SeqCst) || *dropping.borrow_and_update() {
+            if dropping.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     };
-    tokio::select! { () = ask => {}, () = answer => {}, () = end => {} }
+    tokio::select! { () = forward_requests => {}, () = forward_responses => {}, () = end => {} }
 }
 
-/// Ends the lease of `job` by `end` without an answer. The driver sends that again, and hears that the server is not
-/// the primary, as after an election.
+/// Runs `end`, which releases `job`, and drops its response. The driver's retry is rejected with "not primary", as
+/// after an election.
 async fn unanswered<T: Send + 'static>(
     server: &servers::Server,
-    loses: &watch::Sender<bool>,
+    dropping: &watch::Sender<bool>,
     end: impl Future<Output = T> + Send + 'static,
 ) -> T {
-    loses.send(true).unwrap();
-    let answer = tokio::spawn(end);
+    dropping.send(true).unwrap();
+    let response = tokio::spawn(end);
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
     while store.inspect("job").await.unwrap().unwrap().state != RecordState::Free {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -100,32 +100,32 @@ async fn unanswered<T: Send + 'static>(
     };
     let fail = doc! {"configureFailPoint": "failCommand", "mode": {"times": 1}, "data": not_primary};
     Client::with_uri_str(server.url()).await.unwrap().database("admin").run_command(fail).await.unwrap();
-    loses.send(false).unwrap();
-    answer.await.unwrap()
+    dropping.send(false).unwrap();
+    response.await.unwrap()
 }
 
 #[tokio::test]
 async fn an_end_that_an_election_leaves_unanswered_is_not_taken_for_that_of_others() {
     let server = servers::Server::start(MongoDb::with_faults()).unwrap();
-    let (loses, is_lost) = watch::channel(false);
-    let address = that_loses_answers(server.place.address(), is_lost).await;
+    let (dropping, is_dropping) = watch::channel(false);
+    let address = that_loses_answers(server.place.address(), is_dropping).await;
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     let job = lease("job");
     common::take(&store, &job).await;
-    let (asked, released) = (store.clone(), job.clone());
-    let answer = unanswered(&server, &loses, async move { asked.release(&released, None).await }).await;
-    assert_eq!(answer.unwrap(), Released::Released);
+    let (releaser, released) = (store.clone(), job.clone());
+    let response = unanswered(&server, &dropping, async move { releaser.release(&released, None).await }).await;
+    assert_eq!(response.unwrap(), Released::Released);
 
     let token = common::take(&store, &lease("job")).await;
-    let answer = unanswered(&server, &loses, async move { store.force_release("job", token).await }).await;
-    assert!(answer.as_ref().is_err_and(StoreError::is_unknown), "{answer:?}");
+    let response = unanswered(&server, &dropping, async move { store.force_release("job", token).await }).await;
+    assert!(response.as_ref().is_err_and(StoreError::is_unknown), "{response:?}");
 }
 
-/// Forwards connections to `server`. When `most` are open it ends each further one at once, as MongoDB does.
-async fn with_few_connections(server: SocketAddr, most: usize) -> SocketAddr {
-    let places = Arc::new(Semaphore::new(most));
+/// Starts a proxy to `server` that closes new connections at once while `max` are open, as MongoDB does.
+async fn with_few_connections(server: SocketAddr, max: usize) -> SocketAddr {
+    let permits = Arc::new(Semaphore::new(max));
     let forward = |mut client: TcpStream, mut server: TcpStream| async move {
-        if let Ok(_place) = places.try_acquire() {
+        if let Ok(_permit) = permits.try_acquire() {
             let _ = copy_bidirectional(&mut client, &mut server).await;
         }
     };
@@ -135,7 +135,7 @@ async fn with_few_connections(server: SocketAddr, most: usize) -> SocketAddr {
 #[tokio::test]
 async fn a_server_without_another_connection_renews_and_releases() {
     let server = Server::start();
-    // The driver watches the server on two of them.
+    // The driver uses two connections to monitor the server.
     let address = with_few_connections(server.0.place.address(), 3).await;
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     common::one_connection_is_enough(&store, 2).await;
@@ -167,8 +167,8 @@ async fn a_document_that_another_transaction_has_is_never_busy() {
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(started.elapsed() < Duration::from_secs(9), "{error:?} after {:?}", started.elapsed());
     session.abort_transaction().await.unwrap();
-    let answer = store.acquire(&lease("job")).await;
-    assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
+    let response = store.acquire(&lease("job")).await;
+    assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
 }
 
 #[tokio::test]
@@ -180,8 +180,8 @@ async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
     store.release(&first, None).await.unwrap();
     let mut session = changed_by_another(&server).await;
     let job = lease("job");
-    let given_up = tokio::time::timeout(Duration::from_millis(300), store.acquire(&job)).await;
-    assert!(given_up.is_err(), "the acquisition waits for the other transaction");
+    let timed_out = tokio::time::timeout(Duration::from_millis(300), store.acquire(&job)).await;
+    assert!(timed_out.is_err(), "the acquisition waits for the other transaction");
     let release = {
         let (store, job) = (store.clone(), job.clone());
         tokio::spawn(async move { store.release(&job, None).await })
@@ -200,7 +200,7 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
     store.acquire(&job).await.unwrap();
     store.acquire(&held).await.unwrap();
     let mut session = changed_by_another(&server).await;
-    // These are more requests than may be on their way at once.
+    // These are more requests than may be in flight at once.
     for _ in 0..20 {
         let store = store.clone();
         tokio::spawn(async move { store.acquire(&lease("job")).await });
@@ -224,8 +224,8 @@ async fn steps_of_the_clock_are_bounded() {
     common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
 }
 
-/// A step that stood in line while another was faster has the earlier time. It must not take this for a clock that
-/// went back, because the other holder believes in its whole lease.
+/// A queued operation that another one overtakes carries the earlier timestamp. It must not mistake that for a backward
+/// clock step, because the other holder relies on its full lease.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_small_step_back_cuts_no_lease() {
@@ -254,19 +254,19 @@ async fn waiters_are_notified_again_after_the_server_died() {
     for key in ["before", "after"] {
         let store = MongoDbStore::connect(&url).await.unwrap();
         let freed = Wake::Freed(key.into());
-        let told = async {
+        let notified = async {
             loop {
                 // At first the watch may not be listening yet.
                 let job = lease(key);
                 store.acquire(&job).await.unwrap();
                 store.release(&job, None).await.unwrap();
-                let told = async { while watch.next().await.as_ref() != Some(&freed) {} };
-                if tokio::time::timeout(Duration::from_secs(1), told).await.is_ok() {
+                let notified = async { while watch.next().await.as_ref() != Some(&freed) {} };
+                if tokio::time::timeout(Duration::from_secs(1), notified).await.is_ok() {
                     return;
                 }
             }
         };
-        tokio::time::timeout(TTL, told).await.unwrap();
+        tokio::time::timeout(TTL, notified).await.unwrap();
         server.0.kill().unwrap();
         server.0.start_again().unwrap();
     }

@@ -1,4 +1,4 @@
-//! The tests' MongoDB servers, and how to ask them.
+//! MongoDB servers for tests.
 
 use lockattr::store::{MongoDbOptions, MongoDbStore};
 use mongodb::bson::{Document, doc};
@@ -7,10 +7,10 @@ use tokio::sync::OnceCell;
 
 use crate::servers::{self, Program, mongodb::MongoDb};
 
-/// The URL of another server, for tests that need none of their own. They may fill a database on it.
+/// Gives the URL of an external server, to replace the shared one. Tests may fill a database on it.
 const GIVEN: &str = "LOCKATTR_TEST_MONGODB_URL";
 
-/// A running server for one test alone.
+/// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
 
 impl Server {
@@ -43,16 +43,16 @@ pub(crate) async fn database(url: &str) -> Database {
     client.default_database().unwrap_or_else(|| client.database("lockattr"))
 }
 
-/// A collection for one test alone, on the server that tests share: as a store, and as the driver sees it.
+/// A dedicated collection on the shared server, as a store and as the driver's handle.
 pub(crate) async fn collection(name: &str) -> (MongoDbStore, Collection<Document>) {
     let records = database(&shared()).await.collection(name);
-    // On a server that was given it may be left from an earlier run.
+    // An external server may still have it from an earlier run.
     records.drop().await.unwrap();
     (MongoDbOptions::new().collection(name).connect(&shared()).await.unwrap(), records)
 }
 
-/// A storage of the conformance suite: a collection on a server that all storages share. Its store has every feature
-/// on, and on a server of ours its user has only the rights that the guide names.
+/// Opens a store for the conformance suite, with all features on, in its own collection on the shared server. Unless
+/// that server is external, the user has only the privileges that the guide lists.
 pub(crate) async fn storage(name: String) -> MongoDbStore {
     static USER: OnceCell<()> = OnceCell::const_new();
     let url = shared();
@@ -60,12 +60,12 @@ pub(crate) async fn storage(name: String) -> MongoDbStore {
         USER.get_or_init(async || {
             let _creating = servers::shared::lock("mongodb-user").unwrap();
             let admin = Client::with_uri_str(&url).await.unwrap().database("admin");
-            let rights = ["find", "insert", "update", "remove", "changeStream", "createIndex"];
-            let any = doc! {"resource": {"db": "lockattr", "collection": ""}, "actions": rights.to_vec()};
+            let privileges = ["find", "insert", "update", "remove", "changeStream", "createIndex"];
+            let any = doc! {"resource": {"db": "lockattr", "collection": ""}, "actions": privileges.to_vec()};
             let role = doc! {"createRole": "locks", "privileges": [any], "roles": []};
             let user = doc! {"createUser": "locks", "pwd": "hunter2", "roles": ["locks"]};
             for command in [role, user] {
-                // Another process of this run may have done it.
+                // Another test process may have created them already.
                 admin.run_command(command).await.ok();
             }
         })

@@ -92,8 +92,8 @@ async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
     contenders.stop().await;
 
     primary(&members).await;
-    let refusal = rival.lock("leader").wait(Duration::from_secs(2)).acquire().await.unwrap_err();
-    assert!(refusal.is_busy(), "{refusal}");
+    let error = rival.lock("leader").wait(Duration::from_secs(2)).acquire().await.unwrap_err();
+    assert!(error.is_busy(), "{error}");
     guard.check().unwrap();
     guard.release().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The store uses every suitable MariaDB server, user and table, and says what is wrong with the others.
+//! The store works with every suitable MariaDB server, user and table, and explains why it rejects the others.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,13 +19,13 @@ async fn outage(url: &str) -> String {
     common::outage(MySqlStore::connect(url).await)
 }
 
-/// Makes a user who has a password, and only these rights on the table.
-async fn user(server: &Server, name: &str, rights: &str) {
-    let grant = if rights.is_empty() {
+/// Creates a user with a password, and only these privileges on the table.
+async fn user(server: &Server, name: &str, privileges: &str) {
+    let grant = if privileges.is_empty() {
         // The user must still be able to use the database.
         format!("create table if not exists app.other (x int); grant select on app.other to {name}")
     } else {
-        format!("grant {rights} on app.lockattr_lock to {name}")
+        format!("grant {privileges} on app.lockattr_lock to {name}")
     };
     server.tell(&format!("create user {name} identified by 'hunter2'; {grant}")).await;
 }
@@ -37,13 +37,13 @@ async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
     user(&server, "ann", "select, insert, update, delete").await;
     let store = MySqlStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     use_all(&store).await.unwrap();
-    // Without the right to create, the store still uses a table that exists.
+    // Without the `create` privilege, the store still uses an existing table.
     MySqlOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await.unwrap();
     for missing in ["select", "insert", "update", "delete"] {
         server.tell(&format!("revoke {missing} on app.lockattr_lock from ann")).await;
-        let said =
+        let message =
             common::complaint(MySqlStore::connect(&server.url_as("ann", "hunter2")).await, missing).await;
-        assert!(said.contains("grant select, insert, update, delete"), "{missing}: {said}");
+        assert!(message.contains("grant select, insert, update, delete"), "{missing}: {message}");
         server.tell(&format!("grant {missing} on app.lockattr_lock to ann; delete from lockattr_lock")).await;
     }
 }
@@ -91,14 +91,14 @@ async fn the_error_for_a_missing_table_shows_how_to_create_it() {
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && why(&error).contains("create table"), "{}", why(&error));
     assert!(store.check().await.unwrap_err().to_string().contains("create table"));
-    // The statement from the error works, and works again.
+    // The statement from the error works, and is idempotent.
     for _ in 0..2 {
         server.tell(&store.ddl()).await;
         store.migrate().await.unwrap();
     }
     store.check().await.unwrap();
     use_all(&store).await.unwrap();
-    // A user who may not create a table is told so.
+    // A user who may not create a table gets an error that explains this.
     server.tell("drop table lockattr_lock").await;
     user(&server, "ann", "").await;
     let error = MySqlOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
@@ -123,7 +123,7 @@ async fn a_table_of_another_shape_is_left_alone() {
 #[tokio::test]
 async fn an_engine_that_can_lose_grants_is_refused() {
     let server = Server::start(&["default-storage-engine=MyISAM"]);
-    // The store's own table is right, whatever the server's default is.
+    // The store creates its table with InnoDB, whatever the server's default is.
     let ddl = server.store().await.ddl();
     for (kind, made) in [
         ("MyISAM", ddl.replace("InnoDB", "MyISAM")),
@@ -176,14 +176,14 @@ async fn a_password_that_changes_is_followed() {
     server.store().await;
     user(&server, "ann", "select, insert, update, delete").await;
     let password = Arc::new(Mutex::new("hunter2"));
-    let given = Arc::clone(&password);
+    let current = Arc::clone(&password);
     let options = MySqlOptions::new().credentials(move || {
-        let password = *given.lock().unwrap();
+        let password = *current.lock().unwrap();
         async move { Ok::<_, String>(Credentials::new("ann", password)) }
     });
-    let asking = options.connect(&server.url_as("nobody", "old")).await.unwrap();
+    let with_provider = options.connect(&server.url_as("nobody", "old")).await.unwrap();
     let pool = sqlx::MySqlPool::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-    let stores = [asking, MySqlStore::from_pool(&pool)];
+    let stores = [with_provider, MySqlStore::from_pool(&pool)];
     common::a_password_that_changes_is_followed(stores, async || {
         server.tell("alter user ann identified by 'hunter3'").await;
         server.disconnect("ann").await;
@@ -206,7 +206,7 @@ async fn a_user_whom_the_driver_cannot_log_in_is_told_so() {
 
 #[tokio::test]
 async fn tidb_is_named() {
-    // The answer of its documentation.
+    // This version string is from TiDB's documentation.
     let text = refusal(&Server::start(&["version=8.0.11-TiDB-v7.5.0"]).url()).await;
     assert!(text.contains("TiDB") && text.contains("another store"), "{text}");
 }
@@ -269,7 +269,7 @@ async fn semi_synchronous_replication_that_the_server_has_given_up_is_found() {
     } else {
         &["rpl-semi-sync-master-enabled=ON", "rpl-semi-sync-master-timeout=1"]
     };
-    // No replica confirms, so the server stops to wait for one.
+    // No replica acknowledges, so the server falls back to asynchronous replication.
     let server = Server::start(&[&["log-bin", "sync-binlog=1"], settings].concat());
     let audit = server.store().await.audit().await.unwrap();
     assert!(audit.level == Level::None && audit.findings[0].text.contains("fallen back"), "{audit:?}");
@@ -278,7 +278,7 @@ async fn semi_synchronous_replication_that_the_server_has_given_up_is_found() {
 #[cfg(feature = "mysql-tls")]
 #[tokio::test]
 async fn a_server_without_tls_is_reported() {
-    // MySQL makes its own certificate.
+    // MySQL generates its own certificate.
     let plain = Server::start(if is_mysql() { &["tls-version="] } else { &[] });
     let text = refusal(&plain.url().replace("disabled", "required")).await;
     assert!(text.contains("TLS"), "{text}");

@@ -1,4 +1,4 @@
-//! A MariaDB server that dies, hangs, forgets, or whose clock is set.
+//! A MariaDB server that crashes, hangs, closes sessions, or whose clock jumps.
 
 use std::time::{Duration, Instant};
 
@@ -90,11 +90,11 @@ async fn a_pinned_key_is_held_beyond_its_lease() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let other = tokio::sync::Mutex::new(server.connection().await);
-    let tell = async |text: &'static str| {
+    let execute = async |text: &'static str| {
         (&mut *other.lock().await).execute(sqlx::raw_sql(text)).await.unwrap();
     };
-    let lock = async || tell("start transaction; select 1 from lockattr_lock for update").await;
-    common::a_pinned_key_is_held_beyond_its_lease(&store, lock, async || tell("rollback").await).await;
+    let lock = async || execute("start transaction; select 1 from lockattr_lock for update").await;
+    common::a_pinned_key_is_held_beyond_its_lease(&store, lock, async || execute("rollback").await).await;
 }
 
 #[tokio::test]
@@ -147,8 +147,8 @@ async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
     let slow = "create trigger slow before insert on lockattr_lock for each row set @slept = sleep(0.8)";
     server.tell(slow).await;
     let job = lease("job");
-    let given_up = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
-    assert!(given_up.is_err(), "the acquisition is still running");
+    let timed_out = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
+    assert!(timed_out.is_err(), "the acquisition is still running");
     assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
     assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
 }

@@ -1,4 +1,4 @@
-//! A semi-synchronous primary whose replica is away.
+//! A semi-synchronous primary whose replica is down.
 
 use std::time::Duration;
 

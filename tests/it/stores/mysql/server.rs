@@ -1,4 +1,4 @@
-//! The tests' MariaDB servers, and how to ask them.
+//! MariaDB servers for tests.
 
 use lockattr::store::MySqlStore;
 use sqlx::mysql::{MySqlConnection, MySqlPool, MySqlRow};
@@ -11,7 +11,7 @@ use crate::servers::{self, Program};
 /// a real MySQL, for example.
 const URL: &str = "LOCKATTR_TEST_MYSQL_URL";
 
-/// A running server for one test alone.
+/// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
 
 impl Server {
@@ -24,7 +24,7 @@ impl Server {
     }
 
     pub(crate) fn url_as(&self, user: &str, password: &str) -> String {
-        // MySQL checks a password over TLS alone, and makes its own certificate.
+        // MySQL checks a password only over TLS, and generates its own certificate.
         let mode = if mariadb::is_mysql() { "required" } else { "disabled" };
         format!("mariadb://{user}:{password}@{}/app?ssl-mode={mode}", self.0.place.address())
     }
@@ -38,24 +38,24 @@ impl Server {
         MySqlStore::connect(&format!("{}&lockattr_migrate=true", self.url())).await.unwrap()
     }
 
-    /// A connection of the user who may do everything.
+    /// A connection as the superuser.
     pub(crate) async fn connection(&self) -> MySqlConnection {
         MySqlConnection::connect(&self.url()).await.unwrap()
     }
 
-    /// Sends statements as that user.
+    /// Runs statements as the superuser.
     pub(crate) async fn tell(&self, statements: &str) -> Vec<MySqlRow> {
         let statements = sqlx::raw_sql(AssertSqlSafe(statements.to_owned()));
         self.connection().await.fetch_all(statements).await.unwrap()
     }
 
-    /// Ends the connections of `user`.
+    /// Kills the connections of `user`.
     pub(crate) async fn disconnect(&self, user: &str) {
         let connections =
             format!("select cast(id as char) from information_schema.processlist where user = '{user}'");
         for connection in self.tell(&connections).await {
             let end = format!("kill {}", connection.get::<String, _>(0));
-            // It may have ended already.
+            // It may have closed already.
             self.connection().await.execute(AssertSqlSafe(end)).await.ok();
         }
     }
@@ -73,12 +73,12 @@ pub(crate) fn shared() -> String {
     })
 }
 
-/// A storage of the conformance suite: a table on a server that all storages share. On a server of ours the store's user has
-/// only the rights that the guide names.
+/// Opens a store for the conformance suite, in its own table on the shared server. Unless that server is external, the
+/// user has only the privileges that the guide lists.
 pub(crate) async fn storage(name: String) -> MySqlStore {
     let admin = shared();
     let table: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
-    // The server refuses longer names, and the names differ at their end.
+    // The server rejects longer names. Keep the end, where the names differ.
     let table = format!("t{}", &table[table.len().saturating_sub(60)..]);
     let more = if admin.contains('?') { '&' } else { '?' };
     let migrate = format!("{admin}{more}lockattr_migrate=true&lockattr_table={table}");

@@ -9,8 +9,8 @@ use super::server::Server;
 use crate::servers::mariadb::is_mysql;
 use crate::stores::common::{self, TTL, lease, take};
 
-/// Each of these could break a lock: grants in an open transaction, or in one that may only read, a clock that stands
-/// still, assignments out of order, values that are cut off.
+/// Each of these could break a lock: grants in an open or read-only transaction, a frozen clock, reordered assignments,
+/// truncated values.
 const HOSTILE: [&str; 6] = [
     "autocommit=0",
     "init-connect=set autocommit = 0, timestamp = 1000000000; set session transaction read only; start transaction",
@@ -28,7 +28,7 @@ async fn hostile_settings_change_nothing() {
     }
     let server = Server::start(&settings.each_ref().map(String::as_str));
     server.store().await;
-    // The server skips `init-connect` for the user who may do everything, so the test needs another one.
+    // The server skips `init-connect` for the superuser, so the test needs another user.
     server
         .tell("create user ann identified by 'hunter2'; grant select, insert, update, delete on app.* to ann")
         .await;

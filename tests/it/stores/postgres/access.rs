@@ -1,4 +1,4 @@
-//! The store uses every suitable PostgreSQL server, user and table, and says what is wrong with the others.
+//! The store works with every suitable PostgreSQL server, user and table, and explains why it rejects the others.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,13 +23,13 @@ async fn outage(url: &str) -> String {
     common::outage(PostgresStore::connect(url).await)
 }
 
-/// Makes a user who has a password, and only these rights on the table.
-async fn user(server: &Server, name: &str, rights: &str) {
+/// Creates a user with a password, and only these privileges on the table.
+async fn user(server: &Server, name: &str, privileges: &str) {
     let file = server.0.place.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all {name} 127.0.0.1/32 scram-sha-256\n{lines}")).unwrap();
     let grant =
-        if rights.is_empty() { String::new() } else { format!("grant {rights} on lockattr_lock to {name};") };
+        if privileges.is_empty() { String::new() } else { format!("grant {privileges} on lockattr_lock to {name};") };
     server
         .tell(&format!("create role {name} login password 'hunter2'; {grant} select pg_reload_conf()"))
         .await;
@@ -42,13 +42,13 @@ async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
     user(&server, "ann", "select, insert, update, delete").await;
     let store = PostgresStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     use_all(&store).await.unwrap();
-    // Without the right to create, the store still uses a table that exists.
+    // Without the `create` privilege, the store still uses an existing table.
     PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await.unwrap();
     for missing in ["select", "insert", "update", "delete"] {
         server.tell(&format!("revoke {missing} on lockattr_lock from ann")).await;
-        let said =
+        let message =
             common::complaint(PostgresStore::connect(&server.url_as("ann", "hunter2")).await, missing).await;
-        assert!(said.contains("grant select, insert, update, delete"), "{missing}: {said}");
+        assert!(message.contains("grant select, insert, update, delete"), "{missing}: {message}");
         server.tell(&format!("grant {missing} on lockattr_lock to ann; delete from lockattr_lock")).await;
     }
 }
@@ -102,13 +102,13 @@ async fn the_error_for_a_missing_table_shows_how_to_create_it() {
     let store = PostgresStore::from_pool(&pool);
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && why(&error).contains("create table"), "{}", why(&error));
-    // The statement from the error works, and works again.
+    // The statement from the error works, and is idempotent.
     for _ in 0..2 {
         server.tell(&store.ddl()).await;
         store.migrate().await.unwrap();
     }
     use_all(&store).await.unwrap();
-    // A user who may not create a table is told so.
+    // A user who may not create a table gets an error that explains this.
     server.tell("drop table lockattr_lock").await;
     user(&server, "ann", "").await;
     let error = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
@@ -159,7 +159,7 @@ async fn a_locked_table_is_not_taken_for_a_missing_one() {
     assert!(text.contains("locked") && !text.contains("may not create"), "{text}");
 }
 
-/// The driver logs lines of this file that it cannot read, through the crate `log` if the program uses that.
+/// The driver logs malformed lines of `.pgpass` through the `log` crate.
 #[test]
 fn no_line_of_a_file_with_passwords_is_logged() {
     const CHILD: &str = "LOCKATTR_LOGS";
@@ -186,9 +186,9 @@ fn no_line_of_a_file_with_passwords_is_logged() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());
     let child = child.args(["--exact", NAME, "--nocapture"]).env(CHILD, "").env("PGPASSFILE", file.path());
-    let said = child.output().unwrap();
-    let said = String::from_utf8(said.stderr).unwrap();
-    assert!(said.contains("cannot be reached") && !said.contains("hunter2"), "{said}");
+    let output = child.output().unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(message.contains("cannot be reached") && !message.contains("hunter2"), "{message}");
 }
 
 #[tokio::test]
@@ -203,14 +203,14 @@ async fn a_password_that_changes_is_followed() {
     server.store().await;
     user(&server, "ann", "select, insert, update, delete").await;
     let password = Arc::new(Mutex::new("hunter2"));
-    let given = Arc::clone(&password);
+    let current = Arc::clone(&password);
     let options = PostgresOptions::new().credentials(move || {
-        let password = *given.lock().unwrap();
+        let password = *current.lock().unwrap();
         async move { Ok::<_, String>(Credentials::password(password)) }
     });
-    let asking = options.connect(&server.url_as("ann", "old")).await.unwrap();
+    let with_provider = options.connect(&server.url_as("ann", "old")).await.unwrap();
     let pool = sqlx::PgPool::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-    let stores = [asking, PostgresStore::from_pool(&pool)];
+    let stores = [with_provider, PostgresStore::from_pool(&pool)];
     common::a_password_that_changes_is_followed(stores, async || {
         server.tell("alter role ann password 'hunter3'").await;
         server.tell("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'ann'").await;
@@ -235,7 +235,7 @@ async fn a_user_whom_the_driver_cannot_log_in_is_told_so() {
     assert!(text.contains("GSSAPI") && text.contains("scram-sha-256"), "{text}");
 }
 
-/// A function of the same name stands for the other program's. The answers are those of their documentation.
+/// Shadows `version()` to imitate the other databases. The strings are from their documentation.
 #[tokio::test]
 async fn other_programs_with_the_same_protocol_are_named() {
     let server = Server::start(&[]);
@@ -258,7 +258,7 @@ async fn other_programs_with_the_same_protocol_are_named() {
 async fn a_transaction_that_the_server_ends_changes_nothing() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    // PostgreSQL has `transaction_timeout` from version 17 on, so a trigger gives its error.
+    // `transaction_timeout` needs PostgreSQL 17, so a trigger raises its error.
     server
         .tell(
             "create function late() returns trigger language plpgsql as \
@@ -338,7 +338,7 @@ async fn settings_that_lose_grants_are_found() {
     for word in ["fsync", "synchronous_commit", "unlogged"] {
         assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{word}: {audit:?}");
     }
-    // With `local` a transaction does not wait for the replica that it should wait for.
+    // With `local`, a commit does not wait for the synchronous replica.
     let server = Server::start(&["synchronous_commit=local", "synchronous_standby_names=replica"]);
     let audit = server.store().await.audit().await.unwrap();
     assert!(audit.level == Level::None && audit.findings[0].text.contains("`local`"), "{audit:?}");
@@ -358,7 +358,7 @@ async fn a_backup_and_a_change_capture_are_no_replicas() {
         let mut reader = Command::new(servers::postgres::program(program).unwrap());
         reader.args(["--host=127.0.0.1", "--username=postgres", "--no-loop"]).args(options.split(' '));
         reader.arg(format!("--port={}", place.port)).env("PGAPPNAME", name).current_dir(directory.path());
-        // Each of them ends with the server.
+        // Each of these processes exits when the server stops.
         readers.push((reader.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), directory));
         let reading = format!(
             "select 1 from pg_stat_replication where application_name = '{name}' and state = 'streaming'"

@@ -1,4 +1,4 @@
-//! A PostgreSQL server that dies, hangs, forgets, or whose clock is set.
+//! A PostgreSQL server that crashes, hangs, closes sessions, or whose clock jumps.
 
 use std::time::Duration;
 
@@ -36,19 +36,19 @@ async fn requests_without_an_answer_do_not_hold_up_others() {
              execute function sleep()",
         )
         .await;
-    // As many as may acquire at once.
-    let silent = [0, 1, 2].map(|n| {
+    // As many acquisitions as may be in flight at once.
+    let hanging = [0, 1, 2].map(|n| {
         let store = store.clone();
         tokio::spawn(async move { store.acquire(&lease(&format!("silent:{n}"))).await })
     });
-    // They ask first.
+    // Let them send their requests first.
     tokio::task::yield_now().await;
-    let answer = store.acquire(&lease("job")).await;
-    assert!(matches!(answer, Ok(Acquired::Granted { .. })), "{answer:?}");
-    assert!(!silent.iter().any(tokio::task::JoinHandle::is_finished), "it waited for the others' end");
+    let response = store.acquire(&lease("job")).await;
+    assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
+    assert!(!hanging.iter().any(tokio::task::JoinHandle::is_finished), "it waited for the others' end");
 }
 
-/// As for `vacuum full` or a change of the table.
+/// `vacuum full` and `alter table` take such a lock.
 #[tokio::test]
 async fn a_locked_table_keeps_no_request_for_long() {
     let server = Server::start(&[]);
@@ -57,12 +57,12 @@ async fn a_locked_table_keeps_no_request_for_long() {
     maintenance.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
     let mut shared = lease("job");
     shared.mode = lockattr::lease::Mode::Shared;
-    let answer = tokio::time::timeout(Duration::from_secs(5), store.acquire(&shared)).await;
-    let error = answer.expect("it does not wait for the end").unwrap_err();
+    let response = tokio::time::timeout(Duration::from_secs(5), store.acquire(&shared)).await;
+    let error = response.expect("it does not wait for the end").unwrap_err();
     assert!(!error.is_unknown() && why(&error).contains("locked"), "{error:?}");
 }
 
-/// The answer to the first request may have been lost because no replica had the grant.
+/// The response to the first request may have been lost because no replica had the grant.
 #[tokio::test]
 async fn shared_keys_that_are_asked_for_again_are_written_again() {
     let server = Server::start(&[]);
@@ -74,8 +74,8 @@ async fn shared_keys_that_are_asked_for_again_are_written_again() {
     });
     let mut versions = Vec::new();
     for _ in 0..2 {
-        let answer = store.acquire_many(&leases).await.unwrap();
-        assert!(matches!(answer, AcquiredMany::Granted { .. }), "{answer:?}");
+        let response = store.acquire_many(&leases).await.unwrap();
+        assert!(matches!(response, AcquiredMany::Granted { .. }), "{response:?}");
         let read = sqlx::query_scalar("select xmin::text from lockattr_lock order by lock_key");
         versions.push(read.fetch_all(&pool).await.unwrap());
     }
@@ -103,7 +103,7 @@ async fn many_releases_hold_up_no_renewal() {
     leader.check().unwrap();
 }
 
-/// As hosters do where the disk is nearly full.
+/// Hosting providers make the primary read-only when its disk is nearly full.
 #[tokio::test]
 async fn a_primary_that_takes_no_writes_is_not_taken_for_a_standby() {
     let server = Server::start(&[]);
@@ -165,11 +165,11 @@ async fn a_pinned_key_is_held_beyond_its_lease() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let other = tokio::sync::Mutex::new(sqlx::PgConnection::connect(&server.url()).await.unwrap());
-    let tell = async |text: &'static str| {
+    let execute = async |text: &'static str| {
         (&mut *other.lock().await).execute(sqlx::raw_sql(text)).await.unwrap();
     };
-    let lock = async || tell("start transaction; select 1 from lockattr_lock for update").await;
-    common::a_pinned_key_is_held_beyond_its_lease(&store, lock, async || tell("rollback").await).await;
+    let lock = async || execute("start transaction; select 1 from lockattr_lock for update").await;
+    common::a_pinned_key_is_held_beyond_its_lease(&store, lock, async || execute("rollback").await).await;
 }
 
 #[tokio::test]
@@ -212,8 +212,8 @@ async fn some_of_several_keys_are_never_left_behind() {
                 let leases: Vec<_> = keys.into_iter().map(|key| Lease::new(key, owner, TTL)).collect();
                 match store.acquire_many(&leases).await {
                     Ok(AcquiredMany::Granted { .. }) => {
-                        for answer in store.release_many(&leases, None).await.unwrap() {
-                            assert_eq!(answer, Released::Released);
+                        for response in store.release_many(&leases, None).await.unwrap() {
+                            assert_eq!(response, Released::Released);
                         }
                     }
                     Ok(_) => {}
@@ -248,8 +248,8 @@ async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
                 create trigger slow before insert on lockattr_lock for each row execute function slow()";
     server.tell(slow).await;
     let job = lease("job");
-    let given_up = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
-    assert!(given_up.is_err(), "the acquisition is still running");
+    let timed_out = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
+    assert!(timed_out.is_err(), "the acquisition is still running");
     assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
     assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
 }

@@ -1,4 +1,4 @@
-//! The tests' PostgreSQL servers, and how to ask them.
+//! PostgreSQL servers for tests.
 
 use lockattr::store::PostgresStore;
 use sqlx::postgres::{PgConnection, PgPool, PgRow};
@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 
 use crate::servers::{self, Program, postgres::Postgres};
 
-/// A running server for one test alone.
+/// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
 
 impl Server {
@@ -43,7 +43,7 @@ impl Server {
         rows[0].get(0)
     }
 
-    /// Sends statements as the user who may do everything.
+    /// Runs statements as the superuser.
     pub(crate) async fn tell(&self, statements: &str) -> Vec<PgRow> {
         let mut admin = PgConnection::connect(&self.url()).await.unwrap();
         admin.fetch_all(sqlx::raw_sql(AssertSqlSafe(statements.to_owned()))).await.unwrap()
@@ -60,8 +60,8 @@ pub(crate) fn shared() -> String {
     Postgres::default().url(place.address())
 }
 
-/// A storage of the conformance suite: a table on a server that all storages share. Its store has every feature on, and its
-/// user has only the rights that the guide names.
+/// Opens a store for the conformance suite, with all features on, in its own table on the shared server. Its user has
+/// only the privileges that the guide lists.
 pub(crate) async fn storage(name: String) -> PostgresStore {
     storage_with(name, "&lockattr_notify=true").await
 }
@@ -69,7 +69,7 @@ pub(crate) async fn storage(name: String) -> PostgresStore {
 pub(crate) async fn storage_with(name: String, parameters: &str) -> PostgresStore {
     let admin = shared();
     let table: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
-    // PostgreSQL cuts longer names off, and the names differ at their end.
+    // PostgreSQL truncates longer names. Keep the end, where the names differ.
     let table = format!("t{}", &table[table.len().saturating_sub(60)..]);
     let user = admin.replacen("postgres@", "locks@", 1);
     let url = format!("{user}{parameters}&lockattr_table={table}");
@@ -79,7 +79,7 @@ pub(crate) async fn storage_with(name: String, parameters: &str) -> PostgresStor
     let migrate = format!("{admin}&lockattr_migrate=true&lockattr_table={table}");
     PostgresStore::connect(&migrate).await.unwrap();
     let mut admin = PgConnection::connect(&admin).await.unwrap();
-    // Another storage may have made the user.
+    // Another test may have created the user already.
     admin.execute("create role locks login").await.ok();
     let grant = format!("grant select, insert, update, delete on {table} to locks");
     admin.execute(AssertSqlSafe(grant)).await.unwrap();

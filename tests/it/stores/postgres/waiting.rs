@@ -59,9 +59,9 @@ async fn waiters_are_served_in_order_without_session_state() {
     for url in [server.url(), pooler.url()] {
         let mut guard = hold(&url).await;
         let mut waiters = Vec::new();
-        for places in 1..=3 {
+        for entries in 1..=3 {
             waiters.push(spawn_waiter(&url).await);
-            wait_for_count(&server, PLACES, places).await;
+            wait_for_count(&server, PLACES, entries).await;
         }
         assert_eq!(server.listeners().await, 0, "{url}");
         assert_eq!(count(&server, "pg_locks where locktype = 'advisory'").await, 0, "{url}");
@@ -84,9 +84,9 @@ async fn a_waiting_process_needs_only_one_connection() {
     let server = start().await;
     let _guard = hold(&server.url()).await;
     let mut waiters = Vec::new();
-    for places in 1..=WAITERS {
+    for entries in 1..=WAITERS {
         waiters.push(spawn_waiter(&format!("{}&application_name=waiter", server.url())).await);
-        wait_for_count(&server, PLACES, places).await;
+        wait_for_count(&server, PLACES, entries).await;
     }
     let connections = count(&server, "pg_stat_activity where application_name = 'waiter'").await;
     // A request that stalls for a second, as on a busy machine, leaves a second connection.

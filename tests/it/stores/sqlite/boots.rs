@@ -67,7 +67,7 @@ const YESTERDAY: Duration = Duration::from_secs(1_799_913_600);
 async fn after_a_reboot_every_key_is_free_at_once() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
-    // This machine has been up for long, so its expiries lie far above the next boot's clock.
+    // This machine has a long uptime, so its expiry times are far ahead of the next boot's clock.
     let old = Machine::new(Duration::from_secs(1_000_000), NOON).open(&path, "old").await;
     let (dead, waiting) = (lease("k"), lease("k"));
     let token = granted(&old, &dead).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_minimum_hold_of_one_of_several_ends_in_time_after_a_reboot() {
     }
 }
 
-/// As on a device without a clock that runs while it is off.
+/// This happens on a device without a battery-backed clock.
 #[tokio::test]
 async fn a_wall_clock_that_is_behind_after_a_reboot_costs_one_ttl_at_most() {
     let directory = TempDir::new().unwrap();
@@ -168,7 +168,7 @@ async fn a_wall_clock_that_is_behind_after_a_reboot_costs_one_ttl_at_most() {
 async fn another_kernel_at_work_on_the_file_is_waited_for() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
-    // Two virtual machines see one file, and both have been up for long.
+    // Two virtual machines with long uptimes share one file.
     let (one, other) = (Machine::new(1000 * SECOND, NOON), Machine::new(9000 * SECOND, NOON));
     let (here, there) = (one.open(&path, "one").await, other.open(&path, "other").await);
     let held = lease("k");

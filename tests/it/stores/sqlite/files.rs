@@ -1,4 +1,4 @@
-//! SQLite files: the store refuses unsuitable ones and leaves them unchanged, and it notices what happens to its own.
+//! SQLite files: the store rejects unsuitable ones without changing them, and notices changes to its own.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ pub(super) async fn is_granted(store: &SqliteStore, lease: &Lease) -> bool {
     matches!(store.acquire(lease).await.unwrap(), Acquired::Granted { .. })
 }
 
-/// The file as another program sees it.
+/// Connects to the file directly, as another program would.
 async fn raw(path: &Path) -> SqliteConnection {
     SqliteConnectOptions::new().filename(path).create_if_missing(true).connect().await.unwrap()
 }
@@ -33,7 +33,7 @@ pub(super) fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files.filter(|path| path.is_file()).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-/// The store refuses the path with these words, and changes nothing in its directory.
+/// Asserts that opening the path fails with `words`, and changes nothing in its directory.
 pub(super) async fn refused(path: &Path, words: &str) {
     let directory = path.parent().unwrap();
     let before = directory.is_dir().then(|| contents(directory));
@@ -43,7 +43,7 @@ pub(super) async fn refused(path: &Path, words: &str) {
     assert!(after == before, "opening changed the directory of {}", path.display());
 }
 
-/// Makes a valid file of the store, and closes it.
+/// Creates a valid lock file, and closes it.
 pub(super) async fn ours(path: &Path) {
     let store = SqliteStore::open(path).await.unwrap();
     assert!(is_granted(&store, &lease("k")).await);
@@ -189,10 +189,10 @@ async fn a_locked_database_is_refused_in_time_and_works_again() {
         waiting.spawn(async move { store.acquire(&request).await });
     }
     let limit = Duration::from_secs(20);
-    let answers = tokio::time::timeout(limit, waiting.join_all()).await.expect("none waits for ever");
+    let responses = tokio::time::timeout(limit, waiting.join_all()).await.expect("none waits for ever");
     assert!(
-        answers.iter().all(|answer| answer.as_ref().is_err_and(|error| !error.is_unknown())),
-        "{answers:?}"
+        responses.iter().all(|response| response.as_ref().is_err_and(|error| !error.is_unknown())),
+        "{responses:?}"
     );
     assert_eq!(store.inspect("0").await.unwrap(), None, "reading needs no write lock");
     shell.execute("rollback").await.unwrap();
@@ -244,7 +244,7 @@ async fn a_renewal_does_not_wait_behind_all_other_requests() {
         let store = store.clone();
         others.spawn(async move { is_granted(&store, &lease(&n.to_string())).await });
     }
-    // Let all of them get on their way.
+    // Let all of them send their requests.
     for _ in 0..200 {
         tokio::task::yield_now().await;
     }

@@ -22,7 +22,7 @@ fn a_file_that_may_not_be_written_is_refused() {
         use std::os::unix::process::CommandExt as _;
         let program = directory.path().join("tests");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        // By a process of its own: a file that this one has open for writing is also open in the children that other
+        // Copy in a separate process: a file that this one has open for writing is inherited by the children that other
         // tests start just then, and cannot be executed.
         let copied = Command::new("cp").arg(std::env::current_exe().unwrap()).arg(&program).status();
         assert!(copied.unwrap().success());
@@ -84,7 +84,7 @@ async fn a_file_deleted_under_a_store_has_one_holder_a_key() {
     let new = SqliteStore::open(&path).await.unwrap();
     let after = lease("k");
     assert!(is_granted(&new, &after).await);
-    // The first store's lock is forgotten, and the store learns this from its next request.
+    // The first store's lock was deleted with the file, which the store notices at its next request.
     assert_eq!(old.renew(&before).await.unwrap(), Renewed::Lost);
     assert!(!is_granted(&old, &lease("k")).await);
     assert!(!is_granted(&new, &lease("k")).await);
@@ -103,7 +103,7 @@ async fn a_log_deleted_under_a_store_is_noticed_and_costs_nothing() {
     for end in ["db-wal", "db-shm"] {
         fs::remove_file(path.with_extension(end)).unwrap();
     }
-    // Without the log, another process would begin one of its own, which lacks the grant.
+    // Without the log, another process would create a new one, which lacks the grant.
     assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
     assert!(path.with_extension("db-wal").exists() && path.with_extension("db-shm").exists());
     assert!(!is_granted(&SqliteStore::open(&path).await.unwrap(), &lease("k")).await);
@@ -159,7 +159,7 @@ async fn waiters_are_notified_without_an_extra_file_even_after_a_deletion() {
     }
 }
 
-/// The kernel tells nothing of this, as little as of a deletion that it reports too early.
+/// The kernel sends no event for this. The effect is the same as that of a deletion which it reports too early.
 #[tokio::test]
 async fn waiters_are_notified_after_their_directory_was_replaced() {
     let directory = TempDir::new().unwrap();

@@ -1,4 +1,4 @@
-//! The suite on ZooKeeper, and what is particular to it: marks that live by sessions, several servers, users and rights.
+//! The ZooKeeper store: the conformance suite, liveness markers and their sessions, ensembles, users and ACLs.
 
 mod access;
 mod sessions;
@@ -19,12 +19,12 @@ use crate::servers::{Program, Server};
 
 const TTL: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What ZooKeeper makes of the name and password `ann:hunter2:@`.
+/// ZooKeeper's digest of the login `ann:hunter2:@`.
 const ANN: &str = "ann:RP1pMBkJ+wlBhdSGVgQeYmzE8SM=";
-/// Names the process that is to hold a key until it is killed.
+/// Set in the child process that holds a key until it is killed.
 const HOLDER: &str = "LOCKATTR_TEST_HOLDER";
 
-/// One server for all tests that leave it as it is.
+/// The server that is shared by all tests that do not disturb it.
 fn shared() -> String {
     let place = Server::shared("zookeeper", || Box::new(ZooKeeper::alone())).unwrap();
     ZooKeeper::alone().url(place.address())
@@ -62,13 +62,13 @@ async fn store(url: &str) -> ZooKeeperStore {
     ZooKeeperStore::connect(url).await.unwrap()
 }
 
-/// The holder's process goes on, and its session with it.
+/// The holder's process stays alive, and so does its session.
 #[tokio::test]
 async fn a_key_that_nobody_gives_back_is_free_for_a_process_that_has_never_seen_it() {
     clusters::a_dead_holders_key_is_free(async || at("forgotten").await, TTL).await;
 }
 
-/// The holder is this test again, in a process of its own.
+/// The holder is a child process that runs this same test.
 #[tokio::test]
 async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
     let store = at("killed").await;
@@ -83,7 +83,7 @@ async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
         assert!(started.elapsed() < PATIENCE, "nobody holds the key");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Its renewals go on, and so does the lease.
+    // The child keeps renewing, so the key stays held.
     tokio::time::sleep(TTL * 2).await;
     assert!(matches!(at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
     drop(holder);
@@ -101,7 +101,7 @@ async fn grants_outlive_a_crash_of_the_server() {
     common::grants_outlive_a_crash(&mut server, &store, &["respond", "lost", "reset"]).await;
 }
 
-/// Its session begins its time anew with the server, and the holder's process has given it up meanwhile.
+/// The restart resets the session's timeout, although the holder's process has abandoned the session meanwhile.
 #[tokio::test]
 async fn a_key_whose_server_was_away_is_free_in_time() {
     let mut server = Server::start(ZooKeeper::alone()).unwrap();
@@ -122,7 +122,7 @@ async fn a_key_whose_server_was_away_is_free_in_time() {
     }
 }
 
-/// One member after the other is killed, or stopped for so long that another leads.
+/// One member after the other is killed, or paused until another becomes the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it takes most of a minute, and ci/full.sh runs it"]
 async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
@@ -134,10 +134,10 @@ async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
 }
 
 fn leads(member: &Server) -> bool {
-    describe(member.place.address()).is_ok_and(|answer| answer.contains("Mode: leader"))
+    describe(member.place.address()).is_ok_and(|response| response.contains("Mode: leader"))
 }
 
-/// Stops the leader until there is another.
+/// Pauses the leader until another is elected.
 async fn replace_leader(members: &[Server]) {
     let started = Instant::now();
     let first = loop {
@@ -178,7 +178,7 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
     client.delete("/marks/mark/a%2Fb", None).await.unwrap();
     assert_eq!(store.inspect("a/b").await.unwrap().unwrap().state, RecordState::Free);
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
-    // Nothing stays behind but the record.
+    // A release leaves only the record.
     let next = lease("a/b");
     assert!(matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }));
     assert_eq!(client.list_children("/marks/mark").await.unwrap(), ["a%2Fb"]);
@@ -186,10 +186,10 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
     assert!(client.list_children("/marks/mark").await.unwrap().is_empty());
 }
 
-/// How many requests the server has got.
+/// How many requests the server has received.
 fn received(server: &Server) -> usize {
-    let answer = describe(server.place.address()).unwrap();
-    answer.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
+    let response = describe(server.place.address()).unwrap();
+    response.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
 }
 
 #[tokio::test]
@@ -218,10 +218,10 @@ async fn the_pages_of_a_list_come_from_one_look_at_the_directories() {
         seen.extend(page.into_iter().map(|(key, _)| key));
     }
     assert_eq!(seen, keys);
-    // Two for each record, one for each directory, and the signs of life of some sessions.
+    // Two for each record, one for each directory, and some session heartbeats.
     let sent = received(&server) - before;
     assert!(sent < 4 * keys.len(), "{sent}");
-    // A new list shows what has come since.
+    // A new scan sees keys that were added since.
     common::take(&store, &lease("job:")).await;
     assert_eq!(store.cells().scan("job:", None, PAGE).await.unwrap()[0].0, "job:");
 }
@@ -235,7 +235,7 @@ async fn a_store_opens_whatever_key_is_held() {
     assert_eq!(first.release(&held, None).await.unwrap(), Released::Released);
 }
 
-/// Its version is the same again, though it is another record.
+/// The recreated record reaches the same version number as the removed one.
 #[tokio::test]
 async fn a_record_that_was_removed_and_made_again_is_not_taken_for_the_one_before() {
     let (one, other) = (at("again").await, at("again").await);
@@ -246,7 +246,7 @@ async fn a_record_that_was_removed_and_made_again_is_not_taken_for_the_one_befor
     while other.collect(Duration::ZERO, 10).await.unwrap() == 0 {
         assert!(started.elapsed() < PATIENCE, "it is not removed");
     }
-    // As many writes as before, and then it is held.
+    // After as many writes as before, the key is held.
     let (second, third) = (lease("job"), lease("job"));
     other.acquire(&second).await.unwrap();
     assert!(matches!(one.acquire(&third).await.unwrap(), Acquired::Taken { .. }));
@@ -257,7 +257,7 @@ async fn a_record_that_was_removed_and_made_again_is_not_taken_for_the_one_befor
     assert!(matches!(other.renew(&fourth).await.unwrap(), Renewed::Renewed { .. }));
 }
 
-/// A minimum hold may be longer than any session, and than the lease of a holder beside it that is dead.
+/// A minimum hold may outlast any session, and the lease of a dead holder in the same group.
 #[tokio::test]
 async fn a_long_minimum_hold_outlives_its_process_and_ends() {
     let server = Server::start(ZooKeeper::alone().and("maxSessionTimeout=5000")).unwrap();
@@ -301,8 +301,8 @@ async fn users_need_the_right_to_create_below_the_root_and_own_what_they_make() 
     let locks = store(&format!("zookeeper://ann:hunter2%3A%40@{address}/team")).await;
     common::use_all(&locks).await.unwrap();
     for user in ["ann:hunter2@", "bob:hunter2%3A%40@", ""] {
-        let refused = refusal(ZooKeeperStore::connect(&format!("zookeeper://{user}{address}/team")).await);
-        assert!(refused.contains("denied permission"), "{refused}");
+        let error = refusal(ZooKeeperStore::connect(&format!("zookeeper://{user}{address}/team")).await);
+        assert!(error.contains("denied permission"), "{error}");
     }
 }
 

@@ -27,7 +27,7 @@ async fn sessions(server: &Server, root: &str) -> HashMap<i64, usize> {
     sessions
 }
 
-/// The leader may be about to expire a session that it has not heard of during the pause.
+/// The leader may be about to expire a session from which it had no heartbeat during the pause.
 #[tokio::test]
 async fn a_session_gets_no_more_markers_after_a_pause_of_the_leader() {
     let server = Server::start(ZooKeeper::alone()).unwrap();
