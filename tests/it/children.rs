@@ -1,5 +1,5 @@
-//! Children that run one test of this program, with an environment variable that names their part. They and their
-//! parent tell each other things by files in a directory.
+//! Child processes that run one test of this binary, with an environment variable that selects their role. They
+//! communicate with their parent through files in a directory.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -29,7 +29,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The child may have ended by itself.
+        // The child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -47,7 +47,7 @@ pub(crate) async fn wait_for(directory: &Path, name: &str) -> String {
     panic!("no process wrote {name} within {PATIENCE:?}");
 }
 
-/// Writes a file in one step, so that no reader sees half of it.
+/// Writes a file atomically, so that no reader sees half of it.
 pub(crate) fn put(directory: &Path, name: &str, text: &str) {
     let draft = directory.join(format!("{name}.draft"));
     fs::write(&draft, text).unwrap();

@@ -35,7 +35,7 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The text without its blocks of code, where brackets mean something else.
+/// The text without its code blocks, where brackets are not links.
 fn prose(text: &str) -> String {
     let mut is_code = false;
     let mut lines = Vec::new();
@@ -49,7 +49,7 @@ fn prose(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Where the links of a text lead: those written in place, and the definitions at its end.
+/// The targets of all inline links and link reference definitions.
 fn targets(text: &str) -> Vec<String> {
     let prose = prose(text);
     let inline = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
@@ -60,7 +60,7 @@ fn targets(text: &str) -> Vec<String> {
     inline.chain(defined).map(str::to_owned).collect()
 }
 
-/// The name by which a heading is linked.
+/// The URL fragment that links to a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim_start_matches('#').trim().chars().filter_map(|c| match c {
         ' ' => Some('-'),
@@ -70,7 +70,7 @@ fn anchor(heading: &str) -> String {
     kept.collect()
 }
 
-/// Why a link of `page` leads nowhere, if so. Addresses are not opened, nor are items of the API.
+/// Describes the link if it is broken. URLs and links to API items are not checked.
 fn dead(page: &Path, target: &str) -> Option<String> {
     let is_item = !target.contains(['.', '/', '#']);
     if target.contains("://") || target.contains("::") || is_item {
@@ -254,7 +254,7 @@ fn the_scheduler_recipe_is_the_example() {
     assert_shows("docs/guides/scheduled-jobs.md", "examples/tokio-cron-scheduler/src/main.rs");
 }
 
-/// Its headline figures are copies, and are measured elsewhere.
+/// The README's figures are copied from `docs/measurements`.
 #[test]
 fn the_figures_of_the_readme_are_the_measured_ones() {
     let readme = read(&root().join("README.md"));

@@ -1,4 +1,4 @@
-//! What a program prints when it passes our errors on with their causes, as `anyhow` and `eyre` do.
+//! What a program prints when it reports our errors with their causes, as `anyhow` and `eyre` do.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ fn assert_no_part_comes_twice(text: &str) {
     assert_eq!(parts.len(), parts.iter().collect::<BTreeSet<_>>().len(), "{text}");
 }
 
-/// Takes a lock in a store whose server is not there, and says why that fails.
+/// Asserts that acquiring fails on an unreachable store, with an error that contains `why` and repeats nothing.
 async fn assert_out_of_reach(store: impl Store + Clone, why: &str) {
     let lease = Lease::new("lockattr:job", Owner::random(), Duration::from_secs(60));
     let error = store.acquire(&lease).await.expect_err("there is no server");

@@ -33,7 +33,7 @@ fn every_example_is_run_here() {
     let mut found: Vec<_> = std::fs::read_dir(examples)
         .expect("the examples")
         .map(|entry| entry.expect("an entry").path())
-        // A directory is a package of its own, with its own tests.
+        // A directory is a separate package, with its own tests.
         .filter(|path| path.is_file())
         .map(|path| path.file_stem().expect("a name").to_owned())
         .collect();
@@ -121,7 +121,7 @@ fn cron_runs_once_a_tick() {
     }
 }
 
-/// Checks the output for a bank whose transfers excluded each other.
+/// Checks that the output of the `transfer` example shows no lost update.
 #[cfg(feature = "postgres")]
 fn transfers(output: &Output) {
     let lines = succeeded("transfer", output);

@@ -1,9 +1,9 @@
-//! Each feature brings its own driver and no other. Without features there is no driver.
+//! Each feature pulls in its own driver and no other. Without features there is no driver.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// The features, each with the crates that it brings. None of these crates comes without a feature.
+/// Each feature, with the crates that it pulls in. None of these is a dependency by default.
 const FEATURES: [(&str, &[&str]); 22] = [
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
     ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
@@ -53,8 +53,8 @@ fn without_features_there_is_no_driver() {
             assert!(!crates.contains(*driver), "{driver} comes without the feature {feature}");
         }
     }
-    let (count, most) = (crates.len(), 40);
-    assert!(count <= most, "{count} crates without any feature, at most {most} are allowed: {crates:?}");
+    let (count, max) = (crates.len(), 40);
+    assert!(count <= max, "{count} crates without any feature, at most {max} are allowed: {crates:?}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use lockattr::{LockError, Locker};
 const SECOND: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs `part` in a forked child and returns what it returned, as the child's exit code.
+/// Runs `part` in a forked child, and returns its result as the child's exit code.
 pub(crate) fn in_a_child(part: impl FnOnce() -> u8) -> Option<i32> {
     // SAFETY: the child only runs `part`, which uses only what this thread can reach without a lock that another
     // thread may hold. Then it leaves with `_exit`, without destructors of the process.
@@ -72,18 +72,18 @@ async fn a_child_does_not_wait_for_threads_that_stayed_behind() {
     let locker = Locker::new(MemoryStore::new());
     let guard = locker.lock("k").acquire().await.unwrap();
     let held = guard.held();
-    let goes_on = AtomicBool::new(true);
+    let keep_running = AtomicBool::new(true);
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
-                while goes_on.load(Ordering::Relaxed) && held.is_held() {
+                while keep_running.load(Ordering::Relaxed) && held.is_held() {
                     std::hint::spin_loop();
                 }
             });
         }
-        let all_end = (0..50).all(|_| in_a_child(|| u8::from(held.check().is_ok())) == Some(0));
-        goes_on.store(false, Ordering::Relaxed);
-        assert!(all_end);
+        let all_exited = (0..50).all(|_| in_a_child(|| u8::from(held.check().is_ok())) == Some(0));
+        keep_running.store(false, Ordering::Relaxed);
+        assert!(all_exited);
     });
 }
 

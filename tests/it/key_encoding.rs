@@ -1,4 +1,4 @@
-//! Two different lists of formatted values never give one key, whatever texts are between them.
+//! Two different lists of formatted values never render to the same key, whatever literals separate them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,11 +10,11 @@ use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::select;
 
-/// Pieces that could confuse the encoder: separators, its escape sign, characters that it escapes, and their escaped
-/// forms.
+/// Fragments that could confuse the encoder: separators, its escape character, characters that it escapes, and their
+/// escaped forms.
 const PIECES: &[&str] = &["a", ":", "%", "3", "A", "-", "é", "%3A", "%25", "%2D", "%C3%A9"];
 
-/// The separators that the attribute derives from a template: the first characters of the texts between placeholders.
+/// The separators that the attribute derives from a template: the first character of each literal between placeholders.
 fn separators(texts: &[String]) -> String {
     let between = &texts[1..texts.len() - 1];
     between.iter().filter_map(|text| text.chars().next()).collect()
@@ -38,7 +38,7 @@ fn text(pieces: RangeInclusive<usize>) -> impl Strategy<Value = String> {
     vec(select(PIECES), pieces).prop_map(String::from_iter)
 }
 
-/// A template with two or three placeholders, and a text that the template made, or could have made.
+/// The literals of a template with two or three placeholders, and a string that it could render without escaping.
 fn cases() -> impl Strategy<Value = (Vec<String>, String)> {
     let between =
         text(1..=2).prop_filter("no text begins with the escape sign", |text| !text.starts_with('%'));
@@ -54,7 +54,7 @@ fn cases() -> impl Strategy<Value = (Vec<String>, String)> {
     })
 }
 
-/// Every list of values that gives `whole` with `texts` if nothing is escaped.
+/// Every list of values that would render to `whole` between the literals `texts` if nothing were escaped.
 fn readings(texts: &[String], whole: &str) -> Vec<Vec<String>> {
     let Some(rest) = whole.strip_prefix(texts[0].as_str()) else { return Vec::new() };
     let texts = &texts[1..];
@@ -79,7 +79,7 @@ proptest! {
 
     #[test]
     fn different_values_give_different_keys((texts, whole) in cases()) {
-        // All lists that look alike in plain text, and the lists that would look like these once they are escaped.
+        // All lists that collide without escaping, and the lists whose escaped form equals one of those.
         let plain = readings(&texts, &whole);
         let raw = plain.iter().map(|values| values.iter().map(|value| decoded(value)).collect());
         let lists: BTreeSet<Vec<String>> = raw.chain(plain.iter().cloned()).collect();

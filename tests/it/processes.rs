@@ -1,6 +1,6 @@
-//! Holders that are killed or stopped from outside, with a SQLite store.
+//! Holders that are killed or stopped by a signal, with a SQLite store.
 //!
-//! A child is this test program again, with an environment variable that names its part.
+//! A child runs this test binary, with an environment variable that selects its role.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -39,7 +39,7 @@ async fn a_killed_process_of_the_quickstart_loses_nothing() {
     let at = Instant::now();
     holder(&locker, "account:7", |pid| pid != killed).await;
     let idle = at.elapsed();
-    // This allows for two seconds of expiry, one second between two attempts, and much for a busy machine.
+    // This allows two seconds for the expiry, one second between two attempts, and a margin for a busy machine.
     assert!(idle < Duration::from_secs(20), "nobody held the lock for {idle:?}");
     assert!(token > 0);
 
@@ -104,11 +104,11 @@ async fn a_stopped_holder_is_stopped_for_good_and_writes_nothing_stale() {
         "the holder's call did not report the loss"
     );
     assert!(!directory.join("body-went-on").exists(), "the body was polled after its lock was lost");
-    // If the stale write had been sent before the stop, the register would refuse it.
+    // If the stale write had been sent before the stop, the register would reject it.
     assert!(!register(directory, stale));
 }
 
-/// The child's part.
+/// Runs in the child.
 async fn hold(directory: &Path) {
     lockattr::install(locker(directory).await);
     let outcome = match write_late(directory).await {
@@ -124,13 +124,13 @@ async fn locker(directory: &Path) -> Locker {
     Locker::new(SqliteStore::open(path).await.expect("the store opens"))
 }
 
-/// Waits until a process that `is` accepts holds `key`. Returns the process and the token.
-async fn holder(locker: &Locker, key: &str, is: impl Fn(u32) -> bool) -> (u32, u64) {
+/// Waits until `key` is held by a process whose ID satisfies `accepts`. Returns that ID and the token.
+async fn holder(locker: &Locker, key: &str, accepts: impl Fn(u32) -> bool) -> (u32, u64) {
     let end = Instant::now() + PATIENCE;
     while Instant::now() < end {
         if let Some(Record { token, state: RecordState::Held { holder, .. }, .. }) =
             locker.inspect(key).await.expect("the store answers")
-            && is(holder.pid)
+            && accepts(holder.pid)
         {
             return (holder.pid, token.get());
         }

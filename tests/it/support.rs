@@ -1,4 +1,4 @@
-//! Helpers that the tests share: one installed locker, and a look at its store.
+//! Shared helpers: one installed locker, and checks of its store.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -16,7 +16,7 @@ static LOCKER: LazyLock<Locker> = LazyLock::new(|| {
     locker
 });
 
-/// The locker that attributes use. All tests share it, so each test needs keys of its own.
+/// The locker that attributes use. All tests share it, so each test needs unique keys.
 pub(crate) fn locker() -> &'static Locker {
     &LOCKER
 }
@@ -44,11 +44,12 @@ pub(crate) async fn becomes_free(key: &str) -> bool {
     false
 }
 
-/// Counts the warnings that lockattr gives.
+/// Counts the warnings that lockattr logs.
 #[derive(Clone)]
 pub(crate) struct Warnings(Arc<AtomicUsize>);
 
-/// With only one subscriber in the program, an event that a thread without it is the first to meet is off for all.
+/// With only one subscriber in the process, `tracing` disables a callsite for all threads if a thread without that
+/// subscriber reaches it first. A second subscriber prevents that.
 static ANOTHER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Warnings(Arc::default())));
 
 impl Default for Warnings {

@@ -57,7 +57,7 @@ fn without_a_locker_a_call_fails() {
 struct Input {
     file: &'static str,
     edition: &'static str,
-    /// The name that the program has for the library.
+    /// The name under which the program imports the library.
     name: &'static str,
 }
 

@@ -1,9 +1,9 @@
-//! Reads from the sources which module names which.
+//! Extracts the imports between modules from the source files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A module and something that it names, both as paths from the crate root, such as `store::rules::entry`.
+/// A module and an item that it refers to, both as paths from the crate root, such as `store::rules::entry`.
 #[derive(Debug)]
 pub(super) struct Import {
     pub(super) from: String,
@@ -80,7 +80,7 @@ pub(super) fn sources(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The paths at the beginning of `text`. A group in braces gives several.
+/// Parses the path at the start of `text`. A group in braces yields several paths.
 fn paths(text: &str) -> Vec<Vec<String>> {
     let name: String = text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     let rest = &text[name.len()..];
@@ -96,7 +96,7 @@ fn paths(text: &str) -> Vec<Vec<String>> {
     all
 }
 
-/// The parts of a group, up to its closing brace.
+/// Splits a `use` group at its top-level commas, up to its closing brace.
 fn parts(group: &str) -> Vec<&str> {
     let (mut depth, mut start, mut parts) = (0, 0, Vec::new());
     for (at, c) in group.char_indices() {

@@ -11,7 +11,7 @@ use self::imports::{Import, of_runtime, parse, repository, sources};
 /// Plain data, which every layer may import. A value module imports only those before it.
 const VALUES: [&str; 7] = ["time", "key", "schedule", "options", "lease", "fence", "error"];
 
-/// Each layer, and the other layers that it may import. A module belongs to the longest name that contains it.
+/// Each layer, and the other layers that it may import. A module belongs to the layer with the longest matching prefix.
 const LAYERS: &[(&str, &[&str])] = &[
     ("rt", &[]),
     ("store::contract", &["rt"]),
@@ -43,7 +43,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("macro_support", &["rt", "held", "lock", "registry"]),
 ];
 
-/// Besides those of each layer, the children of these modules must not form a cycle.
+/// Modules whose children must not form a cycle, in addition to the layers themselves.
 const ACYCLIC: &[&str] = &[
     "store::backend::redis",
     "store::backend::redis::connection",

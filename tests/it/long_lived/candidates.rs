@@ -1,4 +1,4 @@
-//! Three processes of `examples/leader.rs` or `leader_flag.rs` on Redis.
+//! Leader election among three processes of `examples/leader.rs` or `leader_flag.rs`, on Redis.
 
 use std::fs::{self, File};
 use std::process::Child;
@@ -56,7 +56,7 @@ impl Election {
         }
     }
 
-    /// Waits for a term with a larger token, and checks that no terms have overlapped.
+    /// Waits for a leader with a larger token, and checks that no two leaders have overlapped.
     fn term_after(&self, token: u64) -> Tick {
         let tick = |line: &str| {
             let [pid, "leads", _, _, token, _, at] = line.split(' ').collect::<Vec<_>>()[..] else {
@@ -136,10 +136,10 @@ fn a_rolling_restart_does_not_wait_for_expiry() {
 #[tokio::test]
 async fn a_rejected_login_ends_the_campaign() {
     let server = Server::start(Redis::durable()).unwrap();
-    let ask = |command: &[&str]| Redis::ask(server.place.address(), command).unwrap();
-    ask(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);
+    let send = |command: &[&str]| Redis::ask(server.place.address(), command).unwrap();
+    send(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);
     let locker = Locker::connect(&server.url().replace("://", "://app:secret@")).await.unwrap();
-    ask(&["ACL", "DELUSER", "app"]);
+    send(&["ACL", "DELUSER", "app"]);
     let error = locker.lock("k").lead(async |_| ()).await.unwrap_err();
     assert!(matches!(error, lockattr::LockError::Store { .. }) && !error.is_retryable(), "{error}");
     let error = locker.lock("k").campaign().unwrap().changed().await.unwrap_err();

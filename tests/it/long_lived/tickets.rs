@@ -40,7 +40,7 @@ async fn a_detached_lease_lasts_its_full_time_and_no_longer() {
 async fn a_lease_that_was_handed_off_ends_with_its_ticket() {
     let (locker, other, faults) = lockers();
     let blocker = locker.lock("k").acquire().await.unwrap();
-    // The head of the queue asks before the others arrive, so it reserves no tokens for them.
+    // The head of the queue sends its request before the others arrive, so it reserves no tokens for them.
     let [head, first, second, third] =
         [(); 4].map(|()| tokio::spawn(locker.lock("k").wait(Wait::Forever).acquire()));
     sleep(SECOND / 10).await;
