@@ -4,12 +4,11 @@
 //! for errors that do not repeat a value or a part of the statement.
 
 use sqlx::error::DatabaseError;
-use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlDatabaseError, MySqlSslMode};
+use sqlx::mysql::{MySql, MySqlDatabaseError};
 
 use super::queries;
 use crate::error::StoreError;
-use crate::rt::future::Boxed;
-use crate::store::support::sql::{Failed, Server, Table};
+use crate::store::support::sql::{Failed, Table};
 
 /// The message about a server that takes no writes.
 pub(super) const READ_ONLY: &str =
@@ -22,81 +21,16 @@ const LOCKED: u16 = 3572;
 const NO_TABLE: u16 = 1146;
 const NO_DATABASE: u16 = 1046;
 const SNAPSHOT: u16 = 1020;
-const UNKNOWN_VARIABLE: u16 = 1193;
+pub(super) const UNKNOWN_VARIABLE: u16 = 1193;
 
 /// The server was started with an option that forbids the statement, usually `read_only`.
-const NOT_WITH_THIS_OPTION: u16 = 1290;
+pub(super) const NOT_WITH_THIS_OPTION: u16 = 1290;
 
-fn is_read_only(number: u16) -> bool {
+pub(super) fn is_read_only(number: u16) -> bool {
     matches!(number, NOT_WITH_THIS_OPTION | 1792 | 1836 | 1874)
 }
 
-impl Server for MySql {
-    type State = ();
-
-    const PRODUCT: &'static str = "MySQL";
-    const TLS_FEATURE: &'static str = "mysql-tls";
-    const IS_WRITABLE: Option<&'static str> = None;
-    const GREETING: Option<&'static str> = Some(queries::GREETING);
-    // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
-    const STUCK_COMMITS: &'static str = "\
-        select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
-        and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
-        and exists (select 1 from information_schema.processlist \
-        where state like 'Waiting for semi-sync ACK%' and time >= 5 and info is not null)";
-
-    fn fetch(
-        connection: &mut Self::Connection,
-        statements: String,
-    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
-        sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
-    }
-
-    fn address(options: &MySqlConnectOptions) -> String {
-        match options.get_socket() {
-            Some(socket) => socket.display().to_string(),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
-        }
-    }
-
-    fn of_connecting(error: &sqlx::Error) -> Option<String> {
-        of_connecting(error)
-    }
-
-    fn rejects_login(error: &dyn DatabaseError) -> bool {
-        // Access denied, an unknown database, a blocked host, an expired or locked account, or TLS required.
-        matches!(
-            number(error),
-            1044 | 1045 | 1698 | 1251 | 1049 | 1129 | 1130 | 1820 | 1862 | 3118 | 4151 | 3159
-        )
-    }
-
-    fn is_greeted(refusal: &dyn DatabaseError) -> bool {
-        matches!(number(refusal), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
-    }
-
-    fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
-        matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
-    }
-
-    fn adapt(options: MySqlConnectOptions) -> MySqlConnectOptions {
-        options
-    }
-
-    fn log_in(options: MySqlConnectOptions, user: Option<&str>, password: &str) -> MySqlConnectOptions {
-        let options = options.password(password);
-        if let Some(user) = user { options.username(user) } else { options }
-    }
-
-    fn ends(error: &dyn DatabaseError) -> bool {
-        let number = number(error);
-        // An error that is not in the list may have ended the session. If a server is read-only, another may be the
-        // primary. A right that is granted may count only for new sessions.
-        is_read_only(number) || lacks_right(number) || !is_refusal(number)
-    }
-}
-
-fn number(error: &dyn DatabaseError) -> u16 {
+pub(super) fn number(error: &dyn DatabaseError) -> u16 {
     error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number)
 }
 
@@ -123,7 +57,7 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
 
 /// With these errors no statement of the message has changed anything (MySQL's manual, "Server Error Message
 /// Reference"): they come before the one statement that changes a record, or from it.
-fn is_refusal(number: u16) -> bool {
+pub(super) fn is_refusal(number: u16) -> bool {
     let passes = matches!(number, LOCK_WAIT_TIMEOUT | LOCKED | DEADLOCK | 1021 | 1114 | 1206);
     passes || is_lasting(number) || is_read_only(number) || matches!(number, 1049 | 1064 | 1305 | 1690)
 }
@@ -163,7 +97,7 @@ fn is_lasting(number: u16) -> bool {
 }
 
 /// Whether the user may not do this.
-fn lacks_right(number: u16) -> bool {
+pub(super) fn lacks_right(number: u16) -> bool {
     matches!(number, 1044 | 1142 | 1143 | 1227 | 1370)
 }
 
@@ -218,7 +152,7 @@ fn explained(number: u16, message: &str, table: &Table) -> String {
     }
 }
 
-fn of_connecting(error: &sqlx::Error) -> Option<String> {
+pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
     let with_tls = if cfg!(feature = "mysql-tls") {
         "set `ssl-mode=required` in the URL"
     } else {
@@ -254,6 +188,7 @@ fn of_connecting(error: &sqlx::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::support::sql::Server as _;
 
     #[test]
     fn a_password_that_needs_tls_is_said_to() {

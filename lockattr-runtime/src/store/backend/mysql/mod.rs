@@ -4,6 +4,7 @@
 //! its message only read, or create a free record, which means the same as no record.
 
 mod audit;
+mod connection;
 mod error;
 mod options;
 mod pin;

@@ -4,21 +4,20 @@
 //! which names tables and roles; the values of a row are in its detail.
 
 use sqlx::error::DatabaseError;
-use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
+use sqlx::postgres::Postgres;
 
 use super::queries;
 use crate::error::StoreError;
-use crate::rt::future::Boxed;
-use crate::store::support::sql::{Failed, Server, Table};
+use crate::store::support::sql::{Failed, Table};
 
-const NO_RIGHT: &str = "42501";
-const NO_TABLE: &str = "42P01";
-const NO_SCHEMA: &str = "3F000";
+pub(super) const NO_RIGHT: &str = "42501";
+pub(super) const NO_TABLE: &str = "42P01";
+pub(super) const NO_SCHEMA: &str = "3F000";
 const SNAPSHOT: &str = "40001";
 const ABORTED: &str = "25P02";
-const READ_ONLY: &str = "25006";
+pub(super) const READ_ONLY: &str = "25006";
 /// The server has ended the session, and the transaction with it.
-const TOOK_TOO_LONG: [&str; 2] = ["25P03", "25P04"];
+pub(super) const TOOK_TOO_LONG: [&str; 2] = ["25P03", "25P04"];
 const OVERTAKEN: &str = "22P02";
 const LOCKED: &str = "55P03";
 
@@ -59,83 +58,9 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCKED)
 }
 
-impl Server for Postgres {
-    type State = super::State;
-
-    const PRODUCT: &'static str = "PostgreSQL";
-    const TLS_FEATURE: &'static str = "postgres-tls";
-    const IS_WRITABLE: Option<&'static str> =
-        Some("select 1 where current_setting('transaction_read_only') = 'off'");
-    const GREETING: Option<&'static str> = None;
-    // The server truncates the text, so the store's statements are recognised by how they begin.
-    const STUCK_COMMITS: &'static str = "\
-        select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
-        and query like 'set transaction isolation level read committed; set local lock_timeout%'";
-
-    fn fetch(
-        connection: &mut Self::Connection,
-        statements: String,
-    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
-        sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
-    }
-
-    fn address(options: &PgConnectOptions) -> String {
-        match options.get_socket() {
-            Some(socket) => socket.display().to_string(),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
-        }
-    }
-
-    fn of_connecting(error: &sqlx::Error) -> Option<String> {
-        of_connecting(error)
-    }
-
-    fn rejects_login(error: &dyn DatabaseError) -> bool {
-        match error.code().as_deref() {
-            // The login, the database, or a setting in the URL.
-            Some("28000" | "28P01" | "3D000" | NO_RIGHT | "42704" | "22023") => true,
-            // PgBouncer uses this code for outages too.
-            Some("08P01") => {
-                ["authentication failed", "no such ", "config error", "SSL required", "unsupported startup"]
-                    .iter()
-                    .any(|words| error.message().contains(words))
-            }
-            _ => false,
-        }
-    }
-
-    fn ends(error: &dyn DatabaseError) -> bool {
-        // Either the server ends the session, or another server may be the primary by now, or an administrator mends a setting
-        // that counts only for new sessions.
-        error.code().is_some_and(|code| {
-            is_fatal(&code)
-                || TOOK_TOO_LONG.contains(&&*code)
-                || [READ_ONLY, NO_TABLE, NO_SCHEMA].contains(&&*code)
-        })
-    }
-
-    fn is_greeted(_: &dyn DatabaseError) -> bool {
-        false
-    }
-
-    fn skips_hostname_check(options: &PgConnectOptions) -> bool {
-        matches!(options.get_ssl_mode(), PgSslMode::VerifyCa)
-    }
-
-    fn adapt(options: PgConnectOptions) -> PgConnectOptions {
-        // The driver would send this setting as well, and a proxy may refuse it.
-        options.extra_float_digits(None)
-    }
-
-    fn log_in(options: PgConnectOptions, user: Option<&str>, password: &str) -> PgConnectOptions {
-        let options = options.password(password);
-        if let Some(user) = user { options.username(user) } else { options }
-    }
-}
-
 /// The classes "connection exception", "operator intervention" and "system error" (PostgreSQL's manual,
 /// "PostgreSQL Error Codes"), and 40003, after which nobody knows whether the transaction was committed.
-fn is_fatal(code: &str) -> bool {
+pub(super) fn is_fatal(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
 
@@ -225,7 +150,7 @@ pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
     }
 }
 
-fn of_connecting(error: &sqlx::Error) -> Option<String> {
+pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
     if let Some(said) = error.as_database_error() {
         return Some(match said.code().as_deref() {
             Some("28P01") => "the PostgreSQL server rejected the username or password".to_owned(),

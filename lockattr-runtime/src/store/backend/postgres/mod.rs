@@ -3,6 +3,7 @@
 //! Invariant: a verb is one transaction in one message, and so one atomic step that no proxy can tear apart.
 
 mod audit;
+mod connection;
 mod error;
 mod options;
 mod pin;

@@ -1,0 +1,76 @@
+//! Sets up MySQL connections and sends statements on them.
+
+use sqlx::error::DatabaseError;
+use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlSslMode};
+
+use super::error::{
+    self, NOT_WITH_THIS_OPTION, UNKNOWN_VARIABLE, is_read_only, is_refusal, lacks_right, number,
+};
+use super::queries;
+use crate::rt::future::Boxed;
+use crate::store::support::sql::Server;
+
+impl Server for MySql {
+    type State = ();
+
+    const PRODUCT: &'static str = "MySQL";
+    const TLS_FEATURE: &'static str = "mysql-tls";
+    const IS_WRITABLE: Option<&'static str> = None;
+    const GREETING: Option<&'static str> = Some(queries::GREETING);
+    // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
+    const STUCK_COMMITS: &'static str = "\
+        select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
+        and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
+        and exists (select 1 from information_schema.processlist \
+        where state like 'Waiting for semi-sync ACK%' and time >= 5 and info is not null)";
+
+    fn fetch(
+        connection: &mut Self::Connection,
+        statements: String,
+    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
+        sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
+    }
+
+    fn address(options: &MySqlConnectOptions) -> String {
+        match options.get_socket() {
+            Some(socket) => socket.display().to_string(),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        }
+    }
+
+    fn of_connecting(error: &sqlx::Error) -> Option<String> {
+        error::of_connecting(error)
+    }
+
+    fn rejects_login(error: &dyn DatabaseError) -> bool {
+        // Access denied, an unknown database, a blocked host, an expired or locked account, or TLS required.
+        matches!(
+            number(error),
+            1044 | 1045 | 1698 | 1251 | 1049 | 1129 | 1130 | 1820 | 1862 | 3118 | 4151 | 3159
+        )
+    }
+
+    fn is_greeted(refusal: &dyn DatabaseError) -> bool {
+        matches!(number(refusal), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
+    }
+
+    fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
+        matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
+    }
+
+    fn adapt(options: MySqlConnectOptions) -> MySqlConnectOptions {
+        options
+    }
+
+    fn log_in(options: MySqlConnectOptions, user: Option<&str>, password: &str) -> MySqlConnectOptions {
+        let options = options.password(password);
+        if let Some(user) = user { options.username(user) } else { options }
+    }
+
+    fn ends(error: &dyn DatabaseError) -> bool {
+        let number = number(error);
+        // An error that is not in the list may have ended the session. If a server is read-only, another may be the
+        // primary. A right that is granted may count only for new sessions.
+        is_read_only(number) || lacks_right(number) || !is_refusal(number)
+    }
+}

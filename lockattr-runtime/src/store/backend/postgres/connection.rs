@@ -1,0 +1,82 @@
+//! Sets up PostgreSQL connections and sends statements on them.
+
+use sqlx::error::DatabaseError;
+use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
+
+use super::error::{self, NO_RIGHT, NO_SCHEMA, NO_TABLE, READ_ONLY, TOOK_TOO_LONG, is_fatal};
+use crate::rt::future::Boxed;
+use crate::store::support::sql::Server;
+
+impl Server for Postgres {
+    type State = super::State;
+
+    const PRODUCT: &'static str = "PostgreSQL";
+    const TLS_FEATURE: &'static str = "postgres-tls";
+    const IS_WRITABLE: Option<&'static str> =
+        Some("select 1 where current_setting('transaction_read_only') = 'off'");
+    const GREETING: Option<&'static str> = None;
+    // The server truncates the text, so the store's statements are recognised by how they begin.
+    const STUCK_COMMITS: &'static str = "\
+        select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
+        and query like 'set transaction isolation level read committed; set local lock_timeout%'";
+
+    fn fetch(
+        connection: &mut Self::Connection,
+        statements: String,
+    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
+        sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
+    }
+
+    fn address(options: &PgConnectOptions) -> String {
+        match options.get_socket() {
+            Some(socket) => socket.display().to_string(),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        }
+    }
+
+    fn of_connecting(error: &sqlx::Error) -> Option<String> {
+        error::of_connecting(error)
+    }
+
+    fn rejects_login(error: &dyn DatabaseError) -> bool {
+        match error.code().as_deref() {
+            // The login, the database, or a setting in the URL.
+            Some("28000" | "28P01" | "3D000" | NO_RIGHT | "42704" | "22023") => true,
+            // PgBouncer uses this code for outages too.
+            Some("08P01") => {
+                ["authentication failed", "no such ", "config error", "SSL required", "unsupported startup"]
+                    .iter()
+                    .any(|words| error.message().contains(words))
+            }
+            _ => false,
+        }
+    }
+
+    fn ends(error: &dyn DatabaseError) -> bool {
+        // Either the server ends the session, or another server may be the primary by now, or an administrator mends a setting
+        // that counts only for new sessions.
+        error.code().is_some_and(|code| {
+            is_fatal(&code)
+                || TOOK_TOO_LONG.contains(&&*code)
+                || [READ_ONLY, NO_TABLE, NO_SCHEMA].contains(&&*code)
+        })
+    }
+
+    fn is_greeted(_: &dyn DatabaseError) -> bool {
+        false
+    }
+
+    fn skips_hostname_check(options: &PgConnectOptions) -> bool {
+        matches!(options.get_ssl_mode(), PgSslMode::VerifyCa)
+    }
+
+    fn adapt(options: PgConnectOptions) -> PgConnectOptions {
+        // The driver would send this setting as well, and a proxy may refuse it.
+        options.extra_float_digits(None)
+    }
+
+    fn log_in(options: PgConnectOptions, user: Option<&str>, password: &str) -> PgConnectOptions {
+        let options = options.password(password);
+        if let Some(user) = user { options.username(user) } else { options }
+    }
+}
