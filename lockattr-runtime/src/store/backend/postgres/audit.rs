@@ -8,9 +8,9 @@ use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::sql::{Dialect as _, Server as _, SqlStore};
 
-/// The oldest version that the statements allow, as `server_version_num`.
+/// The oldest supported version, as `server_version_num`.
 const OLDEST: i64 = 110_000;
-/// Programs with PostgreSQL's protocol that lack what the statements need, by a word of their `version()`.
+/// PostgreSQL-compatible servers that lack features the statements need: a substring of `version()`, and the name.
 const OTHERS: [(&str, &str); 3] =
     [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
 
@@ -64,8 +64,8 @@ impl SqlStore<Postgres> {
         Ok(())
     }
 
-    /// Refuses `schemas` from the URL that do not have the table: the driver ignores them, and a process that obeyed
-    /// them would let a second holder in while older processes run.
+    /// Fails if the table is in none of the URL's `schemas`. The driver ignores that parameter, and honouring it now
+    /// would allow a second holder while older processes still run.
     pub(super) async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
         let table = &self.table;
         let rows = self.run(queries::schema(table)).await?;
@@ -95,14 +95,14 @@ impl SqlStore<Postgres> {
     }
 }
 
-/// The audit of a server that rejects the query.
+/// The audit to report if the server rejects the audit query.
 fn forbidden() -> Audit {
     let text = "cannot read the server's settings, so locks may not survive a crash or a failover; allow \
                 `current_setting` and reading `pg_class`";
     Audit::new(Level::None, vec![Finding::new(Level::None, text)])
 }
 
-/// Which settings of the server put leases at risk.
+/// Reports the server settings that put leases at risk.
 fn audit(row: &PgRow) -> Result<Audit, StoreError> {
     let is = |column: &str, value: &str| -> Result<bool, StoreError> {
         Ok(row.try_get::<&str, _>(column).map_err(Postgres::unreadable)? == value)
@@ -139,7 +139,7 @@ fn audit(row: &PgRow) -> Result<Audit, StoreError> {
                     `pg_stat_replication` and `pg_replication_slots`";
         findings.push(Finding::new(Level::P2, text));
     }
-    // The level stays, since a table per tenant is a valid setup.
+    // This does not lower the level, since a table per tenant is a valid setup.
     if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::unreadable)? {
         let name: &str = row.try_get("name").map_err(Postgres::unreadable)?;
         let text = format!(

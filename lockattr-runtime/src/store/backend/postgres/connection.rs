@@ -40,7 +40,7 @@ impl Server for Postgres {
 
     fn rejects_login(error: &dyn DatabaseError) -> bool {
         match error.code().as_deref() {
-            // The login, the database, or a setting in the URL.
+            // Bad credentials, an unknown database, or an invalid setting in the URL.
             Some("28000" | "28P01" | "3D000" | NO_RIGHT | "42704" | "22023") => true,
             // PgBouncer uses this code for outages too.
             Some("08P01") => {
@@ -53,8 +53,8 @@ impl Server for Postgres {
     }
 
     fn ends(error: &dyn DatabaseError) -> bool {
-        // Either the server ends the session, or another server may be the primary by now, or an administrator mends a setting
-        // that counts only for new sessions.
+        // Reconnect if the server ended the session, if another server may be the primary by now, or if the fix may be
+        // a setting that applies only to new sessions.
         error.code().is_some_and(|code| {
             is_fatal(&code)
                 || TOOK_TOO_LONG.contains(&&*code)
@@ -71,7 +71,7 @@ impl Server for Postgres {
     }
 
     fn adapt(options: PgConnectOptions) -> PgConnectOptions {
-        // The driver would send this setting as well, and a proxy may refuse it.
+        // By default the driver sends this startup parameter, which a proxy may reject.
         options.extra_float_digits(None)
     }
 

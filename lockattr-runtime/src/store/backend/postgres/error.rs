@@ -1,7 +1,7 @@
-//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//! Turns failures into actionable messages, and decides whether the request may have had an effect.
 //!
-//! Invariant: no message shows a password, an owner or a key. Only the server's main message is passed on,
-//! which names tables and roles; the values of a row are in its detail.
+//! Invariant: no message shows a password, an owner or a key. Only the server's primary message is passed on. It names
+//! tables and roles; row values appear only in the error's detail field.
 
 use sqlx::error::DatabaseError;
 use sqlx::postgres::Postgres;
@@ -16,12 +16,12 @@ pub(super) const NO_SCHEMA: &str = "3F000";
 const SNAPSHOT: &str = "40001";
 const ABORTED: &str = "25P02";
 pub(super) const READ_ONLY: &str = "25006";
-/// The server has ended the session, and the transaction with it.
+/// The server has terminated the session, and so aborted the transaction.
 pub(super) const TOOK_TOO_LONG: [&str; 2] = ["25P03", "25P04"];
 const OVERTAKEN: &str = "22P02";
 const LOCKED: &str = "55P03";
 
-/// Whether other callers took one of several keys first, see `step_all`.
+/// Whether another caller changed one of several keys first. `apply_to_all` signals that with an invalid cast.
 pub(super) fn is_overtaken(failed: &Failed) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == OVERTAKEN)
 }
@@ -32,12 +32,12 @@ pub(super) fn is_forbidden(failed: &Failed) -> bool {
     code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
 
-/// Whether the server, or this user of it, takes no writes.
+/// Whether the server or the role is read-only.
 pub(super) fn is_read_only(failed: &Failed) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == READ_ONLY)
 }
 
-/// The error of a user whose transactions are read-only on a server that takes writes.
+/// The error for a read-only role on a writable server.
 pub(super) fn of_read_only_user() -> StoreError {
     StoreError::refused(
         "the PostgreSQL role is read-only; turn off its `default_transaction_read_only` with `alter role`",
@@ -45,7 +45,7 @@ pub(super) fn of_read_only_user() -> StoreError {
     .lasting()
 }
 
-/// The error of a server that takes writes at other times.
+/// The error for a primary that is temporarily read-only.
 pub(super) fn of_read_only_primary() -> StoreError {
     StoreError::refused(
         "the PostgreSQL primary is read-only (`default_transaction_read_only`); check whether its disk is \
@@ -58,30 +58,29 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCKED)
 }
 
-/// The classes "connection exception", "operator intervention" and "system error" (PostgreSQL's manual,
-/// "PostgreSQL Error Codes"), and 40003, after which nobody knows whether the transaction was committed.
+/// The classes "connection exception", "operator intervention" and "system error" (PostgreSQL's manual, "PostgreSQL
+/// Error Codes"), and 40003, after which it is unknown whether the transaction committed.
 pub(super) fn is_fatal(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
 
-/// Explains the failure of a request.
 pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
-    let said = match failed.said::<Postgres>() {
-        Ok(said) => said,
+    let db_error = match failed.said::<Postgres>() {
+        Ok(db_error) => db_error,
         Err(error) => return error,
     };
-    let code = said.code().unwrap_or_default();
+    let code = db_error.code().unwrap_or_default();
     if is_fatal(&code) {
-        return StoreError::unknown(format!("PostgreSQL error: {}", said.message()));
+        return StoreError::unknown(format!("PostgreSQL error: {}", db_error.message()));
     }
-    let error = StoreError::refused(explained(&code, said.message(), table));
+    let error = StoreError::refused(explained(&code, db_error.message(), table));
     if is_lasting(&code) { error.lasting() } else { error }
 }
 
 /// Explains why the table was not created.
 pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
-    let said = failed.database_error().filter(|said| said.code().is_some_and(|code| code == NO_RIGHT));
-    let Some(message) = said.map(|said| said.message().to_owned()) else { return of_request(failed, table) };
+    let db_error = failed.database_error().filter(|db_error| db_error.code().is_some_and(|code| code == NO_RIGHT));
+    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else { return of_request(failed, table) };
     StoreError::refused(format!(
         "the PostgreSQL user may not create the table `{}`: {message}; {}",
         table.plain(),
@@ -90,12 +89,12 @@ pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
     .lasting()
 }
 
-/// Whether it stays as it is until somebody changes the table, the rights or the database.
+/// Whether the error persists until somebody changes the table, the privileges or the database.
 fn is_lasting(code: &str) -> bool {
     matches!(code, NO_TABLE | NO_SCHEMA | NO_RIGHT | "22P05" | "22021") || is_of_shape(code)
 }
 
-/// Whether a table of that name has another shape.
+/// Whether a table of that name exists with an incompatible definition.
 fn is_of_shape(code: &str) -> bool {
     matches!(code, "42703" | "42804" | "42809" | "42883" | "42P10" | "23502")
 }
@@ -151,10 +150,10 @@ pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
 }
 
 pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
-    if let Some(said) = error.as_database_error() {
-        return Some(match said.code().as_deref() {
+    if let Some(db_error) = error.as_database_error() {
+        return Some(match db_error.code().as_deref() {
             Some("28P01") => "the PostgreSQL server rejected the username or password".to_owned(),
-            Some("28000") if said.message().contains("certificate") => {
+            Some("28000") if db_error.message().contains("certificate") => {
                 "the PostgreSQL server requires a client certificate for this role; add `cert=` and `key=` to the URL".to_owned()
             }
             Some("28000") => {
@@ -171,7 +170,7 @@ pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
             Some("3D000") => "the PostgreSQL server has no database of that name".to_owned(),
             Some("53300") => "the PostgreSQL server has reached `max_connections`".to_owned(),
             Some("57P03") => "the PostgreSQL server is still starting, or shutting down".to_owned(),
-            _ => format!("PostgreSQL error: {}", said.message()),
+            _ => format!("PostgreSQL error: {}", db_error.message()),
         });
     }
     Some(match error {

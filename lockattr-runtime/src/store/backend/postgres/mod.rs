@@ -1,6 +1,6 @@
 //! The PostgreSQL store: one row per key, in a table of the application's database.
 //!
-//! Invariant: a verb is one transaction in one message, and so one atomic step that no proxy can tear apart.
+//! Invariant: each request is one transaction in one message, so it is atomic even behind a connection pooler.
 
 mod audit;
 mod connection;

@@ -140,19 +140,19 @@ impl PostgresOptions {
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.sql.migrate;
-        // A table's own schema goes before all others.
+        // A schema in the table name overrides all others.
         let schemas: Vec<_> = if self.sql.table.plain().contains('.') {
             Vec::new()
         } else {
             ignored(url, &[], &["currentschema", "schema", "searchpath"]).collect()
         };
         let store = self.open_with(Settings::Url(target));
-        let place = store.0.pool.login.addresses();
+        let location = store.0.pool.login.addresses();
         for schemas in &schemas {
             let checked = store.0.check_schema(schemas).await;
-            checked.map_err(|source| LockError::of_store(&place, Step::Connect, "postgres", source))?;
+            checked.map_err(|source| LockError::of_store(&location, Step::Connect, "postgres", source))?;
         }
-        store.0.prepare(migrate, &place).await?;
+        store.0.prepare(migrate, &location).await?;
         Ok(store)
     }
 

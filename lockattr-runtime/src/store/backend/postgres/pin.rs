@@ -1,4 +1,4 @@
-//! Pins the records of a lock in a transaction of the application.
+//! Pins a lock's records in the application's transaction.
 
 use sqlx::postgres::{PgConnection, Postgres};
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
@@ -33,8 +33,8 @@ impl Pins for PostgresStore {
 }
 
 impl PostgresStore {
-    /// A statement that fails unless leases with these last tokens hold all keys. If it succeeds, that stays true
-    /// until the transaction ends.
+    /// Builds a statement that fails unless each key is held by the lease with the given last token. If it succeeds,
+    /// the keys stay held until the transaction ends.
     pub(crate) fn keeping(&self, keys: &[(&str, FencingToken)]) -> String {
         queries::pin_or_fail(&self.0.table, keys)
     }

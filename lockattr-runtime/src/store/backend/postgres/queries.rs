@@ -1,10 +1,9 @@
-//! The texts of the statements.
+//! Builds the SQL statements.
 //!
-//! Each is one transaction of its own, except `pin`, which runs in the application's. A transaction first sets two
-//! things for itself. Under its isolation level, a statement that waited for a row goes on with the newest version of
-//! that row. And it waits for a locked row only for a while: a long transaction that pins a record must not use up
-//! the connections. All times are `clock_timestamp()`, because `now()` is the start of the transaction, which may be
-//! long ago.
+//! Each runs in its own transaction, except `pin`, which runs in the application's. A transaction starts with two local
+//! settings. Under `read committed`, a statement that waited for a row continues with that row's newest version. The
+//! lock timeout keeps a long transaction that pins a record from exhausting the connections. All times are
+//! `clock_timestamp()`, because `now()` is the start of the transaction, which may be long ago.
 
 use std::time::Duration;
 
@@ -14,15 +13,15 @@ use crate::store::support::sql::{Table, hexadecimal, micros};
 
 pub(super) const ALONE: &str =
     "set transaction isolation level read committed; set local lock_timeout = 2000; ";
-/// An acquisition waits no longer than this for a transaction that pins its record. It is below all time-outs of the core.
+/// How long an acquisition waits for a transaction that pins its record. Shorter than all of the locker's timeouts.
 pub(super) const LONGEST_WAIT_TO_ACQUIRE: Duration = Duration::from_millis(500);
-/// A renewal waits no longer than this for a transaction that pins its record. It would keep a connection from the
-/// renewals of other leases, and it is repeated anyway while the lease lasts.
+/// How long a renewal waits for a transaction that pins its record. A longer wait would block a connection that other
+/// renewals need, and the renewal is retried anyway until the lease expires.
 pub(super) const LONGEST_WAIT_TO_RENEW: Duration = Duration::from_millis(100);
 pub(super) const CLOCK: &str = "clock_timestamp()";
 pub(super) const NOW_US: &str = "(extract(epoch from clock_timestamp()) * 1000000)::bigint";
 
-/// The columns of a record `l`, in the form that `Row` reads.
+/// The columns of a record `l`, in the form that `RecordRow` decodes.
 pub(super) const COLUMNS: &str = "\
 encode(convert_to(l.lock_key, 'UTF8'), 'hex') as lock_key, encode(uuid_send(l.owner), 'hex') as owner, \
 encode(uuid_send(l.last_owner), 'hex') as last_owner, l.token, \
@@ -33,7 +32,7 @@ encode(uuid_send(l.last_owner), 'hex') as last_owner, l.token, \
 encode(convert_to(l.host, 'UTF8'), 'hex') as host, l.pid, encode(convert_to(l.label, 'UTF8'), 'hex') as label, \
 (extract(epoch from clock_timestamp()) * 1000000)::bigint as at_us";
 
-/// Creates the table. Error messages also tell people to run this text.
+/// Creates the table. Error messages also show this statement for users to run.
 pub(super) fn ddl(table: &Table) -> String {
     let table = table.quoted();
     format!(
@@ -54,7 +53,8 @@ pub(super) fn ddl(table: &Table) -> String {
     )
 }
 
-/// Creates the table, and its schema if that is missing. `if not exists` would need the privilege even if it is not.
+/// Creates the table, and its schema if that is missing. `create schema if not exists` would need the privilege even if
+/// the schema exists.
 pub(super) fn migrate(table: &Table) -> String {
     let Some((schema, _)) = table.quoted().split_once('.') else { return ddl(table) };
     format!(
@@ -63,12 +63,12 @@ pub(super) fn migrate(table: &Table) -> String {
     )
 }
 
-/// Fails if the table is missing, has another shape or may not be read.
+/// Fails if the table is missing, incompatible or not readable.
 pub(super) fn check(table: &Table) -> String {
     format!("{ALONE}select {COLUMNS} from {} l limit 0", table.quoted())
 }
 
-/// The name of the server's program. Others speak PostgreSQL's protocol, too.
+/// The server's product name, since other databases speak PostgreSQL's protocol too.
 pub(super) const PRODUCT: &str = "select version() as product";
 
 pub(super) const SERVER: &str = "\
@@ -80,7 +80,7 @@ pub(super) const READ_ONLY_SOURCE: &str = "\
 select source in ('client', 'database user', 'user') as is_of_user from pg_settings \
 where name = 'default_transaction_read_only'";
 
-/// The schema that has the table, or would get it.
+/// The schema that contains the table, or in which it would be created.
 pub(super) fn schema(table: &Table) -> String {
     format!(
         "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
@@ -89,19 +89,19 @@ pub(super) fn schema(table: &Table) -> String {
     )
 }
 
-pub(super) fn text(words: &str) -> String {
+pub(super) fn text(value: &str) -> String {
     // None of these bytes can end a literal, which the server plans much faster than a conversion.
-    if words.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
-        return format!("E'{}'::text", words.replace('\x01', "\\x01"));
+    if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
+        return format!("E'{}'::text", value.replace('\x01', "\\x01"));
     }
-    format!("convert_from(decode('{}', 'hex'), 'UTF8')", hexadecimal(words.as_bytes()))
+    format!("convert_from(decode('{}', 'hex'), 'UTF8')", hexadecimal(value.as_bytes()))
 }
 
 pub(super) fn uuid(owner: Owner) -> String {
     format!("'{}'::uuid", owner.as_uuid())
 }
 
-/// Begins a transaction that waits no longer than this for a locked record.
+/// Begins a transaction that waits at most `wait` for a locked row.
 pub(super) fn alone(wait: Duration) -> String {
     format!("{ALONE}set local lock_timeout = {}; ", wait.as_millis().max(1))
 }
@@ -110,42 +110,42 @@ fn after(micros: i64) -> String {
     format!("{CLOCK} + {micros} * interval '1 microsecond'")
 }
 
-/// Grants a key that was given back or never used to an owner that has not had it last.
+/// Grants a key that is released or new, unless this owner was its last holder.
 ///
-/// Returns the last token in `granted`. With `reads`, it always returns a row, which also has the record as it was before.
-/// That saves a request if the key is held, but takes a quarter longer.
-pub(super) fn take(table: &Table, lease: &Lease, reads: bool) -> String {
+/// Returns the last token in `granted`. With `returns_record`, it always returns a row, which also contains the
+/// previous record. That saves a request if the key is held, but is 25% slower.
+pub(super) fn take(table: &Table, lease: &Lease, returns_record: bool) -> String {
     let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
     let (table, key, owner, end) = (table.quoted(), text(&lease.key), uuid(lease.owner), after(ttl));
-    let is_plain = format!(
+    let is_free = format!(
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
         LARGEST_TOKEN - tokens
     );
     // Without this check, a rejected attempt would lock the row.
-    let is_taken = if reads {
+    let blocking_row = if returns_record {
         "seen where not is_plain".to_owned()
     } else {
-        format!("{table} l where l.lock_key = {key} and not ({is_plain})")
+        format!("{table} l where l.lock_key = {key} and not ({is_free})")
     };
     let grant = format!(
         "insert into {table} as l (lock_key, owner, token, ttl_us, expires_at, granted_at, idle_since, host, pid, label) \
          select {key}, {owner}, {NOW_US} + {more}, {ttl}, {end}, {CLOCK}, {end}, {host}, {pid}, {label} \
-           where not exists (select from {is_taken}) \
+           where not exists (select from {blocking_row}) \
          on conflict (lock_key) do update set owner = excluded.owner, \
            token = greatest(l.token + {tokens}, excluded.token), ttl_us = excluded.ttl_us, \
            expires_at = excluded.expires_at, granted_at = excluded.granted_at, idle_since = excluded.idle_since, \
-           host = excluded.host, pid = excluded.pid, label = excluded.label where {is_plain} returning token as granted",
+           host = excluded.host, pid = excluded.pid, label = excluded.label where {is_free} returning token as granted",
         more = tokens - 1,
         host = text(&lease.holder.host),
         pid = lease.holder.pid,
         label = text(&lease.holder.label),
     );
-    let alone = alone(LONGEST_WAIT_TO_ACQUIRE);
-    if !reads {
-        return alone + &grant;
+    let begin = alone(LONGEST_WAIT_TO_ACQUIRE);
+    if !returns_record {
+        return begin + &grant;
     }
     format!(
-        "{alone}with seen as (select {COLUMNS}, l.xmin::text as version, {is_plain} as is_plain \
+        "{begin}with seen as (select {COLUMNS}, l.xmin::text as version, {is_free} as is_plain \
            from {table} l where l.lock_key = {key}), granted as ({grant}) \
          select g.granted, s.* from (select 1) one left join granted g on true left join seen s on true"
     )
@@ -155,9 +155,9 @@ pub(super) fn take(table: &Table, lease: &Lease, reads: bool) -> String {
 pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
     let ttl = micros(lease.ttl);
     format!(
-        "{alone}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
+        "{begin}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
          where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at <= {end} returning 1 as done",
-        alone = alone(LONGEST_WAIT_TO_RENEW.min(lease.ttl / 12)),
+        begin = alone(LONGEST_WAIT_TO_RENEW.min(lease.ttl / 12)),
         table = table.quoted(),
         end = after(ttl),
         key = text(&lease.key),
@@ -165,15 +165,15 @@ pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
     )
 }
 
-/// The beginning of the channel on which releases are notified. A table has the same channel whatever name a process
-/// has for it.
+/// The prefix of the channel for release notifications. The table's OID follows, so the channel is the same however a
+/// process names the table.
 const CHANNEL: &str = "lockattr:";
 
-/// A setting that only a session opened for this store has from its beginning. Most poolers drop or reject it,
-/// which keeps `LISTEN` out of sessions that they share.
+/// A startup setting that identifies a session opened for this store. Most poolers drop or reject it, which keeps
+/// `LISTEN` out of shared sessions.
 pub(super) const MARK: &str = "lockattr.listens";
 
-/// The name of the table's channel, as `channel`, and whether the session has the mark, as `is_own`.
+/// Selects the table's channel as `channel`, and whether the session has `LISTENER_SETTING` as `is_own`.
 pub(super) fn channel(table: &Table) -> String {
     format!(
         "select '{CHANNEL}' || '{}'::regclass::oid as channel, \
@@ -182,13 +182,13 @@ pub(super) fn channel(table: &Table) -> String {
     )
 }
 
-/// An expression for the rows that a statement returns: notifies listeners of the key of `l`.
-pub(super) fn told(tells: bool) -> String {
-    let told = format!(", pg_notify('{CHANNEL}' || l.tableoid, l.lock_key)::text as told");
-    if tells { told } else { String::new() }
+/// An extra `returning` column that notifies listeners of the key of `l`. Empty unless `notifies`.
+pub(super) fn told(notifies: bool) -> String {
+    let clause = format!(", pg_notify('{CHANNEL}' || l.tableoid, l.lock_key)::text as told");
+    if notifies { clause } else { String::new() }
 }
 
-/// Ends a lease. Returns a row if it did.
+/// Releases a lease. Returns a row if it did.
 pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String {
     format!(
         "{ALONE}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
@@ -200,12 +200,11 @@ pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String 
     )
 }
 
-/// Locks the rows that `held` finds, to the end of the transaction. Returns in `is_held` whether there are `count`
-/// rows whose leases have not expired.
+/// Locks the rows that match `held` until the transaction ends. Returns in `is_held` whether `count` of them have
+/// unexpired leases.
 ///
-/// Locking may take a while, so the clock is read afterwards: a server never joins a query that locks rows with the one
-/// around it. The rows are locked in the order in which acquisitions
-/// write them, which prevents deadlocks.
+/// Locking may take a while, so the clock is read afterwards: the planner never inlines a locking subquery into the
+/// outer query. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
 fn kept(table: &Table, held: &str, count: usize) -> String {
     format!(
         "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
@@ -221,8 +220,8 @@ pub(super) fn pin(table: &Table, count: usize) -> String {
     kept(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
 }
 
-/// Fails unless leases with these last tokens hold all of `keys`. The text has tokens and no owners: nobody can
-/// release a lock with a token.
+/// Fails unless each key is held by the lease with the given last token. The SQL contains tokens rather than owners,
+/// since a token cannot release a lock.
 pub(super) fn pin_or_fail(table: &Table, keys: &[(&str, FencingToken)]) -> String {
     let is_own = |(key, token): &(&str, FencingToken)| {
         format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text(key))
@@ -235,8 +234,8 @@ pub(super) fn pin_or_fail(table: &Table, keys: &[(&str, FencingToken)]) -> Strin
     )
 }
 
-/// Whether the owners have the records of all `leases`, and another transaction has one of them locked. It waits for no
-/// lock, and changes nothing, so that the server need not wait for its disk or for a replica.
+/// Whether the records of all `leases` still have their owners, and another transaction has locked one of them. It
+/// waits for no lock and changes nothing, so the server need not wait for its disk or a replica.
 pub(super) fn is_kept(table: &Table, leases: &[Lease]) -> String {
     let is_own =
         |lease: &Lease| format!("l.lock_key = {} and l.owner = {}", text(&lease.key), uuid(lease.owner));
@@ -251,7 +250,8 @@ pub(super) fn is_kept(table: &Table, leases: &[Lease]) -> String {
     )
 }
 
-/// In index order, the server would fetch a page for every free record. Other scans read each page once.
+/// Lists held records. Index scans are off because they would fetch a page for every free record, whereas other scans
+/// read each page once.
 pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text(after)));
     format!(
@@ -275,14 +275,14 @@ pub(super) fn collect(table: &Table, retention: Duration, limit: usize) -> Strin
     )
 }
 
-/// Neither a backup nor a process that captures changes is a replica, but the server lists them as such. The user may see
-/// their names, and without more rights not their states.
+/// Counts the replicas, excluding backups and change data capture, which the server also lists as such. An unprivileged
+/// user can see their names but not their states.
 pub(super) const REPLICAS: &str = "\
 select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
 and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
 (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
 
-/// `replicas` is the expression that counts them.
+/// `replicas` is the SQL expression that counts the replicas.
 pub(super) fn audit(table: &Table, replicas: &str) -> String {
     format!(
         "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
@@ -303,7 +303,7 @@ pub(super) fn audit(table: &Table, replicas: &str) -> String {
 mod tests {
     use super::*;
 
-    /// PostgreSQL has it from version 12 on, and 11 is accepted.
+    /// `materialized` needs PostgreSQL 12, and 11 is supported.
     #[test]
     fn no_pin_uses_a_word_that_older_servers_do_not_know() {
         let table = Table::default('"');

@@ -1,7 +1,7 @@
 //! The connection that listens for releases, with `lockattr_notify=true`. A notification only wakes a waiter.
 //!
-//! Invariant: the store listens only in a session that was opened for it. If a pooler lent that session out again,
-//! it would still get notifications, and the next client's driver might take them for a response.
+//! Invariant: the store listens only in a session that was opened for it. If a pooler gave that session to another
+//! client, it would still receive notifications, and that client's driver might mistake them for a response.
 
 use std::sync::Arc;
 use std::time::Duration;

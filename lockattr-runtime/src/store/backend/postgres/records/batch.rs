@@ -22,7 +22,7 @@ const BY_INDEX: &str = "set local enable_seqscan = off; set local enable_hashjoi
 
 pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> Response {
     let sent = store
-        .ask_batch(batch, |store, verb, leases| statement(&store.table, verb, leases, store.state.notifies));
+        .ask_batch(batch, |store, kind, leases| statement(&store.table, kind, leases, store.state.notifies));
     match sent.await {
         Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
         Err(failed) => failed.of_batch(|failed| error::of_request(failed, &store.table)),
@@ -38,9 +38,9 @@ fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError
 }
 
 /// An array literal, which the server parses much faster than a `values` list.
-fn array<T: Display>(leases: &[Lease], of: &str, value: impl Fn(&Lease) -> T) -> String {
+fn array<T: Display>(leases: &[Lease], sql_type: &str, value: impl Fn(&Lease) -> T) -> String {
     let values: Vec<_> = leases.iter().map(|lease| value(lease).to_string()).collect();
-    format!("unnest('{{\"{}\"}}'::{of}[])", values.join("\",\""))
+    format!("unnest('{{\"{}\"}}'::{sql_type}[])", values.join("\",\""))
 }
 
 fn texts(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
@@ -48,9 +48,9 @@ fn texts(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
     format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
 }
 
-/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns the key and token of each changed row, and
-/// the key alone for a release that has nothing to release.
-fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> String {
+/// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns the key and token of each
+/// changed row, and only the key for a release that has nothing to release.
+fn statement(table: &Table, kind: Verb, leases: &[Lease], notifies: bool) -> String {
     let table = table.quoted();
     let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
     let mut columns = vec![
@@ -59,7 +59,7 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
         array(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
     ];
     let mut others = String::new();
-    let (condition, changes) = match verb {
+    let (condition, changes) = match kind {
         Verb::Acquire => {
             columns.extend([
                 array(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
@@ -93,9 +93,9 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
         ),
         Verb::Release => {
             others = format!(
-                " select a.lock_key, null::bigint{told} from \"the batch\" a where not exists (select from {table} l \
+                " select a.lock_key, null::bigint{notify} from \"the batch\" a where not exists (select from {table} l \
                  where l.lock_key = a.lock_key and a.owner in (l.owner, l.last_owner) offset 0) union all",
-                told = if notifies { ", ''" } else { "" },
+                notify = if notifies { ", ''" } else { "" },
             );
             (
                 "l.owner = a.owner".to_owned(),
@@ -109,9 +109,9 @@ fn statement(table: &Table, verb: Verb, leases: &[Lease], notifies: bool) -> Str
          \"locked rows\" as (select a.* from \"the batch\" a, lateral (select from {table} l \
            where l.lock_key = a.lock_key and {condition} for no key update skip locked) one), \
          \"updated rows\" as (update {table} l set {changes} from \"locked rows\" a where l.lock_key = a.lock_key \
-           returning l.lock_key, l.token{told}){others} select * from \"updated rows\"",
+           returning l.lock_key, l.token{notify}){others} select * from \"updated rows\"",
         begin = queries::alone(LONGEST_WAIT_TO_RENEW),
         columns = columns.join(", "),
-        told = queries::told(notifies && verb == Verb::Release),
+        notify = queries::told(notifies && kind == Verb::Release),
     )
 }

@@ -25,47 +25,47 @@ impl SqlStore<Postgres> {
     ) -> Result<T, StoreError> {
         let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
         for _ in 0..ROUNDS {
-            let all = self.read_all(&keys).await?;
-            let at = all.last().map(|seen| seen.at).unwrap_or_default();
-            let mut records: Vec<_> = all.iter().map(|seen| seen.record.clone()).collect();
-            let (answer, news) = rule(&mut records, at)?;
-            // As in `must_write`, a lease that was granted before is written once more.
-            let writes_all = is_grant(&answer);
+            let snapshots = self.read_all(&keys).await?;
+            let at = snapshots.last().map(|snapshot| snapshot.at).unwrap_or_default();
+            let mut records: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
+            let (response, events) = rule(&mut records, at)?;
+            // A repeated grant is written again, for the reason given at `must_write`.
+            let writes_all = is_grant(&response);
             let changes = leases
                 .iter()
-                .zip(&all)
+                .zip(&snapshots)
                 .zip(&records)
-                .filter(|((_, seen), after)| writes_all || seen.record != **after);
-            let texts = changes.map(|((lease, seen), after)| {
-                let tells = self.state.notifies && news.contains(&News::Freed(Arc::clone(&lease.key)));
-                // If another caller has changed one of the records, the error undoes the rest.
+                .filter(|((_, snapshot), after)| writes_all || snapshot.record != **after);
+            let statements = changes.map(|((lease, snapshot), after)| {
+                let notifies = self.state.notifies && events.contains(&News::Freed(Arc::clone(&lease.key)));
+                // If another caller has changed one of the records, the invalid cast rolls back the other writes.
                 let text = format!(
                     "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
                      with one of several keys, so it tries again' end)::int from done; ",
-                    replace(&self.table, &lease.key, seen, after, tells)
+                    replace(&self.table, &lease.key, snapshot, after, notifies)
                 );
                 (&lease.key, text)
             });
-            // In this order no two callers wait for each other.
-            let texts: BTreeMap<_, _> = texts.collect();
-            if texts.is_empty() {
-                return Ok(answer);
+            // Writing in key order prevents deadlocks between callers.
+            let statements: BTreeMap<_, _> = statements.collect();
+            if statements.is_empty() {
+                return Ok(response);
             }
-            let text = texts.into_values().fold(patient(), |all, text| all + &text);
+            let text = statements.into_values().fold(patient(), |message, text| message + &text);
             match self.replaced(self.ask(text).await.map(|rows| !rows.is_empty())).await? {
-                Replaced::Done => return Ok(answer),
+                Replaced::Done => return Ok(response),
                 Replaced::Overtaken => {}
-                Replaced::Pinned(error) => return while_pinned(&all).ok_or(error),
+                Replaced::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
         }
         Err(overtaken())
     }
 
     pub(super) async fn acquire_all(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let pinned = |all: &[Seen<Version>]| {
-            let refusals =
-                leases.iter().zip(all).map(|(lease, seen)| Acquire(lease).while_pinned(&seen.record));
-            refusals.enumerate().find_map(|(index, refusal)| match refusal? {
+        let pinned = |snapshots: &[Seen<Version>]| {
+            let rejections =
+                leases.iter().zip(snapshots).map(|(lease, snapshot)| Acquire(lease).while_pinned(&snapshot.record));
+            rejections.enumerate().find_map(|(index, rejection)| match rejection? {
                 Acquired::Taken { remaining, holder, .. } => {
                     Some(AcquiredMany::Taken { index, remaining, holder })
                 }
@@ -73,7 +73,7 @@ impl SqlStore<Postgres> {
             })
         };
         let rule = |records: &mut [Entry], at| ops::acquire_many(records, leases, at);
-        let is_grant = |answer: &AcquiredMany| matches!(answer, AcquiredMany::Granted { .. });
+        let is_grant = |response: &AcquiredMany| matches!(response, AcquiredMany::Granted { .. });
         self.step_all(leases, rule, is_grant, pinned).await
     }
 }

@@ -1,7 +1,7 @@
-//! The PostgreSQL dialect: reads and replaces rows, for the steps of `rules::ops`.
+//! The PostgreSQL dialect: reads and conditionally replaces rows, for the rules in `rules::ops`.
 //!
-//! Invariant: a row is recognised by its `xmin`, which every write changes, whatever program made it, and by its lease,
-//! because the server reuses the id of a transaction that it lost in a crash.
+//! Invariant: a row version is identified by its `xmin`, which every write by any program changes, and also by its
+//! lease, because the server reuses the ID of a transaction that it lost in a crash.
 
 mod batch;
 mod many;
@@ -38,7 +38,7 @@ impl Dialect for Postgres {
     const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError = error::of_creating;
 
     fn read(table: &Table, keys: &[&str]) -> String {
-        // A table that is locked, as for maintenance, would otherwise keep the connection until it is free.
+        // Without a lock timeout, a table locked for maintenance would block the connection indefinitely.
         patient() + &read(table, keys)
     }
 
@@ -56,7 +56,7 @@ impl Dialect for Postgres {
         if !is_read_only {
             return error;
         }
-        // The connection that said so is closed, and a new one leads to the server that is the primary now.
+        // The connection that got the error is closed, so this query reaches the current primary.
         let text = format!("{}; {}", queries::SERVER, queries::READ_ONLY_SOURCE);
         let server = store.ask(text).await.ok();
         let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
@@ -90,23 +90,23 @@ impl Dialect for Postgres {
     async fn replace(
         store: &SqlStore<Self>,
         key: &str,
-        seen: &Seen<Version>,
+        snapshot: &Seen<Version>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> Result<bool, Failed> {
-        let notifies = store.state.notifies && matches!(news, Some(News::Freed(_)));
-        Ok(!store.ask(patient() + &replace(&store.table, key, seen, after, notifies)).await?.is_empty())
+        let notifies = store.state.notifies && matches!(event, Some(News::Freed(_)));
+        Ok(!store.ask(patient() + &replace(&store.table, key, snapshot, after, notifies)).await?.is_empty())
     }
 
     async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
-        let reads = store.state.expect_rejection(&lease.key, true);
-        let rows = store.run(queries::take(&store.table, lease, reads)).await?;
+        let returns_record = store.state.expect_rejection(&lease.key, true);
+        let rows = store.run(queries::take(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
         if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::unreadable)? {
             store.state.expect_rejection(&lease.key, false);
             return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
         }
-        // If the record was free or missing, another caller was faster, and it has to be read again.
+        // If the record was free or missing, another caller won the race, and the record must be read again.
         let expires: Option<i64> = row.try_get("expires_us").map_err(Self::unreadable)?;
         Ok(Err(expires.map(|_| SqlStore::<Self>::seen(row)).transpose()?))
     }
@@ -166,7 +166,7 @@ impl Dialect for Postgres {
     }
 }
 
-/// The beginning of a request for records, which may be locked.
+/// Begins a transaction, with the lock timeout for the current operation's priority.
 fn patient() -> String {
     if let Priority::Acquisition(_) = Priority::current() {
         alone(LONGEST_WAIT_TO_ACQUIRE)
@@ -177,17 +177,17 @@ fn patient() -> String {
 
 /// Reads a row for each key, with the server's time. If a key has no record, its row has only the time.
 fn read(table: &Table, keys: &[&str]) -> String {
-    let asked: Vec<_> = keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text(key))).collect();
+    let rows: Vec<_> = keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text(key))).collect();
     format!(
         "select {COLUMNS}, l.xmin::text as version from (values {}) a (n, asked) \
          left join {} l on l.lock_key = a.asked order by a.n",
-        asked.join(", "),
+        rows.join(", "),
         table.quoted(),
     )
 }
 
-/// Puts `after` in the place of the record that was seen. Returns a row if that was still there.
-fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry, tells: bool) -> String {
+/// Replaces the record in `snapshot` with `after`. Returns a row unless the record has changed in the meantime.
+fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &Entry, notifies: bool) -> String {
     let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid);
     let time = |since: i64| format!("to_timestamp(0) + {since} * interval '1 microsecond'");
     let window = (!after.window_end.is_zero()).then(|| time(micros(after.window_end)));
@@ -205,7 +205,7 @@ fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry, tells:
         ("label", text(&after.holder.label)),
     ];
     let (table, key) = (table.quoted(), text(key));
-    let Some(version) = &seen.version else {
+    let Some(version) = &snapshot.version else {
         let (names, values): (Vec<_>, Vec<_>) = values.into_iter().unzip();
         let (names, values) = (names.join(", "), values.join(", "));
         return format!(
@@ -219,9 +219,9 @@ fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry, tells:
          and l.owner is not distinct from {owner} \
          and (extract(epoch from l.expires_at) * 1000000)::bigint is not distinct from {expires} \
          returning 1 as done{}",
-        queries::told(tells),
-        token = seen.record.token,
-        owner = owner(seen.record.owner),
-        expires = seen.record.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),
+        queries::told(notifies),
+        token = snapshot.record.token,
+        owner = owner(snapshot.record.owner),
+        expires = snapshot.record.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),
     )
 }

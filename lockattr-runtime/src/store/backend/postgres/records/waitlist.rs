@@ -1,8 +1,8 @@
 //! Reads a key's waitlist, and appends a new waiter to it in the same message.
 //!
-//! Release 0.1.3 also keeps a note in the waitlist's `host`, and a row for each waiter that offers to be granted the key
-//! at a release. Those rows are never held, so `list` omits them and `collect` removes them. Such a waiter polls too, and
-//! a release of 0.1.3 frees the key if the first waiter has made no offer.
+//! lockattr 0.1.3 also stores a note in the waitlist's `host`, and a row for each waiter that requests a grant on
+//! release. Those rows are never held, so `list` omits them and `collect` removes them. Such a waiter also polls, and a
+//! 0.1.3 holder simply frees the key if the first waiter has made no such request.
 
 use sqlx::postgres::Postgres;
 
@@ -13,9 +13,9 @@ use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text};
 use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
 use crate::store::support::sql::{Reply, SqlStore, Table, micros};
 
-/// The length of a place in the waitlist's label, with its separator.
+/// The length of an entry in the waitlist's `label` column, with its separator.
 const PLACE_BYTES: usize = 47;
-/// The table's statistics are often stale, and losing a place in a crash costs only order.
+/// The table's statistics are often stale, and losing an entry in a crash affects only the order of waiters.
 const SETTINGS: &str = "set local enable_seqscan = off; set local synchronous_commit = off; ";
 
 pub(super) async fn update(
@@ -32,22 +32,22 @@ pub(super) async fn update(
         message += &append(&store.table, &list, lease.mode, request);
     }
     message += &read(&store.table, &[&lease.key, &list]);
-    let seen = store.run(message).await?.iter().map(SqlStore::<Postgres>::seen).collect::<Reply<_>>()?;
-    waitlist::update(store, lease, request, seen).await
+    let snapshots = store.run(message).await?.iter().map(SqlStore::<Postgres>::seen).collect::<Reply<_>>()?;
+    waitlist::update(store, lease, request, snapshots).await
 }
 
-/// Adds a place at the back without reading the list, so that concurrent arrivals do not conflict.
+/// Appends an entry without reading the list, so that concurrent arrivals do not conflict.
 fn append(table: &Table, list: &str, mode: Mode, request: WaitlistRequest) -> String {
     let id = text(&format!("{:016x}", request.id.0));
-    let place = format!(
+    let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",
         ttl = micros(request.remaining.min(PLACE_TTL)),
         is_shared = u8::from(mode != Mode::Exclusive),
     );
     format!(
         "insert into {table} as w (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
-         values ({list}, 0, 0, 'epoch', {CLOCK}, '', 0, {place}) \
-         on conflict (lock_key) do update set label = ltrim(w.label || ' ' || {place}), idle_since = {CLOCK} \
+         values ({list}, 0, 0, 'epoch', {CLOCK}, '', 0, {entry}) \
+         on conflict (lock_key) do update set label = ltrim(w.label || ' ' || {entry}), idle_since = {CLOCK} \
          where strpos(w.label, {id}) = 0 and octet_length(w.label) < {max_bytes}; ",
         table = table.quoted(),
         list = text(list),

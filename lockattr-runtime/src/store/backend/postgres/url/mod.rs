@@ -1,4 +1,4 @@
-//! What a `postgres:` URL says to the driver.
+//! Parses a `postgres:` URL into the driver's options.
 
 mod tls;
 
@@ -80,7 +80,7 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<PgConnectOptions>,
         hosts.push(options);
     }
     let mut target = tls::apply(&rewritten.tls, hosts)?;
-    // Treating these as a list would move the locks of existing URLs.
+    // Treating repeated `host=` parameters as a list would send existing URLs to a different server.
     if pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
         target.warnings.push(REPEATED_HOST.to_owned());
     }
@@ -115,7 +115,7 @@ fn split_hosts(url: &str) -> Result<Vec<String>, String> {
 fn check_location(url: &str, options: &PgConnectOptions, table: &Table) -> Result<(), String> {
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
-    // The server takes the user's name for the database if it gets none.
+    // The database defaults to the username.
     let database = options.get_database().unwrap_or(options.get_username());
     let used: [Place<'_>; 5] = [
         ("server", options.get_host(), &["host", "hostname", "hostaddr", "server", "servername", "service"]),
@@ -128,14 +128,15 @@ fn check_location(url: &str, options: &PgConnectOptions, table: &Table) -> Resul
     check_places(url, &["host", "hostaddr", "port", "dbname"], &used, form)
 }
 
-/// Without a password, the driver looks for one in `~/.pgpass`, and logs the lines there that it cannot read.
+/// Runs `read` with logging off. Without a password, the driver searches `~/.pgpass` and logs its malformed lines.
 fn unlogged<T>(read: impl FnOnce() -> T) -> T {
     static ALONE: Mutex<()> = Mutex::new(());
     if dispatcher::has_been_set() {
         return dispatcher::with_default(&Dispatch::none(), read);
     }
-    // The program may log by the crate `log`. A dispatcher, even for a moment, would silence that for good.
-    let _alone = ALONE.lock();
+    // The program may get its events through the `log` crate. Setting a dispatcher, even briefly, would stop that
+    // permanently.
+    let _guard = ALONE.lock();
     let level = log::max_level();
     log::set_max_level(log::LevelFilter::Off);
     let read = read();
@@ -143,11 +144,11 @@ fn unlogged<T>(read: impl FnOnce() -> T) -> T {
     read
 }
 
-/// Moves user and password to the parameters. The driver accepts none before a host that is missing.
+/// Moves the user and password into the query string, because the driver rejects them before an empty host.
 fn with_user_after_path(before: &str, after: &str) -> String {
     let (scheme, user) = before.trim_end_matches('@').split_once("://").unwrap_or_default();
     let (path, query) = split::at_query(after);
-    // There a `+` would be a blank, and a `&` would end the value.
+    // In a query string, `+` would mean a space and `&` would end the value.
     let value = |text: &str| text.replace('+', "%2B").replace('&', "%26");
     let user = match user.split_once(':') {
         Some((user, password)) => format!("user={}&password={}", value(user), value(password)),

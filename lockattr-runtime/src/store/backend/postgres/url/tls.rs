@@ -121,7 +121,7 @@ pub(super) fn apply(
         let mode = if is_socket(&options) && !socket_verifies { mode.min(Mode::Prefer) } else { mode };
         let options = match &default_ca {
             Some(path) => options.ssl_root_cert(path),
-            // The driver would take `system` for a path.
+            // The driver would treat `system` as a path.
             None if uses_system_ca => options.ssl_root_cert_from_pem(Vec::new()),
             None => options,
         };
