@@ -55,7 +55,7 @@ pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
     }
 }
 
-/// The audit of a server that refuses those statements.
+/// The audit to report if the server rejects the audit queries.
 pub(super) fn forbidden() -> Audit {
     let text = "the server denies access to its settings, so it is unknown whether grants survive a crash or a failover; \
                 allow `SHOW GLOBAL VARIABLES`, `SHOW GLOBAL STATUS` and reading `information_schema`";

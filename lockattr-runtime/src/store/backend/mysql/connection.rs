@@ -50,8 +50,8 @@ impl Server for MySql {
         )
     }
 
-    fn is_greeted(refusal: &dyn DatabaseError) -> bool {
-        matches!(number(refusal), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
+    fn is_greeted(error: &dyn DatabaseError) -> bool {
+        matches!(number(error), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
     }
 
     fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
@@ -69,8 +69,8 @@ impl Server for MySql {
 
     fn ends(error: &dyn DatabaseError) -> bool {
         let number = number(error);
-        // An error that is not in the list may have ended the session. If a server is read-only, another may be the
-        // primary. A right that is granted may count only for new sessions.
+        // An unrecognised error may have ended the session. If the server is read-only, another may be the primary. A
+        // newly granted privilege may apply only to new sessions.
         is_read_only(number) || lacks_right(number) || !is_refusal(number)
     }
 }

@@ -1,4 +1,4 @@
-//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//! Turns failures into actionable messages, and decides whether the request may have had an effect.
 //!
 //! Invariant: no message shows a password, an owner or a key. Only the server's main message is passed on, and only
 //! for errors that do not repeat a value or a part of the statement.
@@ -10,13 +10,12 @@ use super::queries;
 use crate::error::StoreError;
 use crate::store::support::sql::{Failed, Table};
 
-/// The message about a server that takes no writes.
 pub(super) const READ_ONLY: &str =
     "the MySQL server is read-only; connect to the primary, or check whether its disk is nearly full";
 
 const DEADLOCK: u16 = 1213;
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
-/// MySQL answers this at once where MariaDB answers `LOCK_WAIT_TIMEOUT`.
+/// MySQL returns this for `nowait`, where MariaDB returns `LOCK_WAIT_TIMEOUT`.
 const LOCKED: u16 = 3572;
 const NO_TABLE: u16 = 1146;
 const NO_DATABASE: u16 = 1046;
@@ -34,7 +33,7 @@ pub(super) fn number(error: &dyn DatabaseError) -> u16 {
     error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number)
 }
 
-/// Whether the server undid the statement because of a deadlock with another transaction.
+/// Whether the server rolled back the statement because of a deadlock with another transaction.
 pub(super) fn is_deadlock(failed: &Failed) -> bool {
     failed.database_error().is_some_and(|error| number(error) == DEADLOCK)
 }
@@ -55,21 +54,20 @@ pub(super) fn is_locked(failed: &Failed) -> bool {
     failed.database_error().is_some_and(|error| matches!(number(error), LOCKED | LOCK_WAIT_TIMEOUT))
 }
 
-/// With these errors no statement of the message has changed anything (MySQL's manual, "Server Error Message
-/// Reference"): they come before the one statement that changes a record, or from it.
+/// Whether the error guarantees that the request changed nothing (MySQL's manual, "Server Error Message Reference").
+/// These errors occur in or before the only statement that changes a record.
 pub(super) fn is_refusal(number: u16) -> bool {
-    let passes = matches!(number, LOCK_WAIT_TIMEOUT | LOCKED | DEADLOCK | 1021 | 1114 | 1206);
-    passes || is_lasting(number) || is_read_only(number) || matches!(number, 1049 | 1064 | 1305 | 1690)
+    let is_transient = matches!(number, LOCK_WAIT_TIMEOUT | LOCKED | DEADLOCK | 1021 | 1114 | 1206);
+    is_transient || is_lasting(number) || is_read_only(number) || matches!(number, 1049 | 1064 | 1305 | 1690)
 }
 
-/// Explains the failure of a request.
 pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
-    let said = match failed.said::<MySql>() {
-        Ok(said) => said,
+    let db_error = match failed.said::<MySql>() {
+        Ok(db_error) => db_error,
         Err(error) => return error,
     };
-    let number = number(&*said);
-    let text = explained(number, said.message(), table);
+    let number = number(&*db_error);
+    let text = explained(number, db_error.message(), table);
     match number {
         _ if is_lasting(number) => StoreError::refused(text).lasting(),
         // An unknown database, syntax or function.
@@ -81,8 +79,8 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
 
 /// Explains why the table was not created.
 pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
-    let said = failed.database_error().filter(|said| lacks_right(number(*said)));
-    let Some(message) = said.map(|said| said.message().to_owned()) else { return of_request(failed, table) };
+    let db_error = failed.database_error().filter(|db_error| lacks_right(number(*db_error)));
+    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else { return of_request(failed, table) };
     StoreError::refused(format!(
         "the MySQL user may not create the table `{}`: {message}; {}",
         table.plain(),
@@ -91,17 +89,16 @@ pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
     .lasting()
 }
 
-/// Whether it stays as it is until somebody changes the table, the rights or the URL.
+/// Whether the error persists until somebody changes the table, the privileges or the URL.
 fn is_lasting(number: u16) -> bool {
     matches!(number, NO_TABLE | NO_DATABASE) || lacks_right(number) || is_of_shape(number)
 }
 
-/// Whether the user may not do this.
 pub(super) fn lacks_right(number: u16) -> bool {
     matches!(number, 1044 | 1142 | 1143 | 1227 | 1370)
 }
 
-/// Whether a table of that name has another shape.
+/// Whether a table of that name exists with an incompatible definition.
 fn is_of_shape(number: u16) -> bool {
     matches!(number, 1048 | 1054 | 1264 | 1292 | 1364 | 1366 | 1406)
 }
@@ -158,8 +155,8 @@ pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
     } else {
         "enable lockattr's Cargo feature `mysql-tls`"
     };
-    if let Some(said) = error.as_database_error() {
-        return Some(match number(said) {
+    if let Some(db_error) = error.as_database_error() {
+        return Some(match number(db_error) {
             1044 | 1045 | 1698 => format!(
                 "the MySQL server denied access; check the username, password and allowed hosts; if the account requires TLS, \
                  {with_tls}, and pass any client certificate as `cert=` and `key=`"
@@ -192,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_password_that_needs_tls_is_said_to() {
-        // The driver's text when it is built without RSA.
+        // The driver's message when it is built without RSA.
         let error = sqlx::Error::Configuration("RSA auth backend disabled; …".into());
         let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
         assert!(of_connecting(&error).unwrap().contains(remedy));

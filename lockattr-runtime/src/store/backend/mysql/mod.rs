@@ -1,7 +1,7 @@
 //! The MySQL store, also for MariaDB: one row per key, in a table of the application's database.
 //!
-//! Invariant: one statement makes the whole change of a verb, in a transaction of its own. The other statements of
-//! its message only read, or create a free record, which means the same as no record.
+//! Invariant: a request makes its whole change in one statement, which is its own transaction. The request's other
+//! statements only read, or create a free record, which is equivalent to no record.
 
 mod audit;
 mod connection;
@@ -109,7 +109,7 @@ impl Store for MySqlStore {
     crate::__forward_store!(0: *);
 }
 
-/// The number in the last row, which says what the earlier statements of the message have done.
+/// Reads an integer from the last row, which reports the result of the request's earlier statements.
 fn done(rows: &[MySqlRow], column: &str) -> Result<i64, StoreError> {
     rows.last().ok_or_else(MySql::unexpected)?.try_get(column).map_err(MySql::unreadable)
 }

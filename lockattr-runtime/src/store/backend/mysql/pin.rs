@@ -1,4 +1,4 @@
-//! Pins the records of a lock in a transaction of the application.
+//! Pins a lock's records in the application's transaction.
 
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Executor as _};
@@ -15,17 +15,17 @@ impl Pins for MySqlStore {
     async fn keep(&self, leases: &[Lease], transaction: &mut MySqlConnection) -> Result<bool, StoreError> {
         let (count, table) = (leases.len(), &self.0.table);
         let mut locking = sqlx::query(AssertSqlSafe(queries::pin(table, count))).persistent(false);
-        let mut asking = sqlx::query(AssertSqlSafe(queries::pinned(table, count))).persistent(false);
+        let mut checking = sqlx::query(AssertSqlSafe(queries::pinned(table, count))).persistent(false);
         for lease in leases {
             let key = lease.key.as_bytes();
             locking = locking.bind(key);
-            asking = asking.bind(key).bind(lease.owner.as_uuid().as_bytes().as_slice());
+            checking = checking.bind(key).bind(lease.owner.as_uuid().as_bytes().as_slice());
         }
-        let asked = async {
+        let result = async {
             transaction.fetch_all(locking).await?;
-            transaction.fetch_all(asking).await
+            transaction.fetch_all(checking).await
         };
-        match asked.await {
+        match result.await {
             Ok(rows) => Ok(done(&rows, "is_held")? == 1),
             Err(error) => error::of_pin(error, table).map_or(Ok(false), Err),
         }

@@ -1,5 +1,4 @@
-//! The texts of the statements. The server carries out those of one message one after the other, each in a
-//! transaction of its own.
+//! Builds the SQL statements. The server executes the statements of a message in order, each in its own transaction.
 //!
 //! An `update` makes its assignments from left to right, and later ones see the values that earlier ones have set
 //! (MySQL's manual, "UPDATE Statement"). So `owner` and `expires_at` come last. All times are `utc_timestamp(6)`, the
@@ -11,14 +10,14 @@ use crate::lease::{Lease, Owner};
 use crate::store::rules::entry::LARGEST_TOKEN;
 use crate::store::support::sql::{Table, hexadecimal, micros};
 
-/// The first statement on every connection. The pool or the server may have other settings for new sessions. Then
-/// nobody would see a grant, because its transaction stays open; a time that was set by hand would be the clock; a
-/// value that is too long would be cut without an error; nothing could be written; and requests that wait for a locked
-/// record or table would use up the connections.
+/// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
+/// could stay invisible in an open transaction, an overlong value could be truncated silently, requests that wait for a
+/// locked row or table could exhaust the connections, the session could be read-only, and a fixed `timestamp` could
+/// replace the clock.
 ///
 /// On Galera, a read must see what other nodes have committed.
 ///
-/// The last two statements may fail: some builds lack Galera, and some servers let nobody set the time.
+/// The last two statements may fail: some builds lack Galera, and some servers forbid setting the time.
 pub(super) const GREETING: &str = "\
 set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
 session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024; \
@@ -28,10 +27,10 @@ set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, */ @lockattr_free = nu
 pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
 
-/// Whether the statement before it has changed a record.
+/// Selects, as `done`, how many rows the previous statement changed.
 pub(super) const DONE: &str = "select cast(row_count() as signed) as done";
 
-/// The columns of a record, in the form that `Row` reads.
+/// The columns of a record, in the form that `RecordRow` decodes.
 pub(super) fn columns() -> String {
     format!(
         "hex(lock_key) as lock_key, hex(owner) as owner, hex(last_owner) as last_owner, token, \
@@ -45,7 +44,7 @@ pub(super) fn columns() -> String {
     )
 }
 
-/// Creates the table. Error messages also tell people to run this text.
+/// Creates the table. Error messages also show this statement for users to run.
 pub(super) fn ddl(table: &Table) -> String {
     let table = table.quoted();
     format!(
@@ -66,12 +65,12 @@ pub(super) fn ddl(table: &Table) -> String {
     )
 }
 
-/// Fails if the table is missing, has another shape or may not be read.
+/// Fails if the table is missing, incompatible or not readable.
 pub(super) fn check(table: &Table) -> String {
     format!("select {} from {} limit 0", columns(), table.quoted())
 }
 
-/// Whether the server takes writes, and the table's engine.
+/// Selects whether the server is read-only, its version, and the table's engine.
 pub(super) fn server(table: &Table) -> String {
     let (schema, name) = table.plain().rsplit_once('.').unwrap_or(("", table.plain()));
     let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
@@ -81,9 +80,9 @@ pub(super) fn server(table: &Table) -> String {
     )
 }
 
-pub(super) fn bytes(words: &str) -> String {
+pub(super) fn bytes(value: &str) -> String {
     // `x''` is an error in this dialect.
-    if words.is_empty() { "''".to_owned() } else { format!("x'{}'", hexadecimal(words.as_bytes())) }
+    if value.is_empty() { "''".to_owned() } else { format!("x'{}'", hexadecimal(value.as_bytes())) }
 }
 
 pub(super) fn uuid(owner: Owner) -> String {
@@ -98,51 +97,51 @@ fn after(micros: i64) -> String {
     format!("{CLOCK} + interval {micros} microsecond")
 }
 
-/// Reads the record, creates it if it is missing, and grants it if it was given back or never used and its last owner was
-/// another. The last row has in `granted` the last token that was given out, or zero. If the record existed before, an
-/// earlier row shows it as it was.
+/// Reads the record, creates it if it is missing, and grants it if it is released or new, unless this owner was its
+/// last holder. The last row's `granted` is the last token issued, or zero. If the record already existed, an earlier
+/// row contains its previous state.
 ///
-/// It reads first. If the record is not free, the statements write nothing and wait for no lock of another
-/// transaction. `@lockattr_free` is null if there is no record, and the server checks a condition on it before it
-/// looks for a row.
+/// The read comes first: if the record is not free, the statements write nothing and wait for no row lock.
+/// `@lockattr_free` is null if there is no record, and the server evaluates a condition on it before it searches for a
+/// row.
 ///
 /// `last_insert_id` survives a rollback, as when Galera retries the `update`, so it counts only if the row changed.
 pub(super) fn take(table: &Table, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid(lease.owner));
-    let is_plain = format!(
+    let is_free = format!(
         "expires_at is null and not (last_owner <=> {owner}) and token <= {}",
         LARGEST_TOKEN - tokens
     );
     format!(
         "set @lockattr_free = nullif(last_insert_id(0), 0); \
          select {columns} from {table} where lock_key = {key}; \
-         select if({is_plain}, 1, 0) into @lockattr_free from {table} where lock_key = {key}; \
-         {making}\
+         select if({is_free}, 1, 0) into @lockattr_free from {table} where lock_key = {key}; \
+         {insert}\
          update {table} set token = last_insert_id(greatest(token + {tokens}, {now} + {more})), \
-         ttl_us = {ttl}, granted_at = {CLOCK}, idle_since = {moved}, host = {host}, pid = {pid}, \
-         label = {label}, expires_at = {moved}, owner = {owner} \
-         where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_plain}; \
+         ttl_us = {ttl}, granted_at = {CLOCK}, idle_since = {expiry}, host = {host}, pid = {pid}, \
+         label = {label}, expires_at = {expiry}, owner = {owner} \
+         where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_free}; \
          select cast(if(row_count() > 0, last_insert_id(), 0) as signed) as granted",
         columns = columns(),
-        making = make(table, &lease.key, " where @lockattr_free is null"),
+        insert = make(table, &lease.key, " where @lockattr_free is null"),
         table = table.quoted(),
         key = bytes(&lease.key),
         now = since_1970(CLOCK),
         more = tokens - 1,
         ttl = micros(lease.ttl),
-        moved = after(micros(lease.ttl)),
+        expiry = after(micros(lease.ttl)),
         host = bytes(&lease.holder.host),
         pid = lease.holder.pid,
         label = bytes(&lease.holder.label),
     )
 }
 
-/// The last row has in `done` whether it moved the expiry of a live lease forward.
+/// Extends a live lease. The last row's `done` reports whether it did.
 pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
-    let moved = after(micros(lease.ttl));
+    let expiry = after(micros(lease.ttl));
     format!(
-        "{locked}update {table} set idle_since = {moved}, ttl_us = {ttl}, expires_at = {moved} \
-         where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {moved}; {DONE}",
+        "{locked}update {table} set idle_since = {expiry}, ttl_us = {ttl}, expires_at = {expiry} \
+         where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {expiry}; {DONE}",
         locked = lock(table, std::iter::once(&*lease.key)),
         table = table.quoted(),
         ttl = micros(lease.ttl),
@@ -151,7 +150,7 @@ pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
     )
 }
 
-/// The last row has in `done` whether it ended a lease of this owner.
+/// Releases this owner's lease. The last row's `done` reports whether it did.
 pub(super) fn give_back(table: &Table, lease: &Lease) -> String {
     format!(
         "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
@@ -162,19 +161,18 @@ pub(super) fn give_back(table: &Table, lease: &Lease) -> String {
     )
 }
 
-/// Between the searches for several records. With one search the server may read a small table from its first record to its
-/// last, and lock all that it reads.
+/// Joins single-key lookups. With one lookup for several keys, the server may scan a small table and lock every row.
 const AND: &str = " union all ";
 
-/// Locks the records of the keys, one for each `?`, to the end of the transaction. It reads the current rows, not the
+/// Locks the records of `count` keys, one for each `?`, until the transaction ends. It reads the current rows, not the
 /// transaction's snapshot.
 pub(super) fn pin(table: &Table, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
     vec![one; count].join(AND)
 }
 
-/// Whether the owners hold `count` keys, as `is_held`, by the time after their rows were locked. Each key has a `?`,
-/// and another for its owner: the application may log the text of the statement.
+/// Selects, as `is_held`, whether the owners still hold all `count` keys now that their rows are locked. Keys and
+/// owners are bound as `?` parameters, because the application may log the SQL.
 pub(super) fn pinned(table: &Table, count: usize) -> String {
     let one = format!(
         "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
@@ -183,7 +181,7 @@ pub(super) fn pinned(table: &Table, count: usize) -> String {
     format!("select cast({} as signed) as is_held", vec![one; count].join(" and "))
 }
 
-/// Whether the owners have the records of all `leases`, as `is_owned`. Waits for no lock.
+/// Selects, as `is_owned`, whether the records of all `leases` still have their owners. Waits for no lock.
 pub(super) fn owned(table: &Table, leases: &[Lease]) -> String {
     let is_own =
         |lease: &Lease| format!("lock_key = {} and owner = {}", bytes(&lease.key), uuid(lease.owner));
@@ -195,8 +193,8 @@ pub(super) fn owned(table: &Table, leases: &[Lease]) -> String {
     )
 }
 
-/// Locks records for a moment. Fails at once if another transaction has one of them locked: to wait for it would keep a
-/// connection from the renewals of other leases. MySQL reads the first `nowait`, from 8.0.1 on, and MariaDB the second.
+/// Locks records briefly. Fails at once if another transaction has locked one of them, since waiting would block a
+/// connection that other renewals need. The first `nowait` is for MySQL 8.0.1 and later, the second for MariaDB.
 pub(super) fn lock<'a>(table: &Table, keys: impl Iterator<Item = &'a str>) -> String {
     let table = table.quoted();
     let one = |key| {
@@ -241,7 +239,7 @@ fn is_idle(retention: Duration) -> String {
     )
 }
 
-/// The keys of records that may be removed. A `delete` that searched for them itself would lock every row it sees.
+/// Selects the keys of records that may be removed. A `delete` with this condition would lock every row that it scans.
 pub(super) fn idle(table: &Table, retention: Duration, limit: usize) -> String {
     format!(
         "select hex(lock_key) as lock_key from {} where {} limit {limit}",
@@ -250,8 +248,8 @@ pub(super) fn idle(table: &Table, retention: Duration, limit: usize) -> String {
     )
 }
 
-/// Removes those of `keys`, in hexadecimal digits, that may still be removed. The limit makes the server use the
-/// index even for a small table, so that it locks no other rows.
+/// Deletes those of the hex-encoded `keys` that are still idle. The limit makes the server use the index even for a
+/// small table, so that it locks no other rows.
 pub(super) fn collect(table: &Table, retention: Duration, keys: &[String]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| format!("x'{key}'")).collect();
     format!(
@@ -263,8 +261,8 @@ pub(super) fn collect(table: &Table, retention: Duration, keys: &[String]) -> St
     )
 }
 
-/// Some settings and states of the server by name, of which the server may lack some, and a row with the number of
-/// replicas that the user may see. Backups and processes that capture changes read the same log, and count as replicas.
+/// Returns server variables as name-value rows, omitting any that the server lacks, and then a row with the number of
+/// replicas visible to the user. Backups and change data capture read the same log, and count as replicas.
 pub(super) const AUDIT: &str = "\
 show variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_provider', \
 'wsrep_sync_wait', 'group_replication_group_name') or variable_name like 'rpl_semi_sync_%'; \

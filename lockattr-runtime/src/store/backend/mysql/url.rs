@@ -1,4 +1,4 @@
-//! What a `mysql:` URL says to the driver.
+//! Parses a `mysql:` URL into the driver's options.
 
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
@@ -10,8 +10,8 @@ const SOCKETS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "un
 
 /// The names are those of MySQL's own programs, and of drivers for Java, Go and JavaScript.
 const DRIVER: Driver = Driver {
-    // Not the character set and the time zone: the store's statements depend on neither, and other drivers have other names
-    // for both, which the server would refuse.
+    // The character set and time zone are omitted: the statements depend on neither, and other drivers use values for
+    // them that the server would reject.
     reads: &["socket", "user", "password", "statement-cache-capacity"],
     modes: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
     key_variable: None,
@@ -47,7 +47,7 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
         return Err("a MySQL URL cannot have several hosts; use the primary, or an address that follows it"
             .to_owned());
     }
-    // The driver accepts no user before a host that is missing, and takes this host if there is none.
+    // The driver rejects a user before an empty host, so insert its default host.
     let lacks_host = host.is_empty() && before.ends_with('@');
     let url = if lacks_host { &format!("{before}localhost{after}") } else { url };
     let rewritten = rewrite(&DRIVER, url)?;
@@ -61,7 +61,8 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
             _ => {}
         }
     }
-    // Given a host, version 0.1.0 connects to it and ignores these names, so obeying them would move its locks.
+    // If the URL has a host, lockattr 0.1.0 connects to it and ignores these parameters, so honouring them would move
+    // existing locks to another server.
     if lacks_host
         && options.get_socket().is_none()
         && let Some(socket) = ignored(url, &[], SOCKETS).find(|path| !path.is_empty())

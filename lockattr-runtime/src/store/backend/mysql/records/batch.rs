@@ -1,8 +1,8 @@
 //! Acquires, renews or releases many keys in one `update`.
 //!
-//! An `update` can neither skip locked rows nor return rows. So a `select` first locks the available rows, and
-//! the `update` logs its rows in a variable: reading them back could fail after the commit, or see a later change.
-//! Variables name a key by its position in the batch, from 1.
+//! An `update` can neither skip locked rows nor return rows. So a `select` first locks the available rows, and the
+//! `update` logs its rows in a session variable: reading them back could fail after the commit, or see a later change.
+//! The variables identify a key by its 1-based position in the batch.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::store::rules::entry::LARGEST_TOKEN;
 use crate::store::support::batch::{Applied, Batch, Response, Verb};
 use crate::store::support::sql::{Server as _, SqlStore, Table, micros};
 
-/// `field` searches linearly, so a larger batch costs more per key.
+/// MySQL's `field()` searches linearly, so a larger batch costs more per key.
 pub(super) const MAX_SIZE: usize = 96;
 const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
 pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> Response {
     let rows =
-        match store.ask_batch(batch, |store, verb, leases| statements(&store.table, verb, leases)).await {
+        match store.ask_batch(batch, |store, kind, leases| statements(&store.table, kind, leases)).await {
             Ok(rows) => rows,
             Err(failed) => {
                 // Before MySQL 8.0 and MariaDB 10.6 there is no `skip locked`, and a pin would stall its batch.
@@ -52,9 +52,9 @@ fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
     Some((index, Applied::new(last_token, leases.get(index)?.ttl)))
 }
 
-/// Does what `take`, `prolong` or `give_back` of `queries` does. Returns `position:token,` for each changed row, and
-/// the positions of the releases that have nothing to release.
-fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
+/// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns `position:token,` for each
+/// changed row, and the positions of the releases that have nothing to release.
+fn statements(table: &Table, kind: Verb, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
@@ -71,22 +71,22 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
     let number = |of| format!("cast({} as signed)", value(of));
     let (owner, ttl) = (value(|lease| uuid(lease.owner)), number(|lease| micros(lease.ttl).to_string()));
     let end = format!("{CLOCK} + interval {ttl} microsecond");
-    // The server locks every row that it reads, so a key has to be left out of the index lookup itself.
+    // The server locks every row that it reads, so a skipped key must be omitted from the index lookup itself.
     let rows = format!("{} force index (primary)", table.quoted());
     let (mut prepare, mut candidates) = (String::new(), all.clone());
-    let (condition, changes) = match verb {
+    let (condition, changes) = match kind {
         Verb::Acquire => {
-            // Rows that others hold are not even locked briefly, which would fail their renewals.
+            // Rows that others hold must not be locked even briefly, since that would fail their renewals.
             candidates = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_held),null,{key})"));
             prepare = format!(
                 "select count(*) = {count}, coalesce(group_concat({position}), ''), \
                    group_concat(if(expires_at is null, null, {position})) \
                  into @lockattr_all, @lockattr_found, @lockattr_held from {rows} where lock_key in ({all}); \
                  insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
-                 select k, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from ({asked}) `the batch` \
+                 select k, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from ({requested}) `the batch` \
                  where not @lockattr_all and not find_in_set(n, @lockattr_found) on duplicate key update pid = pid; ",
                 table = table.quoted(),
-                asked = each_key(" union all ", &|n, key| format!("select {n} n,{key} k")),
+                requested = each_key(" union all ", &|n, key| format!("select {n} n,{key} k")),
             );
             let tokens = number(|lease| lease.tokens.max(1).to_string());
             (
@@ -111,7 +111,7 @@ fn statements(table: &Table, verb: Verb, leases: &[Lease]) -> String {
             (format!("owner = {owner}"), "last_owner = owner, expires_at = null, owner = null".to_owned())
         }
     };
-    let not_held = match verb {
+    let not_held = match kind {
         Verb::Release => format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
         Verb::Acquire | Verb::Renew => "null".to_owned(),
     };

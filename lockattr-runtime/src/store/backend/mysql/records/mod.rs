@@ -1,4 +1,4 @@
-//! The MySQL dialect: reads and replaces rows, for the steps of `rules::ops`.
+//! The MySQL dialect: reads and conditionally replaces rows, for the rules in `rules::ops`.
 
 mod batch;
 
@@ -39,7 +39,7 @@ impl Dialect for MySql {
         Row::read(row)
     }
 
-    /// A row's fields tell one state from the next.
+    /// There is no version column: `replace` compares the row's fields instead.
     fn version(_: &MySqlRow, decoded: &Row) -> Reply<Version> {
         Ok(decoded.exists().then(String::new))
     }
@@ -82,22 +82,22 @@ impl Dialect for MySql {
     async fn replace(
         store: &SqlStore<Self>,
         key: &str,
-        seen: &Seen<Version>,
+        snapshot: &Seen<Version>,
         after: &Entry,
         _: Option<&News>,
     ) -> Result<bool, Failed> {
         let table = &store.table;
-        // The lease of the owner before has run out, and a transaction that pins it may last for long.
+        // The previous owner's lease has expired, but a long transaction may still pin it, so fail rather than wait.
         let takes_over =
-            seen.record.owner.is_some() && after.owner.is_some() && after.owner != seen.record.owner;
+            snapshot.record.owner.is_some() && after.owner.is_some() && after.owner != snapshot.record.owner;
         let locked = if takes_over { lock(table, std::iter::once(key)) } else { String::new() };
-        Ok(done(&store.ask(locked + &replace(table, key, seen, after)).await?, "done")? > 0)
+        Ok(done(&store.ask(locked + &replace(table, key, snapshot, after)).await?, "done")? > 0)
     }
 
     async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
         let rows = match store.ask(queries::take(&store.table, lease)).await {
             Ok(rows) => rows,
-            // Another caller creates the same record at this moment.
+            // Another caller is creating the same record concurrently.
             Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
             Err(failed) => return Err(error::of_request(failed, &store.table)),
         };
@@ -106,8 +106,8 @@ impl Dialect for MySql {
             return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
         }
         let [row, _] = &rows[..] else { return Ok(Err(None)) };
-        // If the record was free, another caller was faster, and it is another one by now.
-        Ok(Err(Some(SqlStore::<Self>::seen(row)?).filter(|seen| seen.record.expires.is_some())))
+        // If the record was free, another caller won the race, and this snapshot is stale.
+        Ok(Err(Some(SqlStore::<Self>::seen(row)?).filter(|snapshot| snapshot.record.expires.is_some())))
     }
 
     async fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
@@ -133,10 +133,10 @@ fn read(table: &Table, key: &str) -> String {
     )
 }
 
-/// Puts `after` in the place of the record that was seen; `done` in the last row says whether that was still there. If
-/// there was no record, a free one is created first, as for an acquisition.
-fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry) -> String {
-    let before = &seen.record;
+/// Replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has changed in the
+/// meantime. If there was no record, a free one is created first, as for an acquisition.
+fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &Entry) -> String {
+    let before = &snapshot.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");
     // An `update` that changes nothing is not replicated, and so waits for no acknowledgement.
@@ -145,9 +145,9 @@ fn replace(table: &Table, key: &str, seen: &Seen<Version>, after: &Entry) -> Str
     } else {
         time(micros(after.idle_since))
     };
-    let making = if seen.version.is_some() { String::new() } else { make(table, key, "") };
+    let insert = if snapshot.version.is_some() { String::new() } else { make(table, key, "") };
     format!(
-        "{making}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
+        "{insert}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
          granted_at = {granted}, window_until = {window}, idle_since = {idle}, host = {host}, pid = {pid}, label = {new_label}, \
          expires_at = {new_expires}, owner = {new_owner} \
          where lock_key = {key} and owner <=> {owner} and token = {token} and label = {label} \
