@@ -1,7 +1,6 @@
-//! Hints inside one process. Each watcher has a mailbox of limited size, which reports that it has dropped
-//! hints.
+//! Distributes wakeups within a process. Each watcher has a bounded mailbox, which reports when it has overflowed.
 //!
-//! Invariant: only hints are dropped. A grant reaches its watcher, or the lease is released.
+//! Invariant: a queue grant is never dropped. It reaches its watcher, or the lease is released.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,10 +20,10 @@ const MOST: usize = 1024;
 pub(crate) struct Broadcast(Arc<Mutex<Vec<Weak<Mailbox>>>>);
 
 pub(crate) struct Mailbox {
-    /// No other mailbox of this process has this number.
+    /// Unique within the process.
     number: u64,
     mail: Mutex<Mail>,
-    /// Takes messages for this watcher alone at once.
+    /// Handles messages addressed to this watcher without waking its task.
     direct: Arc<OnceLock<Box<Direct>>>,
 }
 
@@ -39,45 +38,45 @@ struct Mail {
     wakes: VecDeque<Wake>,
     missed: bool,
     waker: Option<Waker>,
-    /// The watcher is gone.
+    /// The watcher has been dropped.
     closed: bool,
 }
 
 impl Mailbox {
-    /// Adds `wake`, and returns the waker of the watcher's task. `Err` if the watcher is gone.
+    /// Adds `wake`, and returns the waker of the watcher's task. `Err` if the watcher has been dropped.
     fn put(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
-        let mut mail = self.mail.lock();
-        if mail.closed {
+        let mut state = self.mail.lock();
+        if state.closed {
             return Err(wake);
         }
-        if mail.wakes.len() < MOST || matches!(wake, Wake::Granted(_)) {
-            mail.wakes.push_back(wake);
+        if state.wakes.len() < MOST || matches!(wake, Wake::Granted(_)) {
+            state.wakes.push_back(wake);
         } else {
-            mail.missed = true;
+            state.missed = true;
         }
-        Ok(mail.waker.take())
+        Ok(state.waker.take())
     }
 }
 
-/// The reading end of a mailbox.
+/// The receiving end of a mailbox.
 struct Reader {
     mailbox: Arc<Mailbox>,
-    /// Releases a lease that was granted to a watcher that is gone.
+    /// Releases a queue grant that is still unread when the watcher is dropped.
     give_back: Box<dyn Fn(Turn) + Send>,
     process: Process,
 }
 
 impl Reader {
     fn poll(&self, cx: &Context<'_>) -> Poll<Option<Wake>> {
-        let mut mail = self.mailbox.mail.lock();
-        if std::mem::take(&mut mail.missed) {
-            mail.wakes.retain(|wake| matches!(wake, Wake::Granted(_)));
+        let mut state = self.mailbox.mail.lock();
+        if std::mem::take(&mut state.missed) {
+            state.wakes.retain(|wake| matches!(wake, Wake::Granted(_)));
             return Poll::Ready(Some(Wake::Missed));
         }
-        if let Some(wake) = mail.wakes.pop_front() {
+        if let Some(wake) = state.wakes.pop_front() {
             return Poll::Ready(Some(wake));
         }
-        mail.waker = Some(cx.waker().clone());
+        state.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 }
@@ -89,30 +88,30 @@ impl Drop for Reader {
             return;
         }
         let unread = {
-            let mut mail = self.mailbox.mail.lock();
-            mail.closed = true;
-            std::mem::take(&mut mail.wakes)
+            let mut state = self.mailbox.mail.lock();
+            state.closed = true;
+            std::mem::take(&mut state.wakes)
         };
         for wake in unread {
-            if let Wake::Granted(turn) = wake {
-                (self.give_back)(turn);
+            if let Wake::Granted(grant) = wake {
+                (self.give_back)(grant);
             }
         }
     }
 }
 
 impl Broadcast {
-    /// Tells every watcher that `key` may be free.
+    /// Notifies every watcher that `key` may be free.
     pub(crate) fn send(&self, key: &Arc<str>) {
         self.tell_others(0, &Wake::Freed(Arc::clone(key)));
     }
 
-    /// Tells every watcher except the one with this number.
-    pub(crate) fn tell_others(&self, number: u64, wake: &Wake) {
+    /// Notifies every watcher except the one with this ID.
+    pub(crate) fn tell_others(&self, id: u64, wake: &Wake) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
-            if mailbox.number != number {
+            if mailbox.number != id {
                 wakers.extend(mailbox.put(wake.clone()).ok().flatten());
             }
             true
@@ -120,60 +119,60 @@ impl Broadcast {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Tells the watcher with this number; `Err` if there is none.
-    pub(crate) fn tell(&self, number: u64, wake: Wake) -> Result<(), Wake> {
-        let Some(mailbox) = self.mailbox(number) else { return Err(wake) };
+    /// Notifies the watcher with this ID. `Err` if there is none.
+    pub(crate) fn tell(&self, id: u64, wake: Wake) -> Result<(), Wake> {
+        let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
         if let Some(waker) = mailbox.put(wake)? {
             waker.wake();
         }
         Ok(())
     }
 
-    /// The same, without a detour over the watcher's task if the watcher takes messages at once. Call it only where the
-    /// application's wakers may be called.
-    pub(crate) fn tell_at_once(&self, number: u64, wake: Wake) -> Result<(), Wake> {
-        let Some(mailbox) = self.mailbox(number) else { return Err(wake) };
+    /// Like [`notify`](Self::notify), but calls the watcher's inline handler if it has one. Call it only where it is
+    /// safe to invoke the application's wakers.
+    pub(crate) fn tell_at_once(&self, id: u64, wake: Wake) -> Result<(), Wake> {
+        let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
         match mailbox.direct.get() {
-            Some(take) => take(wake).or_else(|wake| self.tell(number, wake)),
-            None => self.tell(number, wake),
+            Some(handler) => handler(wake).or_else(|wake| self.tell(id, wake)),
+            None => self.tell(id, wake),
         }
     }
 
-    fn mailbox(&self, number: u64) -> Option<Arc<Mailbox>> {
-        self.watchers().iter().filter_map(Weak::upgrade).find(|mailbox| mailbox.number == number)
+    fn mailbox(&self, id: u64) -> Option<Arc<Mailbox>> {
+        self.watchers().iter().filter_map(Weak::upgrade).find(|mailbox| mailbox.number == id)
     }
 
-    /// Tells every watcher that some hints were missed.
+    /// Notifies every watcher that it may have missed wakeups.
     pub(crate) fn miss(&self) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
-            let mut mail = mailbox.mail.lock();
-            mail.missed = true;
-            wakers.extend(mail.waker.take());
+            let mut state = mailbox.mail.lock();
+            state.missed = true;
+            wakers.extend(state.waker.take());
             true
         });
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// A stream of hints for a store that has no queue.
+    /// A stream of wakeups, for a store that makes no queue grants.
     pub(crate) fn watch(&self) -> Watch {
         self.watch_turns(|_| ())
     }
 
-    /// A stream of hints and grants. Grants that are unread when it is dropped go to `give_back`.
-    pub(crate) fn watch_turns(&self, give_back: impl Fn(Turn) + Send + 'static) -> Watch {
+    /// A stream of wakeups and queue grants. Grants that are unread when it is dropped are passed to `release_grant`.
+    pub(crate) fn watch_turns(&self, release_grant: impl Fn(Turn) + Send + 'static) -> Watch {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let direct = Arc::default();
-        let mailbox = Arc::new(Mailbox { number, mail: Mutex::default(), direct: Arc::clone(&direct) });
+        let id = NEXT.fetch_add(1, Ordering::Relaxed);
+        let inline_handler = Arc::default();
+        let mailbox = Arc::new(Mailbox { number: id, mail: Mutex::default(), direct: Arc::clone(&inline_handler) });
         let mut watchers = self.watchers();
-        // If no hint is ever sent, only this removes the watchers that are gone.
+        // Prune dropped watchers here too, in case no wakeup is ever sent.
         watchers.retain(|watcher| watcher.strong_count() > 0);
         watchers.push(Arc::downgrade(&mailbox));
         drop(watchers);
-        let reader = Reader { mailbox, give_back: Box::new(give_back), process: Process::this() };
-        Watch::new(move |cx| reader.poll(cx)).numbered(number).with_direct(direct)
+        let reader = Reader { mailbox, give_back: Box::new(release_grant), process: Process::this() };
+        Watch::new(move |cx| reader.poll(cx)).numbered(id).with_direct(inline_handler)
     }
 
     pub(crate) fn watchers(&self) -> MutexGuard<'_, Vec<Weak<Mailbox>>> {
@@ -194,19 +193,19 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_said_to_be_missed() {
-        let hints = Broadcast::default();
-        let mut watch = hints.watch();
+        let broadcast = Broadcast::default();
+        let mut watch = broadcast.watch();
         let key = Arc::from("k");
-        (0..=MOST).for_each(|_| hints.send(&key));
+        (0..=MOST).for_each(|_| broadcast.send(&key));
         assert_eq!((next(&mut watch), next(&mut watch)), (Some(Wake::Missed), None));
-        hints.send(&key);
+        broadcast.send(&key);
         assert_eq!((next(&mut watch), next(&mut watch)), (Some(Wake::Freed(key)), None));
     }
 
     #[test]
     fn watchers_that_are_gone_leave_nothing_even_where_nothing_is_sent() {
-        let hints = Broadcast::default();
-        (0..1_000).for_each(|_| drop(hints.watch()));
-        assert!(hints.watchers().len() <= 1);
+        let broadcast = Broadcast::default();
+        (0..1_000).for_each(|_| drop(broadcast.watch()));
+        assert!(broadcast.watchers().len() <= 1);
     }
 }

@@ -1,5 +1,5 @@
-//! User and password that a store asks the application for, at each new connection or when the server refuses those before.
-//! So they may change while the program runs.
+//! Credentials that a store fetches from the application, for each new connection or when the server rejects the
+//! previous ones. So they may change while the program runs.
 //!
 //! Invariant: no debug output shows them.
 
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::rt::future::Boxed;
 
-/// How long the application's function may take.
+/// How long the application's callback may take.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The username and password for a new connection.
@@ -58,38 +58,38 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The application's function that gives them.
+/// The application's callback that supplies credentials.
 #[derive(Clone)]
 pub(crate) struct Giver(Arc<dyn Fn() -> Boxed<'static, Result<Credentials, String>> + Send + Sync>);
 
-// What the application's function leaves behind when it panics is its own affair: options that have one may be kept across
-// `catch_unwind`, like all others.
+// The callback's state after a panic is the application's concern. Options with a provider must be usable across
+// `catch_unwind`, like those without.
 impl UnwindSafe for Giver {}
 impl RefUnwindSafe for Giver {}
 
 impl Giver {
-    pub(crate) fn new<F, W, E>(give: F) -> Self
+    pub(crate) fn new<F, W, E>(provider: F) -> Self
     where
         F: Fn() -> W + Send + Sync + 'static,
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
         Self(Arc::new(move || {
-            let given = give();
-            Box::pin(async move { given.await.map_err(|error| error.to_string()) })
+            let future = provider();
+            Box::pin(async move { future.await.map_err(|error| error.to_string()) })
         }))
     }
 
-    /// An error says why there are none.
+    /// Calls the provider. An error, a panic or a timeout becomes a message.
     pub(crate) async fn ask(&self) -> Result<Credentials, String> {
-        let mut asked = None;
-        // A panic would end the task that connects, and nobody would learn why.
-        let answer = poll_fn(|cx| {
-            let poll = || asked.get_or_insert_with(|| (self.0)()).as_mut().poll(cx);
+        let mut future = None;
+        // An uncaught panic would kill the connecting task without reporting why.
+        let result = poll_fn(|cx| {
+            let poll = || future.get_or_insert_with(|| (self.0)()).as_mut().poll(cx);
             catch_unwind(AssertUnwindSafe(poll))
                 .map_or_else(|panic| Poll::Ready(Err(panic)), |poll| poll.map(Ok))
         });
-        match timeout(PATIENCE, answer).await {
+        match timeout(PATIENCE, result).await {
             Ok(Ok(Ok(credentials))) => Ok(credentials),
             Ok(Ok(Err(why))) => Err(format!("the credentials provider failed: {why}")),
             Ok(Err(_)) => Err("the credentials provider panicked".to_owned()),

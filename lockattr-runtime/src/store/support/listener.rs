@@ -1,4 +1,4 @@
-//! Hints from outside the process. While a store has watchers, one task on the keeper receives them.
+//! Wakeups from other processes. While a store has watchers, one task on the keeper receives them.
 //!
 //! Invariant: the task and its connection end with the last watcher.
 
@@ -20,38 +20,39 @@ use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Watch;
 
-/// The pause before it listens again after a failure. It doubles with each failure.
+/// The delay before listening again after a failure. It doubles with each failure.
 const PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Receives the hints of a store.
+/// Receives a store's release notifications and distributes them to its watchers.
 #[derive(Debug, Default)]
 pub(crate) struct Listener {
     hints: Broadcast,
     task: Mutex<Weak<Task>>,
 }
 
-/// Ends the task when it is dropped.
+/// Stops the task when dropped.
 struct Task {
     over: Arc<Notify>,
     process: Process,
 }
 
 impl Listener {
-    /// Returns a stream of the hints that `listen` receives; `None` if no task can run in the background.
+    /// Returns a stream of the wakeups that `listen` receives, or `None` if no background task can run.
     ///
-    /// `listen` starts with the first watcher, and again whenever it ends. It reports [missed hints](Broadcast::miss)
-    /// once it is ready to receive, sends what it receives, and returns the reason why it ended.
+    /// `listen` starts with the first watcher, and restarts whenever it ends. It must report [missed
+    /// wakeups](Broadcast::notify_lagged) once it is ready to receive, forward what it receives, and return the reason
+    /// why it ended.
     pub(crate) fn watch<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Watch>
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
-        // Before the task: the first thing that it says is for this watcher, too.
-        let mut hints = self.hints.watch();
+        // Subscribe before starting the task, so that this watcher gets its first message.
+        let mut wakeups = self.hints.watch();
         let task = self.task(listen)?;
         Some(Watch::new(move |cx| {
             let _task = &task;
-            hints.poll(cx)
+            wakeups.poll(cx)
         }))
     }
 
@@ -63,20 +64,20 @@ impl Listener {
         if let Some(task) = slot.upgrade() {
             return Some(task);
         }
-        let over = Arc::new(Notify::new());
+        let stop = Arc::new(Notify::new());
         let work = listen_again(self.hints.clone(), listen);
-        Keeper::get().ok()?.spawn(until(Arc::clone(&over), work));
-        let task = Arc::new(Task { over, process: Process::this() });
+        Keeper::get().ok()?.spawn(until(Arc::clone(&stop), work));
+        let task = Arc::new(Task { over: stop, process: Process::this() });
         *slot = Arc::downgrade(&task);
         Some(task)
     }
 }
 
-async fn listen_again<W: Future<Output = StoreError>>(hints: Broadcast, listen: impl Fn(Broadcast) -> W) {
+async fn listen_again<W: Future<Output = StoreError>>(wakeups: Broadcast, listen: impl Fn(Broadcast) -> W) {
     let mut pause = PAUSE;
     loop {
         let began = Instant::now();
-        let error = listen(hints.clone()).await;
+        let error = listen(wakeups.clone()).await;
         if began.elapsed() > LONGEST_PAUSE {
             pause = PAUSE;
         }
@@ -91,14 +92,14 @@ fn tell(error: &StoreError, pause: Duration) {
     tracing::debug!(why, ?pause, "release notifications are unavailable, falling back to polling");
 }
 
-/// Runs `work` until `over` is notified. `work` is dropped on this task, and its connection with it.
-async fn until(over: Arc<Notify>, work: impl Future<Output = ()>) {
-    either(pin!(work), pin!(over.notified())).await;
+/// Runs `work` until `stop` is notified, then drops it and its connection on this task.
+async fn until(stop: Arc<Notify>, work: impl Future<Output = ()>) {
+    either(pin!(work), pin!(stop.notified())).await;
 }
 
 impl Drop for Task {
     fn drop(&mut self) {
-        // A forked child has no such task, and no thread that could unlock `over` if it was locked during the fork.
+        // A forked child has no such task, and no thread that could unlock `stop` if it was locked during the fork.
         if !self.process.is_forked() {
             self.over.notify_one();
         }

@@ -11,11 +11,11 @@ pub(crate) struct Tls {
     pub(crate) ca: Option<String>,
     pub(crate) cert: Option<String>,
     pub(crate) key: Option<String>,
-    /// Whether to verify the server's certificate, if the URL says.
+    /// Whether to verify the server's certificate, if the URL specifies it.
     pub(crate) verify: Option<bool>,
 }
 
-/// The contents of the files.
+/// The contents of the PEM files.
 pub(crate) struct Pem {
     pub(crate) ca: Option<Vec<u8>>,
     /// The client's certificate and private key.
@@ -25,9 +25,9 @@ pub(crate) struct Pem {
 impl Tls {
     /// Applies a percent-decoded parameter. Returns `false` if it is not one of these settings.
     pub(crate) fn take(&mut self, name: &str, value: &str) -> Result<bool, String> {
-        let plain = name.to_ascii_lowercase().replace(['-', '_'], "");
-        let plain = plain.strip_prefix("ssl").or(plain.strip_prefix("tls")).unwrap_or(&plain);
-        let is_consistent = match plain {
+        let normalized = name.to_ascii_lowercase().replace(['-', '_'], "");
+        let normalized = normalized.strip_prefix("ssl").or(normalized.strip_prefix("tls")).unwrap_or(&normalized);
+        let is_consistent = match normalized {
             "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => set(&mut self.ca, value.to_owned()),
             "cert" | "certfile" => set(&mut self.cert, value.to_owned()),
             "key" | "keyfile" => set(&mut self.key, value.to_owned()),

@@ -1,4 +1,4 @@
-//! The queue of one verb, and the task that drains it in batches.
+//! The queue for one kind of request, and the task that drains it in batches.
 //!
 //! No request waits for a batch to fill: requests gather while the previous batch is in flight.
 
@@ -15,9 +15,9 @@ use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::{self, Caller, Priority};
 
-/// How long a batch in flight holds back the next. Below the jitter that renewal flow control tolerates.
+/// How long a batch in flight delays the next. Below the jitter that renewal flow control tolerates.
 const RESPONSE_PATIENCE: Duration = Duration::from_millis(20);
-/// How long a batch without a connection holds back the next, which may get another one sooner.
+/// How long a batch that has no connection yet delays the next, which may get another connection sooner.
 const CONNECTION_PATIENCE: Duration = Duration::from_millis(250);
 
 /// `None` if the batch has skipped the request.
@@ -33,22 +33,23 @@ pub(super) struct Lane(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// By the arrival of their operations, so that one with several keys does not queue again for each.
+    /// Ordered by when each request's operation arrived, so that a multi-key operation keeps its position for every
+    /// key.
     queue: BTreeMap<u64, (Lease, Caller, Reply)>,
     is_draining: bool,
 }
 
 impl Lane {
-    pub(super) async fn request(self: &Arc<Self>, store: &impl Backend, verb: Verb, lease: Lease) -> Outcome {
-        let (reply, mut outcome) = oneshot::channel();
+    pub(super) async fn request(self: &Arc<Self>, store: &impl Backend, kind: Verb, lease: Lease) -> Outcome {
+        let (responder, mut outcome) = oneshot::channel();
         let id = dispatch::sequence();
         let was_draining = {
             let mut state = self.0.lock();
-            state.queue.insert(id, (lease, Caller::current(), reply));
+            state.queue.insert(id, (lease, Caller::current(), responder));
             std::mem::replace(&mut state.is_draining, true)
         };
         if !was_draining {
-            tokio::spawn(Arc::clone(self).drain(store.clone(), verb));
+            tokio::spawn(Arc::clone(self).drain(store.clone(), kind));
         }
         match dispatch::wait(&mut outcome).await {
             Ok(outcome) => return outcome.map_err(|_| interrupted())?,
@@ -58,10 +59,10 @@ impl Lane {
         outcome.await.map_err(|_| interrupted())?
     }
 
-    async fn drain<B: Backend>(self: Arc<Self>, store: B, verb: Verb) {
+    async fn drain<B: Backend>(self: Arc<Self>, store: B, kind: Verb) {
         while self.keeps_draining() {
             let batch = Arc::new(Batch {
-                verb,
+                verb: kind,
                 capacity: B::MAX_SIZE,
                 lane: Arc::clone(&self),
                 leases: OnceLock::new(),
@@ -83,7 +84,7 @@ impl Lane {
     }
 }
 
-/// Requests of one verb that are sent together.
+/// Requests of one kind that are sent together.
 pub(crate) struct Batch {
     pub(crate) verb: Verb,
     capacity: usize,
@@ -95,7 +96,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// The priority of the whole batch. Its requests are already ordered by owner, so it has an owner of its own.
+    /// The priority of the whole batch. Its requests are already ordered per owner, so the batch uses a random owner.
     fn priority(&self) -> Priority {
         match self.verb {
             Verb::Acquire => Priority::Acquisition(Owner::random()),
@@ -112,13 +113,13 @@ impl Batch {
             let (mut state, mut replies) = (self.lane.0.lock(), self.replies.lock());
             let mut by_key = BTreeMap::new();
             while by_key.len() < self.capacity
-                && let Some((_, (lease, caller, reply))) = state.queue.pop_first()
+                && let Some((_, (lease, caller, responder))) = state.queue.pop_first()
             {
                 if let Err(cancelled) = caller.check() {
-                    reply.send(Err(cancelled)).ok();
+                    responder.send(Err(cancelled)).ok();
                 } else {
                     by_key.entry(Arc::clone(&lease.key)).or_insert((replies.len(), lease));
-                    replies.push((None, reply));
+                    replies.push((None, responder));
                 }
             }
             for (index, (arrival, _)) in by_key.values().enumerate() {
@@ -133,13 +134,13 @@ impl Batch {
         let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
         // If there was no connection, the requests that waited for it get the error.
         self.leases();
-        for (index, reply) in self.replies.lock().drain(..) {
+        for (index, responder) in self.replies.lock().drain(..) {
             let outcome = match (index, &response) {
                 (None, _) => Ok(None),
                 (Some(index), Ok(applied)) => Ok(applied.get(&index).copied()),
                 (Some(_), Err(error)) => Err(B::copy_error(error)),
             };
-            reply.send(outcome).ok();
+            responder.send(outcome).ok();
         }
     }
 }

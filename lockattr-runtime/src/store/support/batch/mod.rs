@@ -1,7 +1,7 @@
 //! Combines concurrent acquisitions, renewals and releases once a store's connections are busy.
 //!
-//! A batch handles only the usual case of its verb. Whatever it skips, such as a held key or a pinned row, is then sent
-//! alone, so refusals and errors of one key are decided in one place.
+//! A batch handles only the common case. Any request that it skips, such as for a held key or a pinned row, is then
+//! sent alone, so rejections and per-key errors are handled in one place.
 //!
 //! Invariants: those of `dispatch` hold for each request in a batch.
 
@@ -22,7 +22,7 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Released};
 use crate::store::dispatch;
 
-/// A longer holder description is sent alone, so that a batch stays within the servers' message limits.
+/// A request with a longer holder description is sent alone, so that a batch stays within the servers' message limits.
 const MAX_HOLDER_BYTES: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +41,8 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// A release whose owner the record does not mention. Cancelled calls cause many, which would delay real releases if
-    /// each were sent alone.
+    /// The result of a release whose owner is not in the record. Cancelled calls cause many of these, which would delay
+    /// real releases if each were sent alone.
     pub(crate) const NOT_HELD: Self = Self { last_token: 0, remaining: Duration::ZERO, is_not_held: true };
 
     pub(crate) fn new(last_token: u64, remaining: Duration) -> Self {
@@ -58,9 +58,9 @@ impl Applied {
 /// The applied requests, by their index in [`Batch::leases`]. The others have had no effect.
 pub(crate) type Response = Result<Vec<(usize, Applied)>, StoreError>;
 
-/// What a backend provides.
+/// What a backend provides for batching.
 pub(crate) trait Backend: Clone + Send + Sync + 'static {
-    /// The most requests in a batch.
+    /// The maximum number of requests in a batch.
     const MAX_SIZE: usize = 256;
 
     fn batcher(&self) -> &Batcher;
@@ -113,7 +113,7 @@ impl Batcher {
         let others = self.in_progress.fetch_add(1, Ordering::Relaxed);
         let is_batched = others >= self.threshold.load(Ordering::Relaxed)
             && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
-            // An operation that keeps its slot while it waits for a batch could leave none for that batch.
+            // An operation that holds a dispatcher slot while it waits for a batch could leave no slot for that batch.
             && !dispatch::has_slot();
         (InProgress(&self.in_progress), is_batched)
     }
@@ -137,14 +137,14 @@ pub(crate) enum Route<'a> {
 /// Sends an acquisition or a renewal in a batch, if the store is busy.
 pub(crate) async fn route<'a>(
     store: &'a impl Backend,
-    verb: Verb,
+    kind: Verb,
     lease: &Lease,
 ) -> Result<Route<'a>, StoreError> {
     let (in_progress, is_batched) = store.batcher().enter(lease);
     if !is_batched {
         return Ok(Route::Alone(in_progress));
     }
-    Ok(submit(store, verb, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
+    Ok(submit(store, kind, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
 }
 
 /// Releases a lease, in a batch if the store is busy. Returns `None` if the record has to be read.
@@ -161,8 +161,8 @@ pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<Optio
     Ok(store.release_alone(lease).await?.then_some(Released::Released))
 }
 
-async fn submit(store: &impl Backend, verb: Verb, lease: &Lease) -> lane::Outcome {
-    let outcome = store.batcher().lanes[verb as usize].request(store, verb, lease.clone()).await;
+async fn submit(store: &impl Backend, kind: Verb, lease: &Lease) -> lane::Outcome {
+    let outcome = store.batcher().lanes[kind as usize].request(store, kind, lease.clone()).await;
     if matches!(outcome, Ok(Some(_))) {
         dispatch::mark_started();
     }

@@ -42,17 +42,17 @@ impl Simulated {
     }
 
     /// Sends a request through a batch, as one operation.
-    async fn submit(&self, verb: Verb, lease: &Lease) -> lane::Outcome {
-        let priority = match verb {
+    async fn submit(&self, kind: Verb, lease: &Lease) -> lane::Outcome {
+        let priority = match kind {
             Verb::Acquire => Priority::Acquisition(lease.owner),
             Verb::Renew => Priority::Renewal,
             Verb::Release => Priority::Release(lease.owner),
         };
         let (store, lease) = (self.clone(), lease.clone());
         let work = async move {
-            match verb {
+            match kind {
                 Verb::Release => Ok(release(&store, &lease).await?.map(|_| Applied::default())),
-                _ => submit(&store, verb, &lease).await,
+                _ => submit(&store, kind, &lease).await,
             }
         };
         self.2.run(priority, work).await
@@ -66,12 +66,12 @@ impl Simulated {
         Duration::from_millis(self.below(limit))
     }
 
-    fn fate(&self, lease: &Lease, verb: Verb) -> Option<Fate> {
-        self.1.lock().fates.get(&(lease.owner, verb as usize)).copied()
+    fn fate(&self, lease: &Lease, kind: Verb) -> Option<Fate> {
+        self.1.lock().fates.get(&(lease.owner, kind as usize)).copied()
     }
 
-    fn record(&self, lease: &Lease, verb: Verb, fate: Fate) -> Option<Fate> {
-        self.1.lock().fates.insert((lease.owner, verb as usize), fate)
+    fn record(&self, lease: &Lease, kind: Verb, fate: Fate) -> Option<Fate> {
+        self.1.lock().fates.insert((lease.owner, kind as usize), fate)
     }
 
     fn forbid(&self, happened: bool, what: &'static str) {
@@ -79,15 +79,15 @@ impl Simulated {
     }
 
     async fn call(self, lease: Lease) {
-        for verb in [Verb::Acquire, Verb::Renew, Verb::Release] {
-            if verb == Verb::Renew && self.1.lock().gone.contains(&lease.owner) {
+        for kind in [Verb::Acquire, Verb::Renew, Verb::Release] {
+            if kind == Verb::Renew && self.1.lock().gone.contains(&lease.owner) {
                 continue;
             }
-            let patience = if self.below(3) == 0 { self.millis(30) } else { Duration::from_secs(1) };
-            let outcome = timeout(patience, self.submit(verb, &lease)).await;
-            match (outcome, self.fate(&lease, verb)) {
+            let limit = if self.below(3) == 0 { self.millis(30) } else { Duration::from_secs(1) };
+            let outcome = timeout(limit, self.submit(kind, &lease)).await;
+            match (outcome, self.fate(&lease, kind)) {
                 (Ok(Ok(Some(applied))), Some(Fate::Applied)) => {
-                    assert!(verb == Verb::Release || applied.remaining == lease.ttl, "another's response");
+                    assert!(kind == Verb::Release || applied.remaining == lease.ttl, "another's response");
                 }
                 (Ok(Ok(None)), None | Some(Fate::Skipped)) => {}
                 (Ok(Err(error)), fate @ (None | Some(Fate::Unknown))) => {
@@ -111,9 +111,9 @@ impl Backend for Simulated {
     }
 
     async fn send(&self, batch: Arc<Batch>) -> Response {
-        let verb = batch.verb;
+        let kind = batch.verb;
         sleep(if self.below(20) == 0 { STALL } else { self.millis(10) }).await;
-        if verb != Verb::Release && self.below(10) == 0 {
+        if kind != Verb::Release && self.below(10) == 0 {
             return Err(StoreError::refused("no connection"));
         }
         let leases = batch.leases();
@@ -121,16 +121,16 @@ impl Backend for Simulated {
         let largest = self.1.lock().largest.max(leases.len());
         self.1.lock().largest = largest;
         for lease in leases {
-            let is_gone = self.1.lock().gone.contains(&lease.owner);
-            self.forbid(verb != Verb::Release && is_gone, "sent without a caller");
+            let is_cancelled = self.1.lock().gone.contains(&lease.owner);
+            self.forbid(kind != Verb::Release && is_cancelled, "sent without a caller");
             self.forbid(self.fate(lease, Verb::Acquire) == Some(Fate::InFlight), "overtook its acquisition");
-            self.forbid(self.record(lease, verb, Fate::InFlight).is_some(), "sent twice");
+            self.forbid(self.record(lease, kind, Fate::InFlight).is_some(), "sent twice");
         }
         sleep(if self.below(10) == 0 { STALL } else { self.millis(40) }).await;
         let (is_lost, mut applied) = (self.below(10) == 0, Vec::new());
         for (index, lease) in leases.iter().enumerate() {
             let fate = if self.below(5) == 0 { Fate::Skipped } else { Fate::Applied };
-            self.record(lease, verb, if is_lost { Fate::Unknown } else { fate });
+            self.record(lease, kind, if is_lost { Fate::Unknown } else { fate });
             applied.extend((fate == Fate::Applied).then_some((index, Applied::new(1, lease.ttl))));
         }
         if is_lost { Err(StoreError::unknown("no response")) } else { Ok(applied) }

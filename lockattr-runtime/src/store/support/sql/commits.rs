@@ -1,9 +1,9 @@
 //! Stops writes while earlier ones are stuck in their commit.
 //!
-//! A session that waits for a synchronous replica stays on the server after its client has disconnected. Each retry would
-//! leave another one, until the server has no connections left for anybody. Only the server can tell that from a failover,
-//! after which new connections are needed, so it is asked: after a timeout, and before a store's first write, because
-//! short-lived processes leave such sessions too.
+//! A session that waits for a synchronous replica stays on the server after its client has disconnected. Each retry
+//! would leave another one, until the server runs out of connections. Only the server can distinguish that from a
+//! failover, which needs new connections. So the store queries it after a timeout, and also before its first write,
+//! because short-lived processes leave such sessions too.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

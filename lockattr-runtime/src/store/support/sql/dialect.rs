@@ -13,17 +13,17 @@ use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::News;
 use crate::store::support::batch::{Batch, Response};
 
-/// `None` if the key has no row. Otherwise what the dialect compares besides the row's fields.
+/// `None` if the key has no row. Otherwise the value that a conditional write compares besides the row's fields.
 pub(crate) type Version = Option<String>;
 pub(crate) type Reply<T> = Result<T, StoreError>;
 
-/// What differs between PostgreSQL and MySQL above the connection.
+/// The statements and record operations that differ between PostgreSQL and MySQL.
 pub(crate) trait Dialect: Server {
     const STORE_NAME: &'static str;
     const MAX_BATCH: usize = 256;
 
     const DDL: fn(&Table) -> String;
-    /// A statement that fails if the table is missing, has another shape or may not be read.
+    /// A statement that fails if the table is missing, incompatible or not readable.
     const PROBE: fn(&Table) -> String;
     const PAGE: fn(&Table, &str, Option<&str>, usize) -> String;
     /// Whether another transaction has locked the row or the table.
@@ -49,13 +49,13 @@ pub(crate) trait Dialect: Server {
         limit: usize,
     ) -> impl Future<Output = Reply<usize>> + Send;
 
-    /// See `Records` and `batch::Backend` for these five.
+    /// This method and the next four implement their counterparts in `CasBackend` and `BatchBackend`.
     fn replace(
         store: &SqlStore<Self>,
         key: &str,
-        seen: &Seen<Version>,
+        snapshot: &Seen<Version>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> impl Future<Output = Result<bool, Failed>> + Send;
     fn acquire_alone(
         store: &SqlStore<Self>,

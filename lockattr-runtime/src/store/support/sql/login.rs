@@ -14,7 +14,7 @@ use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::Giver;
 use crate::store::support::tls;
 
-/// For each host. A login over TLS takes up to nine round trips.
+/// Applies to each host. A login over TLS takes up to nine round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ANY_PUBLIC_CERTIFICATE: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
@@ -25,7 +25,7 @@ const SYSTEM_CAS: &str = "the system's CAs are trusted in addition to the config
 pub(crate) enum Settings<DB: Database> {
     Own(Options<DB>),
     Url(Target<Options<DB>>),
-    /// The application may give its pool other ones, for a password that rotates.
+    /// The application may change its pool's settings, for example to rotate a password.
     Pool(Pool<DB>),
 }
 
@@ -34,7 +34,7 @@ pub(crate) enum Settings<DB: Database> {
 pub(crate) struct Target<O> {
     /// Never empty.
     pub(crate) hosts: Vec<O>,
-    /// Whether it opts out of certificate verification, or names a CA that is not used.
+    /// Whether the URL opts out of certificate verification, or names a CA that is not used.
     pub(crate) is_unverified: bool,
     pub(crate) has_ca: bool,
     /// Explains each setting that turned on certificate verification implicitly, for the error of a failed handshake.
@@ -45,7 +45,7 @@ pub(crate) struct Target<O> {
 pub(crate) struct Login<DB: Database> {
     settings: Settings<DB>,
     giver: Option<Giver>,
-    /// The index of the host that was the primary last.
+    /// The index of the last known primary.
     primary: AtomicUsize,
 }
 
@@ -62,8 +62,8 @@ impl From<String> for NotConnected {
 }
 
 impl<DB: Server> Login<DB> {
-    pub(crate) fn new(settings: Settings<DB>, giver: Option<Giver>) -> Self {
-        let login = Self { settings, giver, primary: AtomicUsize::new(0) };
+    pub(crate) fn new(settings: Settings<DB>, provider: Option<Giver>) -> Self {
+        let login = Self { settings, giver: provider, primary: AtomicUsize::new(0) };
         for warning in login.warnings() {
             tracing::warn!("{warning}");
         }
@@ -89,7 +89,7 @@ impl<DB: Server> Login<DB> {
         warnings
     }
 
-    /// The settings for each host, without the credentials callback's.
+    /// The settings for each host, without credentials from the provider.
     pub(crate) fn hosts(&self) -> Vec<Options<DB>> {
         let hosts = match &self.settings {
             Settings::Own(options) => vec![options.clone()],
@@ -120,13 +120,13 @@ impl<DB: Server> Login<DB> {
     }
 
     async fn with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
-        let Some(giver) = &self.giver else { return Ok(self.hosts()) };
-        let credentials = giver.ask().await?;
+        let Some(provider) = &self.giver else { return Ok(self.hosts()) };
+        let credentials = provider.ask().await?;
         let (user, password) = credentials.parts();
         Ok(self.hosts().into_iter().map(|options| DB::log_in(options, user, password)).collect())
     }
 
-    /// Never drops the pool, for a process that was forked and does not own it.
+    /// Leaks the application's pool, which a forked child does not own and must never drop.
     pub(super) fn forget(&self) {
         if let Settings::Pool(pool) = &self.settings {
             std::mem::forget(pool.clone());
@@ -184,8 +184,8 @@ impl<DB: Server> Login<DB> {
         must_be_writable: bool,
     ) -> Result<Option<DB::Connection>, sqlx::Error> {
         let mut connection = DB::Connection::connect_with(options).await?;
-        if let Some(greeting) = DB::GREETING
-            && let Err(error) = DB::fetch(&mut connection, greeting.to_owned()).await
+        if let Some(setup) = DB::GREETING
+            && let Err(error) = DB::fetch(&mut connection, setup.to_owned()).await
             && !error.as_database_error().is_some_and(DB::is_greeted)
         {
             return Err(error);

@@ -1,9 +1,8 @@
 //! The store behind `PostgresStore` and `MySqlStore`.
 //!
-//! Each dialect has its own statements, because they differ where it matters. The statements go out as
-//! text in one message, and leave nothing on the connection: no prepared statement, no setting, no open
-//! transaction. So a proxy that gives each transaction another connection of the server cannot mix them up.
-//! Settings that a dialect needs for a session are made when the connection is opened.
+//! Each dialect has its own statements, because they differ in important details. They are sent as text in one message,
+//! and leave no state on the connection: no prepared statement, setting or open transaction. So they work behind a
+//! transaction-mode pooler. Session settings that a dialect needs are applied when the connection is opened.
 //!
 //! Invariant: a user's text appears in a statement only as hexadecimal digits.
 

@@ -23,8 +23,8 @@ impl SqlOptions {
         Ok(())
     }
 
-    /// Applies the URL's `lockattr_` parameters, and returns it without them. `notify` is `None` if the dialect has no
-    /// notifications, and `accepted` lists the parameters for an error.
+    /// Applies the URL's `lockattr_` parameters, and returns the URL without them. `notify` is `None` if the dialect
+    /// has no notifications. `accepted` lists the valid parameters, for error messages.
     pub(crate) fn apply(
         &mut self,
         url: &str,

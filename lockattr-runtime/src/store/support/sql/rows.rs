@@ -22,9 +22,8 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Reads the columns `lock_key`, `owner`, `last_owner`, `token`, `expires_us`, `ttl_us`, `granted_us`,
-    /// `window_us`, `idle_us`, `host`, `pid`, `label` and `at_us`. Keys, owners and the holder's texts are
-    /// hexadecimal digits.
+    /// Decodes the columns `lock_key`, `owner`, `last_owner`, `token`, `expires_us`, `ttl_us`, `granted_us`,
+    /// `window_us`, `idle_us`, `host`, `pid`, `label` and `at_us`. Keys, owners, hosts and labels are hex-encoded.
     pub(crate) fn read<R>(row: &R) -> Result<Self, StoreError>
     where
         R: sqlx::Row,
@@ -51,7 +50,7 @@ impl Row {
         };
         let span = |column: &str| number(column).map(|micros| duration(micros.unwrap_or_default()));
         let key = text("lock_key")?;
-        // Read as zero, these would make a held lock look free. A row without a key has only the time.
+        // Defaulting these to zero would make a held lock look free. A row without a key has only the time.
         let required: &[&str] = if key.is_empty() { &["at_us"] } else { &["at_us", "token", "ttl_us"] };
         for column in required {
             if number(column)?.is_none_or(i64::is_negative) {
@@ -111,12 +110,12 @@ pub(crate) fn micros(span: Duration) -> i64 {
     i64::try_from(span.as_micros()).unwrap_or(MOST).min(MOST)
 }
 
-/// A time of the server's clock since 1970, as [`Row`] reads it. Rounded up to whole microseconds.
+/// Converts to the server's microseconds since 1970, as in [`RecordRow`], rounding up.
 pub(crate) fn clock_us(moment: Moment) -> i64 {
     i64::try_from(moment.as_nanos().div_ceil(1000)).unwrap_or(i64::MAX)
 }
 
-/// The bytes as hexadecimal digits, which mean the same in every dialect and under every setting.
+/// Hex-encodes `bytes`, so that they need no escaping in any dialect or under any setting.
 pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(bytes)
 }

@@ -1,4 +1,4 @@
-//! What differs between SQL servers, and how a request to one fails.
+//! The connection-level differences between SQL servers, and the errors of a query.
 
 use std::io::ErrorKind;
 
@@ -12,7 +12,7 @@ use crate::store::support::tls;
 
 pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>::Options;
 
-/// What differs between the servers.
+/// The connection handling that differs between PostgreSQL and MySQL.
 pub(crate) trait Server: Database + Sized {
     /// What a store keeps besides its pool and its table.
     type State: std::fmt::Debug + Send + Sync;
@@ -34,13 +34,14 @@ pub(crate) trait Server: Database + Sized {
         statements: String,
     ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
-    /// Whether the connection can be used although the server refused the last part of the greeting.
-    fn is_greeted(refusal: &dyn DatabaseError) -> bool;
+    /// Whether the connection is still usable after this error from `SESSION_SETUP`, whose last statements are
+    /// optional.
+    fn is_greeted(error: &dyn DatabaseError) -> bool;
 
     /// Whether the mode is `verify-ca`.
     fn skips_hostname_check(options: &Options<Self>) -> bool;
 
-    /// Changes settings that the store does not want.
+    /// Overrides driver settings that the store must not use.
     fn adapt(options: Options<Self>) -> Options<Self>;
 
     /// Sets the password and, if there is one, the user.
@@ -56,7 +57,7 @@ pub(crate) trait Server: Database + Sized {
         StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT))
     }
 
-    /// The outcome is unknown, because the statement may have been carried out.
+    /// The outcome is unknown, because the statement may have been executed.
     fn unreadable(error: sqlx::Error) -> StoreError {
         StoreError::unknown(format!("cannot decode the {} server's response: {error}", Self::PRODUCT))
     }
@@ -82,7 +83,7 @@ pub(crate) trait Server: Database + Sized {
                 };
                 (why, true)
             }
-            // Its text may repeat the settings, with the password.
+            // This error's message may include the settings, and so the password.
             sqlx::Error::Configuration(_) => {
                 (format!("invalid connection settings; with TLS, {TLS_FILES}"), true)
             }
@@ -98,7 +99,7 @@ pub(crate) trait Server: Database + Sized {
     /// Whether this response to a new connection will repeat until the client or the server is reconfigured.
     fn rejects_login(error: &dyn DatabaseError) -> bool;
 
-    /// Whether the connection should not be used again after this answer.
+    /// Whether the connection must not be reused after this error.
     fn ends(error: &dyn DatabaseError) -> bool;
 }
 
@@ -147,18 +148,18 @@ impl Failed {
         error.as_database_error()
     }
 
-    /// A batch that the server has rejected skips all its requests, because one key may be the cause.
+    /// If the server rejected the batch, reports all its requests as skipped, because a single key may be the cause.
     pub(crate) fn of_batch(self, explain: impl FnOnce(Self) -> StoreError) -> Response {
         let is_from_server = self.database_error().is_some();
         let error = explain(self);
         if is_from_server && !error.is_unknown() { Ok(Vec::new()) } else { Err(error) }
     }
 
-    /// Returns the server's error. If the server reported none, fails with what that means for the request.
+    /// Returns the server's error, or else a `StoreError` that describes the failure.
     pub(crate) fn said<DB: Server>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
         let server = format!("the {} server", DB::PRODUCT);
         Err(match self {
-            Self::Said(sqlx::Error::Database(said)) => return Ok(said),
+            Self::Said(sqlx::Error::Database(db_error)) => return Ok(db_error),
             Self::Said(sqlx::Error::Io(_)) => {
                 StoreError::unknown(format!("the connection to {server} broke before it responded"))
             }

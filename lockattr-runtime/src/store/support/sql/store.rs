@@ -44,8 +44,8 @@ impl<D: Dialect> SqlStore<D> {
         }))
     }
 
-    /// Creates the table if `migrate` allows it, and checks the server. An error names `place`.
-    pub(crate) async fn prepare(&self, migrate: bool, place: &str) -> Result<(), LockError> {
+    /// Creates the table if `migrate` is set, and checks the server. Errors name `location`.
+    pub(crate) async fn prepare(&self, migrate: bool, location: &str) -> Result<(), LockError> {
         let prepared = async {
             if migrate {
                 self.create().await?;
@@ -53,18 +53,18 @@ impl<D: Dialect> SqlStore<D> {
             self.table.show();
             D::check(self).await
         };
-        prepared.await.map_err(|source| LockError::of_store(place, Step::Connect, D::STORE_NAME, source))
+        prepared.await.map_err(|source| LockError::of_store(location, Step::Connect, D::STORE_NAME, source))
     }
 
     async fn create(&self) -> Reply<()> {
         self.table.mark_migrated();
-        // Check first: a user without the right to create tables may use an existing one.
+        // Check first: a user without the privilege to create tables may use an existing one.
         let Err(failed) = self.ask(D::PROBE(&self.table)).await else { return Ok(()) };
         if D::IS_LOCKED(&failed) {
             return Err(D::explain(self, failed).await);
         }
         let Err(failed) = self.ask(D::DDL(&self.table)).await else { return Ok(()) };
-        // If two processes create the table at once, one of them fails, and the table is there.
+        // If two processes create the table at once, one of them fails although the table now exists.
         self.ask(D::PROBE(&self.table)).await.map(drop).map_err(|_| D::EXPLAIN_CREATION(failed, &self.table))
     }
 
@@ -72,7 +72,7 @@ impl<D: Dialect> SqlStore<D> {
         self.pool.send(|| Some(statements)).await
     }
 
-    /// Like [`ask`](Self::ask), for a caller that treats all failures alike.
+    /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
     pub(crate) async fn run(&self, statements: String) -> Reply<Vec<D::Row>> {
         match self.ask(statements).await {
             Ok(rows) => Ok(rows),
@@ -118,8 +118,8 @@ impl<D: Dialect> SqlStore<D> {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Reply<WaitlistStatus> {
-        let seen = self.read_all(&[&lease.key, &waitlist::key_of(&lease.key)]).await?;
-        waitlist::update(self, lease, request, seen).await
+        let snapshots = self.read_all(&[&lease.key, &waitlist::key_of(&lease.key)]).await?;
+        waitlist::update(self, lease, request, snapshots).await
     }
 
     pub(crate) fn seen(row: &D::Row) -> Reply<Seen<Version>> {
@@ -137,9 +137,10 @@ impl<D: Dialect> Records for SqlStore<D> {
         &self.groups
     }
 
-    /// A lease that was granted before may not have reached the synchronous replicas. Another write waits for both.
-    fn must_write(&self, _key: &str, _seen: &Seen<Version>, relies: Relies) -> bool {
-        relies == Relies::Time
+    /// A repeated grant is written again: the first write may not have reached the synchronous replicas, and the second
+    /// waits until both have.
+    fn must_write(&self, _key: &str, _snapshot: &Seen<Version>, depends_on: Relies) -> bool {
+        depends_on == Relies::Time
     }
 
     async fn read(&self, key: &str) -> Reply<Seen<Version>> {
@@ -149,11 +150,11 @@ impl<D: Dialect> Records for SqlStore<D> {
     async fn replace(
         &self,
         key: &str,
-        seen: &Seen<Version>,
+        snapshot: &Seen<Version>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> Reply<Replaced> {
-        self.replaced(D::replace(self, key, seen, after, news).await).await
+        self.replaced(D::replace(self, key, snapshot, after, event).await).await
     }
 
     async fn take(&self, lease: &Lease) -> Reply<Taken<Version>> {
@@ -253,8 +254,8 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn inspect(&self, key: &str) -> Reply<Option<Record>> {
-        let seen = self.read(key).await?;
-        Ok(seen.version.is_some().then(|| seen.record.shown(key.into(), seen.at)))
+        let snapshot = self.read(key).await?;
+        Ok(snapshot.version.is_some().then(|| snapshot.record.shown(key.into(), snapshot.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Reply<Vec<Record>> {

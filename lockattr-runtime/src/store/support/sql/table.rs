@@ -13,14 +13,14 @@ const LONGEST: usize = 63;
 pub(crate) struct Table {
     quoted: Box<str>,
     plain: Box<str>,
-    /// Whether an error has shown how to create it.
+    /// Whether an error has already included the `create table` statement.
     is_shown: Arc<AtomicBool>,
-    /// Whether the store was asked to create it.
+    /// Whether the store was configured to create the table.
     is_migrated: Arc<AtomicBool>,
 }
 
 impl Table {
-    /// The table with this name, which may begin with a schema or a database and a dot.
+    /// Validates `name`, which may have a `schema.` or `database.` prefix.
     pub(crate) fn new(name: &str, quote: char) -> Result<Self, String> {
         let parts: Vec<_> = name.split('.').collect();
         if parts.len() > 2 || !parts.iter().all(|part| is_name(part)) {
@@ -47,7 +47,7 @@ impl Table {
         }
     }
 
-    /// For a statement.
+    /// The name for use in SQL.
     pub(crate) fn quoted(&self) -> &str {
         &self.quoted
     }
@@ -56,7 +56,8 @@ impl Table {
         self.is_migrated.store(true, Ordering::Relaxed);
     }
 
-    /// The end of an error about a missing table. It has the statement that creates it, but not in each call's error again.
+    /// The advice that ends an error about a missing table. Only the first such error includes the `create table`
+    /// statement.
     pub(crate) fn remedy(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
         let advice = if !self.is_migrated.load(Ordering::Relaxed) {
             format!("create it with `{store}::migrate` or `lockattr_migrate=true` in the URL")
@@ -74,22 +75,24 @@ impl Table {
         }
     }
 
-    /// The end of an error about a user who may not create it. It may be there already, without any rights of this user.
+    /// The advice that ends an error about a user who may not create the table. It includes a `grant`, since the table
+    /// may exist without this user having any privileges on it.
     pub(crate) fn for_administrator(&self, ddl: impl FnOnce(&Self) -> String) -> String {
         let name = &self.plain;
-        let rights = "select, insert, update, delete";
+        let privileges = "select, insert, update, delete";
         format!(
-            "have an administrator run `grant {rights} on {name}` for this user, after creating the table:\n{}",
+            "have an administrator run `grant {privileges} on {name}` for this user, after creating the table:\n{}",
             ddl(self)
         )
     }
 
-    /// The next error about a missing table shows the statement again, because somebody looks for such errors.
+    /// Makes the next error about a missing table include the statement again, for an explicit check whose error will
+    /// be read.
     pub(crate) fn show(&self) {
         self.is_shown.store(false, Ordering::Relaxed);
     }
 
-    /// For people.
+    /// The name for use in messages.
     pub(crate) fn plain(&self) -> &str {
         &self.plain
     }

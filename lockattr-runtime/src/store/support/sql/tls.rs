@@ -20,7 +20,7 @@ pub(crate) enum Mode {
 pub(super) struct Parameters {
     files: Tls,
     mode: Option<Mode>,
-    /// A parameter such as `ssl=true`, which leaves the details to the others.
+    /// The name of a parameter such as `ssl=true`, which enables TLS without choosing a mode.
     enabled_by: Option<String>,
     /// The highest mode that a parameter requires, and its name.
     minimum: Option<(Mode, String)>,
@@ -34,7 +34,7 @@ pub(super) struct Parameters {
 }
 
 pub(crate) struct Resolved {
-    /// `None` leaves it to the driver.
+    /// `None` means the driver's default.
     pub(crate) mode: Option<Mode>,
     /// Whether the URL has `sslmode` itself.
     pub(crate) is_mode_explicit: bool,
@@ -81,11 +81,11 @@ impl Parameters {
     pub(super) fn take(
         &mut self,
         (name, raw): (&str, &str),
-        plain: &str,
+        normalized: &str,
         value: &str,
     ) -> Result<bool, String> {
         let is_on = || !matches!(value, "off" | "none") && flag(name, value) != Ok(false);
-        match (plain, value) {
+        match (normalized, value) {
             ("sslmode", _) => {
                 self.mode = Some(self.parse_mode(value).ok_or_else(|| {
                     format!("`{name}=` takes `disable`, `prefer`, `require`, `verify-ca` or `verify-full`")
@@ -117,25 +117,25 @@ impl Parameters {
                 self.verify(true, "sslrootcert");
             }
             ("trustservercertificate", _) => self.opts_out |= flag(name, value)?,
-            _ => return self.take_common(name, plain, raw),
+            _ => return self.take_common(name, normalized, raw),
         }
         Ok(true)
     }
 
-    /// The spellings that all stores accept. As in sqlx, the last of a repeated parameter wins.
-    fn take_common(&mut self, name: &str, plain: &str, raw: &str) -> Result<bool, String> {
+    /// Applies the spellings that all stores accept. As in sqlx, the last of a repeated parameter wins.
+    fn take_common(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
         let mut one = Tls::default();
-        let is_taken = one.take(if plain == "serversslcert" { "ca" } else { name }, raw)?;
+        let is_applied = one.take(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
         if let Some(verify) = one.verify {
             self.verify(verify, name);
         } else if one.ca.is_some() {
-            (self.files.ca, self.ca_verifies) = (one.ca, !matches!(plain, "sslrootcert" | "sslca"));
+            (self.files.ca, self.ca_verifies) = (one.ca, !matches!(normalized, "sslrootcert" | "sslca"));
         } else if one.cert.is_some() {
             (self.files.cert, self.cert_may_be_ca) = (one.cert, name == "sslcert");
         } else if one.key.is_some() {
             self.files.key = one.key;
         }
-        Ok(is_taken)
+        Ok(is_applied)
     }
 
     fn parse_mode(&mut self, value: &str) -> Option<Mode> {

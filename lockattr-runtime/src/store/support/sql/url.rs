@@ -5,26 +5,26 @@ use std::iter::repeat;
 use super::tls::{self, Mode, Resolved};
 use crate::store::support::url::{decoded, name_of, plain, split, tell_ignored};
 
-/// A driver and its parameters.
+/// Describes the URL parameters of an sqlx driver.
 pub(crate) struct Driver {
-    /// The names that it reads as they are written here. One that ends in `[` stands for all that begin so.
+    /// The names that the driver reads, spelled exactly. One that ends in `[` is a prefix.
     pub(crate) reads: &'static [&'static str],
-    /// Its name for each [`Mode`].
+    /// The driver's name for each [`SslMode`].
     pub(crate) modes: [&'static str; 6],
-    /// The environment variable that it reads a private key's path from.
+    /// The environment variable from which the driver reads a private key's path.
     pub(crate) key_variable: Option<&'static str>,
     pub(crate) others: &'static [Other],
 }
 
-/// Parameters that change what a connection promises, and that the driver does not read.
+/// Parameters that request a guarantee about the connection, but that the driver does not read.
 pub(crate) struct Other {
-    /// Their plain names.
+    /// Their normalized names.
     pub(crate) names: &'static [&'static str],
-    /// The values that promise nothing more.
+    /// The values that request no extra guarantee.
     pub(crate) harmless: &'static [&'static str],
-    /// The lowest mode that promises as much.
+    /// The lowest mode that gives the same guarantee.
     pub(crate) implied_by: Option<Mode>,
-    /// What to write instead, after "the URL's `name=` ".
+    /// The error's advice, which follows "the URL's `name=` ".
     pub(crate) advice: &'static str,
 }
 
@@ -41,19 +41,19 @@ pub(crate) struct Rewritten {
     pub(crate) tls: Resolved,
 }
 
-/// A parameter that protects the connection is applied or rejected. Other unknown ones are dropped with a warning.
+/// Applies or rejects each security parameter, and drops other unknown parameters with a warning.
 pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
-    // sqlx drops what follows a `#`, and psql does not. Obeying a `host=` there would move existing locks, so only
-    // the parameters that protect the connection are applied.
+    // sqlx drops what follows a `#`, and psql does not. Honouring a `host=` there would move existing locks to another
+    // server, so only the security parameters are applied.
     let (visible, fragment) = url.split_once('#').unwrap_or((url, ""));
     let hidden = split::pairs(fragment.split_once(['?', '&']).unwrap_or_default().1);
-    let (place, rest) = (split::at_query(visible).0, split::at_query(url).1);
+    let (base, rest) = (split::at_query(visible).0, split::at_query(url).1);
     let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     let mut tls = tls::Parameters::default();
     for ((name, raw), is_visible) in pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
-        let (name, plain) = (name_of(name), plain(name));
+        let (name, normalized) = (name_of(name), plain(name));
         let value = decoded(raw).unwrap_or_default().to_ascii_lowercase();
-        if tls.take((&name, raw), &plain, &value)? {
+        if tls.take((&name, raw), &normalized, &value)? {
             continue;
         }
         let mut others = driver.others.iter().chain([&KEY_STORES]);
@@ -64,11 +64,11 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
             } else {
                 ignored.push(name);
             }
-        } else if let Some(other) = others.find(|other| other.names.contains(&&*plain)) {
+        } else if let Some(other) = others.find(|other| other.names.contains(&&*normalized)) {
             if !other.harmless.contains(&&*value) {
                 unsupported.push((name, other));
             }
-        } else if plain.contains("ssl") || plain.contains("tls") {
+        } else if normalized.contains("ssl") || normalized.contains("tls") {
             let name = split::quote(rest, &name);
             return Err(format!(
                 "unknown TLS parameter{name} in the URL; use `sslmode=`, `ca=`, `cert=` and `key=`"
@@ -87,7 +87,7 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
     let files = [("ca", &tls.files.ca), ("cert", &tls.files.cert), ("key", &tls.files.key)];
     read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.modes[mode as usize])));
     read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));
-    Ok(Rewritten { url: format!("{place}?{}", read.join("&")), tls })
+    Ok(Rewritten { url: format!("{base}?{}", read.join("&")), tls })
 }
 
 /// The parameters of `url`, undecoded.

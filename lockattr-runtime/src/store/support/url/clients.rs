@@ -1,22 +1,22 @@
-//! Parameters that other clients read, and that change nothing for locks: time-outs, numbers of connections, and so on.
+//! Strips other clients' parameters that have no effect on locks, such as timeouts and pool sizes.
 
 use std::borrow::Cow;
 
 use super::{plain, tell_ignored};
 
-/// The URL without the parameters whose plain names `is_idle` knows. A warning names them.
-pub(crate) fn leave_out(url: &str, is_idle: impl Fn(&str) -> bool) -> Cow<'_, str> {
-    let Some((place, rest)) = url.split_once('?') else { return url.into() };
+/// Removes the parameters whose normalized names match `is_irrelevant`, and logs a warning that names them.
+pub(crate) fn leave_out(url: &str, is_irrelevant: impl Fn(&str) -> bool) -> Cow<'_, str> {
+    let Some((base, rest)) = url.split_once('?') else { return url.into() };
     let (query, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
-    let is_left_out = |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_idle(&plain(name)));
-    let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_left_out);
+    let is_ignored = |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_irrelevant(&plain(name)));
+    let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_ignored);
     // With an `@` after it, the `?` is probably part of an unencoded password.
     if ignored.is_empty() || rest.contains('@') {
         return url.into();
     }
     tell_ignored(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
-    let mark = if kept.is_empty() { "" } else { "?" };
-    format!("{place}{mark}{}{fragment}", kept.join("&")).into()
+    let separator = if kept.is_empty() { "" } else { "?" };
+    format!("{base}{separator}{}{fragment}", kept.join("&")).into()
 }
 
 #[cfg(test)]
@@ -25,7 +25,7 @@ mod tests {
 
     #[test]
     fn only_what_changes_nothing_is_left_out() {
-        for (url, left) in [
+        for (url, expected) in [
             ("x://y", "x://y"),
             ("x://y?a=b#c", "x://y?a=b#c"),
             ("x://y?Pool_Size=3#c", "x://y#c"),
@@ -34,7 +34,7 @@ mod tests {
             ("x://u:p?poolsize=3#a@y", "x://u:p?poolsize=3#a@y"),
             ("x://y?pass=a&poolsize=3", "x://y?pass=a"),
         ] {
-            assert_eq!(leave_out(url, |name| name == "poolsize"), left);
+            assert_eq!(leave_out(url, |name| name == "poolsize"), expected);
         }
     }
 }

@@ -1,29 +1,29 @@
-//! Parses a multi-host URL for the stores whose drivers take none.
+//! Parses a multi-host URL, for the stores whose drivers do not accept URLs.
 //!
-//! Invariant: no part of a URL is repeated anywhere, since any may be the password.
+//! Invariant: no message repeats any part of a URL, since any part may be the password.
 
 use super::{decoded, split};
 use crate::store::support::tls::{Tls, flag};
 
-/// What the URL of a cluster says, without its `%` codes.
+/// The percent-decoded parts of a cluster's URL.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Address {
     /// Each with its port.
     pub(crate) hosts: Vec<String>,
-    /// The name and the password.
+    /// The username and password.
     pub(crate) user: Option<(String, String)>,
-    /// Where the keys are, if the URL says it.
+    /// The path under which the keys are stored, if the URL has one.
     pub(crate) directory: Option<String>,
     pub(crate) parameters: Vec<(String, String)>,
 }
 
 impl Address {
-    /// Reads `scheme://user:password@host1:1,host2/directory?name=value`. Hosts without a port get `port`.
+    /// Parses `scheme://user:password@host1:1,host2/directory?name=value`. Hosts without a port get `port`.
     pub(crate) fn read(url: &str, port: &str) -> Option<Self> {
         let (_, rest) = url.split_once("://")?;
-        let (place, query) = split::at_query(rest);
-        let (login, hosts, directory) = split::hosts(place);
-        // A `/` in the password may have cut it.
+        let (location, query) = split::at_query(rest);
+        let (login, hosts, directory) = split::hosts(location);
+        // An `@` in the path suggests an unencoded `/` in the password.
         if directory.contains('@') {
             return None;
         }
@@ -41,7 +41,7 @@ impl Address {
         })
     }
 
-    /// Removes the TLS parameters, and returns them if `url` has the scheme `secure` or says `tls=true`.
+    /// Removes the TLS parameters, and returns them if `url` has the scheme `secure` or contains `tls=true`.
     pub(crate) fn take_tls(&mut self, url: &str, secure: &str) -> Result<Option<Tls>, String> {
         let (scheme, _) = url.split_once(':').unwrap_or_default();
         let (mut enabled, mut tls) = (scheme.eq_ignore_ascii_case(secure).then_some(true), Tls::default());
@@ -77,7 +77,7 @@ fn pair((name, value): (&str, &str)) -> Option<(String, String)> {
     Some((decoded(name)?, decoded(value)?))
 }
 
-/// `None` if this is not a host, alone or with a port.
+/// Adds the default `port` unless `host` has one. `None` if the host or the port is invalid.
 fn with_port(host: &str, port: &str) -> Option<String> {
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => (name, port),

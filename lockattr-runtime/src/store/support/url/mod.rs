@@ -3,8 +3,8 @@
 //! The drivers parse most of a URL, but not strictly enough: sqlx-mysql silently drops `tls=true`, and sqlx-postgres logs
 //! the values of unknown parameters. The `percent-encoding` crate is not used because it accepts a malformed `%`.
 //!
-//! Invariant: no URL names a server, a database, a table or a protection that is not used. Errors and the log show names
-//! of parameters, and no values.
+//! Invariant: a URL is rejected if it names a server, database, table or security setting that would not be used.
+//! Errors and logs show parameter names, never values.
 
 mod clients;
 mod hosts;
@@ -15,11 +15,10 @@ pub(crate) use self::hosts::Address;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///
-/// The driver ignores a parameter that it does not know. A misspelt parameter of ours must not be ignored like
-/// that.
+/// The driver ignores unknown parameters, so a misspelt lockattr parameter must not reach it.
 pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
     check_user(url)?;
-    let (place, query) = split::at_query(url);
+    let (location, query) = split::at_query(url);
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for (name, value) in split::parameters(query) {
         let value = value.ok_or("a URL parameter has no value; use `name=value`")?;
@@ -30,15 +29,15 @@ pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), S
         }
     }
     let rest = if others.is_empty() { String::new() } else { format!("?{}", others.join("&")) };
-    Ok((format!("{place}{rest}"), ours))
+    Ok((format!("{location}{rest}"), ours))
 }
 
-/// Refuses a URL whose password has a `/` or a `#` that is not encoded. The user would be taken for the host, and the digits
-/// at the password's beginning for the port, which errors show. A database's name may have an `@`, but no `/` or `:` after it.
+/// Rejects a URL whose password has an unencoded `/` or `#`. The user would be parsed as the host, and the password's
+/// leading digits as the port, which errors show. A database name may contain an `@`, but no `/` or `:` after it.
 pub(crate) fn check_user(url: &str) -> Result<(), String> {
-    let (_, place) = url.split_once("://").unwrap_or_default();
-    let (place, _) = split::at_query(place);
-    let (host, rest) = place.split_at(place.find(['/', '#']).unwrap_or(place.len()));
+    let (_, location) = url.split_once("://").unwrap_or_default();
+    let (location, _) = split::at_query(location);
+    let (host, rest) = location.split_at(location.find(['/', '#']).unwrap_or(location.len()));
     let is_cut = match rest.split_once('@') {
         Some((before, after)) => before.contains('#') || after.contains(['/', ':']),
         None => false,
@@ -51,13 +50,13 @@ pub(crate) fn check_user(url: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// What a URL names: a word for it, its value as the driver has read it from the URL, and the names that other
-/// programs' URLs have for it, in lower case and without `-` and `_`.
+/// A component of a URL, such as the port: its description, the value that the driver parsed, and the normalized names
+/// of the parameters that other clients use for it.
 pub(crate) type Place<'a> = (&'a str, &'a str, &'a [&'a str]);
 
-/// Refuses a parameter that names another place than `used`. The driver ignores it, so the locks are in `used`, and a
-/// process that obeyed it would let a second holder in while older processes run. `reads` are the names that the driver
-/// obeys, and `form` is how the URL is written instead.
+/// Rejects a parameter that contradicts a component in `used`. The driver ignores such a parameter, and honouring it
+/// now would allow a second holder while older processes still run. `reads` lists the names that the driver honours,
+/// and `form` is the URL format to suggest.
 pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: &str) -> Result<(), String> {
     for (what, value, names) in used {
         if ignored(url, reads, names).any(|named| named != *value) {
@@ -70,7 +69,7 @@ pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: 
     Ok(())
 }
 
-/// The values of the parameters that have one of `names`, but not exactly as in `reads`.
+/// The values of the parameters whose normalized name is in `names`, except those spelled exactly as in `reads`.
 pub(crate) fn ignored<'a>(
     url: &'a str,
     reads: &'a [&'a str],
@@ -79,8 +78,8 @@ pub(crate) fn ignored<'a>(
     let (_, query) = split::at_query(url);
     let query = query.split('#').next().unwrap_or_default();
     split::pairs(query).filter_map(|(name, value)| {
-        let plain = plain(name);
-        let is_ignored = names.contains(&&*plain) && !reads.contains(&&*name_of(name));
+        let normalized = plain(name);
+        let is_ignored = names.contains(&&*normalized) && !reads.contains(&&*name_of(name));
         is_ignored.then(|| decoded(value).unwrap_or_default())
     })
 }
@@ -99,17 +98,17 @@ pub(crate) fn tell_ignored<'a>(query: &str, names: impl Iterator<Item = &'a str>
     }
 }
 
-/// A parameter's name as the drivers read it.
+/// Percent-decodes a parameter's name, as the drivers do.
 pub(crate) fn name_of(name: &str) -> String {
     decoded(name).unwrap_or_else(|| name.to_owned())
 }
 
-/// A parameter's name in lower case and without `-` and `_`: programs differ in how they write it.
+/// A parameter's name in lower case and without `-` and `_`, since clients spell names differently.
 pub(crate) fn plain(name: &str) -> String {
     name_of(name).to_ascii_lowercase().replace(['-', '_'], "")
 }
 
-/// Decodes `%` and two hexadecimal digits. `None` if there are none after a `%`, or if the text is not UTF-8.
+/// `None` if a `%` is not followed by two hexadecimal digits, or if the result is not UTF-8.
 pub(crate) fn decoded(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
