@@ -1,7 +1,6 @@
-//! The end of a lock: its lease passes to the next task of this process without a request to the store, or goes back.
+//! Ends a hold: its lease is either handed off to the next local task, without contacting the store, or released.
 //!
-//! Invariants: a task starts under the lease only after the lock before it was closed. Passing a lease on does not
-//! extend it.
+//! Invariants: the next task starts only after the previous hold is closed. A handoff does not extend the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +13,7 @@ use crate::lock::state::queue::HandoffRequirements;
 use crate::observe;
 use crate::store::contract::Feature;
 
-/// Ends `hold`, whose last guard is gone. Returns the lease to give back, unless the next task of this process gets it.
+/// Ends `hold` after its last guard. Returns the claim to release, or `None` after a handoff.
 pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
     if let Some(grant) = next(shared, hold) {
@@ -25,11 +24,11 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
             return None;
         }
     }
-    if let Some(relay) = hold.relay {
-        shared.queue.record_relay(&lease.key, now.since(relay.since));
+    if let Some(budget) = hold.relay {
+        shared.queue.record_relay(&lease.key, now.since(budget.since));
     }
     shared.store_queue.released(&hold.leases, now.since(hold.entered()));
-    let is_too_early = hold.min_hold().is_some_and(|least| now < hold.entered() + least);
+    let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.entered() + min_hold);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.leave_to_keeper();
     } else {
@@ -37,19 +36,19 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
     }
     let has_ended = hold.last_standing() != Standing::Held;
     if has_ended && !shared.leases.send_back(lease.owner) {
-        // It was offered to the next task above, for so long that it was given back.
+        // The offer made above has already expired, so the keeper is releasing the lease.
         return None;
     }
     Some(Claim::of_ended(shared, hold))
 }
 
-/// Closes `hold`, and returns what the next task would begin with. `None` if the lease has to go back in any case.
+/// Closes `hold` and returns the grant for the next task, or `None` if the lease must be released.
 fn next(shared: &Shared, hold: &HeldState) -> Option<Grant> {
-    let may_pass = hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
+    let may_hand_off = hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
-    let relay = hold.relay.filter(|_| may_pass)?.next(&hold.leases[0].key, now, &shared.others)?;
-    let term = hold.step(|term| term.clone());
-    // A renewal under way must end before any other request about the lease is sent.
-    let is_quiet = hold.close() == Standing::Held && hold.renewing.try_lock().is_ok();
-    (is_quiet && term.is_fresh(now)).then(|| Grant { tokens: vec![relay.token], term, relay: Some(relay) })
+    let budget = hold.relay.filter(|_| may_hand_off)?.next(&hold.leases[0].key, now, &shared.others)?;
+    let validity = hold.step(|validity| validity.clone());
+    // A renewal in flight must finish before any other request for the lease is sent.
+    let is_idle = hold.close() == Standing::Held && hold.renewing.try_lock().is_ok();
+    (is_idle && validity.is_fresh(now)).then(|| Grant { tokens: vec![budget.token], term: validity, relay: Some(budget) })
 }

@@ -22,7 +22,7 @@ use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::StoreQueue;
 
 const MAX_RECHECKS: usize = 8;
-/// Longest time an attempt to give a lock back may take before it is tried again.
+/// How long one release attempt may take before it is retried.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All lockers of the process, for a shutdown.
@@ -45,17 +45,16 @@ pub(crate) struct Shared {
     /// Recently detached owners, whose grants the store's queue may still announce.
     pub(crate) detached: Mutex<BTreeSet<Owner>>,
     pub(crate) collected: AtomicU64,
-    /// How many attempts the store has answered.
+    /// How many attempts have received a successful response.
     pub(crate) answered: AtomicU64,
-    /// Whether the task of `engine::renewal` runs, and that of `engine::wakeups`.
     pub(crate) kept_up: AtomicBool,
     pub(crate) watching: AtomicBool,
-    /// Notified when the locker is dropped, which ends its stream of hints.
+    /// Notified when the locker is dropped, which ends its wakeup stream.
     pub(crate) gone: Arc<Notify>,
     waiting: Waiting,
-    /// The least timeout per key. Only set for a distant store.
+    /// The minimum timeout per key. Only set for a high-latency store.
     min_timeout: OnceLock<Duration>,
-    /// Each loop that gives something back in the background has a clone.
+    /// Its reference count tracks the number of background release loops.
     pub(crate) releasing: Arc<()>,
     /// Limits the releases that only check for a late grant, which would otherwise queue ahead of those of held locks.
     pub(crate) rechecks: Semaphore,
@@ -94,13 +93,13 @@ impl Shared {
         shared
     }
 
-    /// Those of all lockers of this process.
+    /// Returns every live locker of this process.
     pub(crate) fn all() -> Vec<Arc<Self>> {
         let lockers = LOCKERS.get().lock();
         lockers.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Reports how many tasks wait.
+    /// Updates the gauge of waiting tasks.
     pub(crate) fn tell_waiting(&self) {
         self.waiting.tell(self.store.name(), || self.queue.waiting());
     }
@@ -109,7 +108,7 @@ impl Shared {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// A number for this locker's store, by which the frames of bodies tell stores apart.
+    /// Identifies this locker's store, so that scopes can distinguish equal keys in different stores.
     pub(crate) fn store_id(&self) -> usize {
         Arc::as_ptr(&self.store).addr()
     }
@@ -121,7 +120,7 @@ impl Shared {
         }
     }
 
-    /// Extends the `usual` timeout of a request for `leases` if the store is distant.
+    /// Extends the `usual` timeout of a request for `leases` if the store has high latency.
     pub(crate) fn timeout(&self, usual: Duration, leases: &[Lease]) -> Duration {
         let Some(per_key) = self.min_timeout.get() else { return usual };
         let keys = u32::try_from(leases.len()).unwrap_or(u32::MAX);

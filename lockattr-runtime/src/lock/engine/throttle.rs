@@ -15,7 +15,7 @@ use crate::rt::future::{Boxed, either};
 use crate::rt::queue_timeout;
 use crate::time::Moment;
 
-/// The window does not grow beyond this latency, which renewals have to share, unless the link itself is slow.
+/// The concurrency limit stops growing at this latency, which renewals suffer too, unless the link itself is slow.
 const MAX_LATENCY: Duration = Duration::from_millis(250);
 const OFF: u64 = 0;
 
@@ -62,8 +62,8 @@ impl Throttle {
                 }
             }
             let sent = env.now();
-            let left = queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
-            queue_timeout::scope(left, request)
+            let remaining = queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
+            queue_timeout::scope(remaining, request)
                 .await
                 .inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))
         })

@@ -1,4 +1,4 @@
-//! Hints from the store. A locker has one stream of them, from its first waiter until no task waits any more.
+//! Wakeups from the store. A locker has one stream of them, from its first waiter until no task is waiting.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,12 +13,11 @@ use crate::error::Locked;
 use crate::rt::future::{either, until};
 use crate::store::contract::{Feature, Wake, Watch};
 
-/// How often we check whether a task still waits.
+/// How often the listener checks whether any task is still waiting.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Starts to listen, unless the locker listens already or its store has nothing to say. Call it from a task
-/// that is already queued. A stream that is about to end looks for waiters once more, and would otherwise
-/// miss that task.
+/// Starts the listener, unless it is running or the store has no wakeups. The calling task must already be queued: a
+/// listener that is about to exit rechecks for waiters, and would otherwise miss it.
 pub(crate) fn start(shared: &Arc<Shared>) {
     if shared.watching.swap(true, Ordering::AcqRel) {
         return;
@@ -41,16 +40,16 @@ pub(crate) fn start(shared: &Arc<Shared>) {
 }
 
 async fn listen(mut watch: Watch, weak: Weak<Shared>) {
-    let look = weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + LOOK));
-    let Some(mut time_to_look) = look else { return };
+    let timer = weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + LOOK));
+    let Some(mut idle_check) = timer else { return };
     loop {
-        let Some(gone) = weak.upgrade().map(|shared| Arc::clone(&shared.gone)) else { return };
-        // A grant is only taken from the stream while there is a locker to look after it.
-        let heard = poll_fn(|cx| match weak.upgrade() {
+        let Some(dropped) = weak.upgrade().map(|shared| Arc::clone(&shared.gone)) else { return };
+        // Poll the stream only while the locker is alive to handle a queue grant.
+        let next_wake = poll_fn(|cx| match weak.upgrade() {
             Some(shared) => watch.poll(cx).map(|wake| Some((shared, wake))),
             None => Poll::Ready(None),
         });
-        let wake = until(either(pin!(gone.notified()), &mut time_to_look), pin!(heard)).await;
+        let wake = until(either(pin!(dropped.notified()), &mut idle_check), pin!(next_wake)).await;
         match wake {
             Some(Some((shared, Some(wake)))) => hear(&shared, &watch, wake),
             // The store has ended the stream, and would end the next one too.
@@ -61,15 +60,16 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
             Some(None) => return,
             None => {
                 let Some(shared) = weak.upgrade() else { return };
-                // This comes first. Otherwise the store might grant a key to a waiter that arrives now,
-                // through a stream that nobody reads.
+                // Disable queue grants first. Otherwise the store might grant a key to a new waiter through a stream
+                // that is no longer read.
                 shared.others.listen(0, shared.env.now());
-                // A late grant of a lease that is in use would otherwise find nobody, and end the lease.
+                // Keep listening while leases are in use: a late queue grant that finds no listener would end its
+                // lease.
                 let may_be_granted = shared.store.supports(Feature::Queue)
                     && (shared.leases.count() != (0, 0) || !shared.detached.lock().is_empty());
                 if shared.queue.waiting() > 0 || may_be_granted {
                     listen_for_turns(&shared, &watch);
-                    time_to_look = shared.env.sleep_until(shared.env.now() + LOOK);
+                    idle_check = shared.env.sleep_until(shared.env.now() + LOOK);
                     continue;
                 }
                 drop(watch);
@@ -84,11 +84,11 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
     }
 }
 
-/// Has the store send the grants of its queue through `watch`, if it has a queue. A store may learn only from
-/// its server that it has none, so this is asked each time.
+/// Enables queue grants through `watch`, if the store has a queue. This is rechecked each time, because a store may
+/// only learn from its server that it has none.
 fn listen_for_turns(shared: &Shared, watch: &Watch) {
-    let number = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
-    shared.others.listen(number, shared.env.now());
+    let watch_id = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
+    shared.others.listen(watch_id, shared.env.now());
 }
 
 fn hear(shared: &Arc<Shared>, watch: &Watch, wake: Wake) {
@@ -98,7 +98,7 @@ fn hear(shared: &Arc<Shared>, watch: &Watch, wake: Wake) {
             listen_for_turns(shared, watch);
             shared.queue.wake_all();
         }
-        // The answer to a request that a waiter sent earlier. If the waiter has gone, the key is given back.
+        // A late response to a waiter's earlier request. If the waiter is gone, the key is released.
         Wake::Granted(turn) => {
             if let Err(turn) = shared.leases.deliver(turn, shared.env.now())
                 && !shared.detached.lock().contains(&turn.owner)

@@ -1,7 +1,7 @@
-//! Giving a lease back, until the store can hold nothing more for its owner.
+//! Releases a lease, retrying until the store can no longer hold anything for its owner.
 //!
 //! Invariants: a release does not depend on the caller's future, runtime or deadline. It is sent after renewal has
-//! stopped and after the body is gone.
+//! stopped and the body has been dropped.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::observe;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
 
-/// So many loops at a time may ask the store as often as they like.
+/// With this many concurrent release loops, they start to retry less often.
 const MANY: usize = 100;
 /// How long to keep trying to reopen a window, which stays used after its lease has expired.
 const REOPEN_FOR: Duration = Duration::from_secs(3600);
 
 impl Claim {
-    /// Sends one release. If that fails, or an earlier request may still arrive, dropping the lease sends more.
+    /// Sends one release. If it fails, or an earlier request may still arrive, dropping the claim sends more.
     pub(crate) async fn release(&mut self) -> Result<Released, StoreError> {
         let (mut held_for, mut keep) = (Duration::ZERO, None);
         if let Some(hold) = &self.ended {
@@ -35,34 +35,34 @@ impl Claim {
         }
         let is_first = !std::mem::replace(&mut self.was_released, true);
         let limit = self.shared.timeout(RELEASE_TIMEOUT, &self.leases);
-        let answer = {
+        let response = {
             let unused: Option<Box<[Lease]>> =
                 self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
             let work = pin!(send(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
             self.shared.within(limit, queue_timeout::scope(queue_timeout::within(limit), work)).await
         };
-        let no_answer = || Err(StoreError::unknown(format!("no response within {limit:.0?}")));
-        let answer = answer.unwrap_or_else(no_answer).map(|answer| {
+        let timed_out = || Err(StoreError::unknown(format!("no response within {limit:.0?}")));
+        let response = response.unwrap_or_else(timed_out).map(|response| {
             let was_overtaken =
-                answer != Released::Released && self.shared.leases.is_release_repeated(self.leases[0].owner);
-            if was_overtaken { Released::Released } else { answer }
+                response != Released::Released && self.shared.leases.is_release_repeated(self.leases[0].owner);
+            if was_overtaken { Released::Released } else { response }
         });
-        match &answer {
-            Ok(answer) => {
-                let by_others = is_first && *answer != Released::Released;
-                self.release_answered(*answer, held_for, keep, by_others);
+        match &response {
+            Ok(response) => {
+                let ended_by_others = is_first && *response != Released::Released;
+                self.release_answered(*response, held_for, keep, ended_by_others);
             }
             Err(error) => observe::release_failed(&self.locked, self.shared.store.name(), error),
         }
-        if is_first && self.is_unused && answer.is_err() && !self.leases[0].owner.is_provisional() {
-            // A caller that was dropped or shut down gets no error that could say this.
+        if is_first && self.is_unused && response.is_err() && !self.leases[0].owner.is_provisional() {
+            // A caller that was dropped or shut down gets no error that could carry this warning.
             tracing::warn!(
                 template = self.locked.template(),
                 store = self.shared.store.name(),
                 "{MAY_BE_USED}"
             );
         }
-        answer
+        response
     }
 
     /// Repeats the release of `hold`, whose task is stalled. That task still reports the outcome, and retries a failure.
@@ -80,46 +80,46 @@ impl Claim {
         }
     }
 
-    /// `by_others`: the store knew of the lease's end before any release was sent.
+    /// `ended_by_others` means that the lease had already ended in the store before our first release.
     fn release_answered(
         &mut self,
-        answer: Released,
+        response: Released,
         held_for: Duration,
         keep: Option<Duration>,
-        by_others: bool,
+        ended_by_others: bool,
     ) {
         let (shared, leases) = (&self.shared, &self.leases);
         let is_first = shared.leases.settle(leases[0].owner);
         let kept = keep.and_then(|keep| keep.checked_sub(held_for)).filter(|left| !left.is_zero());
-        // What a late request gets after this was never used, and has no minimum hold.
+        // A lease that a delayed request acquires after this was never used, so it has no minimum hold.
         let ended = self.ended.take();
         let was_held = ended.is_some();
-        let is_news = is_first && (was_held || answer != Released::NotHeld || leases.len() > 1);
-        if is_news || answer == Released::Released {
+        let may_have_freed = is_first && (was_held || response != Released::NotHeld || leases.len() > 1);
+        if may_have_freed || response == Released::Released {
             leases.iter().for_each(|lease| shared.queue.wake(&lease.key));
         }
-        self.state.released(answer == Released::Released);
+        self.state.released(response == Released::Released);
         self.is_done |= self.state.is_clear();
-        // Last, since the application's log may panic.
+        // Log last, because the application's subscriber may panic.
         match ended {
-            Some(hold) if by_others && hold.last_standing() == Standing::Closed && hold.lasts() => {
+            Some(hold) if ended_by_others && hold.last_standing() == Standing::Closed && hold.lasts() => {
                 hold.tell_lost(LossCause::NotOurs);
             }
-            Some(_) if answer != Released::NotHeld => {
+            Some(_) if response != Released::NotHeld => {
                 observe::released(&self.locked, self.shared.store.name(), held_for, kept);
             }
             _ => {}
         }
     }
 
-    /// Releases until nothing can be left.
+    /// Repeats the release until no lease can remain in the store.
     pub(super) async fn release_all(mut self) {
         let shared = Arc::clone(&self.shared);
         let releasing = Arc::clone(&shared.releasing);
-        // Perhaps no release is answered.
-        let _settled = Settled(&shared.leases, self.leases[0].owner);
+        // Remove the table entry even if no release ever gets a response.
+        let _remove = Settled(&shared.leases, self.leases[0].owner);
         if let Some(hold) = self.ended.clone().filter(|hold| hold.last_standing() == Standing::Held) {
-            // The store cannot keep a released key, so the lease is renewed for the rest of the minimum hold.
+            // The store does not support minimum holds, so the lease keeps being renewed until this one ends.
             shared.env.sleep_until(hold.entered() + hold.min_hold().unwrap_or_default()).await;
             hold.close();
             shared.leases.send_back(hold.owner());
@@ -132,28 +132,28 @@ impl Claim {
         let mut reopen_until = window.map(|window| since + window.min(REOPEN_FOR));
         let mut permit = None;
         for attempt in 1.. {
-            // A failure was logged.
+            // `release` logs its own failure.
             let response = self.release().await;
             drop(permit.take());
             let retry_after = response.as_ref().err().and_then(StoreError::retry_after).unwrap_or_default();
-            let was_found = response.as_ref().is_ok_and(|answer| *answer != Released::NotHeld);
+            let was_found = response.as_ref().is_ok_and(|released| *released != Released::NotHeld);
             let now = shared.env.now();
             reopen_until = reopen_until.filter(|until| !was_found && self.may_waste_window() && now < *until);
             // A long outage must not accumulate these loops.
-            let longer = reopen_until.filter(|_| Arc::strong_count(&releasing) < MANY);
-            let Some(until) = self.state.left_until(now).max(longer) else { break };
-            let mut pause = full_jitter(attempt, shared.env.random());
+            let reopen_deadline = reopen_until.filter(|_| Arc::strong_count(&releasing) < MANY);
+            let Some(until) = self.state.left_until(now).max(reopen_deadline) else { break };
+            let mut backoff = full_jitter(attempt, shared.env.random());
             if self.ended.is_none() {
-                // No lock that was held is left, but a request that has probably never arrived. After an outage there may be
-                // thousands, for leases of hours, and they must not keep the store from its other requests.
-                let crowd = u32::try_from(Arc::strong_count(&releasing) / MANY).unwrap_or(u32::MAX);
-                pause = pause.saturating_mul(1 + crowd).max(now.since(since) / 60);
+                // No held lock is at stake, only a request that probably never arrived. After an outage there may be
+                // thousands of these, with leases of hours, and they must not crowd out other requests.
+                let load_factor = u32::try_from(Arc::strong_count(&releasing) / MANY).unwrap_or(u32::MAX);
+                backoff = backoff.saturating_mul(1 + load_factor).max(now.since(since) / 60);
             }
-            shared.env.sleep_until((now + pause.max(retry_after)).min(until)).await;
+            shared.env.sleep_until((now + backoff.max(retry_after)).min(until)).await;
             // After a response, only a late grant can be left. It would expire by itself, but its window would stay used.
             if response.is_ok() {
-                let turn = pin!(shared.rechecks.acquire());
-                permit = shared.within(shared.env.now().until(until), turn).await;
+                let acquire_permit = pin!(shared.rechecks.acquire());
+                permit = shared.within(shared.env.now().until(until), acquire_permit).await;
                 if permit.is_none() && reopen_until.is_none() {
                     break;
                 }
@@ -168,18 +168,18 @@ fn minimum_hold(shared: &Shared, hold: &HeldState) -> Option<Duration> {
         .filter(|_| hold.last_standing() == Standing::Closed && shared.store.supports(Feature::Keep))
 }
 
-/// Releases all of `leases`, in one request if there is one lease. Returns the worst of the store's answers.
+/// Releases all of `leases`, and returns the worst of the store's responses.
 async fn send(shared: &Shared, leases: &[Lease], keep: Option<Duration>) -> Result<Released, StoreError> {
     let Shared { store, env, throttle, .. } = shared;
     let [lease] = leases else {
-        let answers = throttle.apply(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
+        let responses = throttle.apply(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
         let worst = [Released::NotHeld, Released::AlreadyReleased];
-        return Ok(worst.into_iter().find(|bad| answers.contains(bad)).unwrap_or(Released::Released));
+        return Ok(worst.into_iter().find(|bad| responses.contains(bad)).unwrap_or(Released::Released));
     };
     throttle.apply(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
 }
 
-/// Takes a lease out of the table when it is dropped, also by a panic in the store. A shutdown would wait for it.
+/// Removes a lease from the table on drop, even if the store panics. Otherwise a shutdown would wait for it.
 struct Settled<'a>(&'a LeaseTable, Owner);
 
 impl Drop for Settled<'_> {

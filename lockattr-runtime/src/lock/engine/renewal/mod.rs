@@ -1,7 +1,7 @@
-//! Upkeep of leases: one task waits for what is due, and each renewal is a task of its own.
+//! Lease renewal: one task waits for due work, and spawns a task for each renewal.
 //!
-//! Invariants: renewal never re-creates a record; an error is not a loss; this and `HeldState::standing` are the only places
-//! that decide a loss.
+//! Invariants: renewal never re-creates a record; an error is not a loss; only this module and `HeldState::status`
+//! declare a lock lost.
 
 mod pinned;
 
@@ -25,7 +25,7 @@ use crate::rt::future::{either, until};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
-/// Starts the task that keeps up the locker's leases, unless it runs already.
+/// Starts the locker's renewal task, unless it is already running.
 pub(crate) fn start(shared: &Arc<Shared>) -> Result<(), LockError> {
     shared.env.start().map_err(|error| LockError::Setup {
         reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
@@ -45,12 +45,12 @@ async fn run(weak: Weak<Shared>) {
                 Due::Look(hold) => env.spawn(Box::pin(attend(Arc::clone(&shared), hold))),
                 Due::GiveBack(locked, offer) => {
                     let shared = Arc::clone(&shared);
-                    // A task of its own: it calls code of the application, and a panic there must not end the upkeep.
+                    // Spawned because it calls application code, whose panic must not end the renewal task.
                     env.spawn(Box::pin(async move { give_back(&shared, &locked, *offer) }));
                 }
             }
         }
-        // A locker that is not used any more can go.
+        // Do not keep an unused locker alive while sleeping.
         drop(shared);
         if next == Moment::NEVER {
             earlier.notified().await;
@@ -61,14 +61,14 @@ async fn run(weak: Weak<Shared>) {
 }
 
 fn give_back(shared: &Arc<Shared>, locked: &Locked, offer: Offer) {
-    let _lease = match offer {
+    let _claim = match offer {
         Offer::ByStore(turn) => Claim::of_nobody(shared, turn, locked.clone()),
         Offer::ByTask(hold, _) => Claim::left_by(shared, &hold),
     };
     observe::not_taken_up(locked, shared.store.name());
 }
 
-/// Does what is due for one hold, once.
+/// Renews `hold` if that is due, and schedules its next check.
 async fn attend(shared: Arc<Shared>, hold: Arc<HeldState>) {
     if let Some((slot, now)) = wait_for_slot(&shared, &hold).await {
         renew(&shared, &hold, slot, now).await;
@@ -77,36 +77,37 @@ async fn attend(shared: Arc<Shared>, hold: Arc<HeldState>) {
         }
     }
     let Some(next) = hold.look_at(shared.env.now()) else { return pinned::watch(&shared, &hold).await };
-    // First, since the application's log may panic.
+    // Schedule before logging, because the application's subscriber may panic.
     shared.leases.look_at(&hold, next);
     if hold.standing() == Standing::Held {
         look_at_body(&shared, &hold);
     }
 }
 
-/// Waits until a renewal may be sent, and returns the time. `None` if none is due, or no longer.
+/// Waits until the limiter admits a renewal, and returns the send time. `None` if no renewal is due by then.
 async fn wait_for_slot<'a>(shared: &'a Shared, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
     let due =
-        || Some(shared.env.now()).filter(|now| hold.step(|term| term.due(*now)) == validity::Due::Renew);
+        || Some(shared.env.now()).filter(|now| hold.step(|validity| validity.due(*now)) == validity::Due::Renew);
     let mut now = due()?;
     let (deadline, timeout, is_retry) =
-        hold.step(|term| (term.stop_at(), term.renewal_timeout(now), term.is_retrying()));
-    let lane = if is_retry { &shared.renewals.retries } else { &shared.renewals.first };
+        hold.step(|validity| (validity.stop_at(), validity.renewal_timeout(now), validity.is_retrying()));
+    let limiter = if is_retry { &shared.renewals.retries } else { &shared.renewals.first };
     let (keys, demand) = (hold.leases.len() as u64, flow::demand(&hold.leases));
-    let mut slot = lane.enter(&shared.env, Load { keys, demand, deadline, timeout });
-    let patience = (timeout / 2).max(Duration::from_millis(10));
+    let mut slot = limiter.enter(&shared.env, Load { keys, demand, deadline, timeout });
+    let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
-        let pause = shared.env.sleep_until(deadline.min(now + patience));
+        let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
         either(either(pin!(hold.is_over()), pause), pin!(ready.notified())).await;
         now = due()?;
-        if slot.try_start(patience) {
+        if slot.try_start(stall_timeout) {
             break;
         }
     }
     Some((slot, now))
 }
 
-/// If a renewal ends by a panic, of the store or of whoever is told, or with its runtime, the lock counts as lost.
+/// Marks the lock as lost if its renewal is dropped midway: by a panic in the store or a subscriber, or with its
+/// runtime.
 struct Alarm<'a>(Option<&'a HeldState>);
 
 impl Drop for Alarm<'_> {
@@ -122,9 +123,9 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
     if hold.last_standing() != Standing::Held {
         return;
     }
-    let mut alarm = Alarm(Some(hold));
-    let limit = hold.step(|term| term.renewal_timeout(sent));
-    let answer = {
+    let mut lose_on_panic = Alarm(Some(hold));
+    let limit = hold.step(|validity| validity.renewal_timeout(sent));
+    let response = {
         let timeout = pin!(time_out(shared, hold, &slot, sent, limit));
         until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, &hold.leases))).await
     };
@@ -133,11 +134,11 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
         // Long enough for the retries and the next regular renewal.
         shared.throttle.engage(now + limit * 6);
     }
-    match answer {
+    match response {
         Some(Ok(Some(remaining))) => {
             slot.succeeded(sent, now);
             *hold.renewal_error.lock() = None;
-            let late = hold.step(|term| term.renewed(sent, now, remaining, random));
+            let late = hold.step(|validity| validity.renewed(sent, now, remaining, random));
             observe::renewed(hold.locked(), shared.store.name(), now, late);
         }
         Some(Ok(None)) => hold.lose(LossCause::NotOurs),
@@ -148,32 +149,33 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
             if error.is_unknown() {
                 slot.timed_out();
             }
-            hold.step(|term| {
-                term.renewal_failed(now, random);
-                term.defer_renewal(now, error.retry_after().unwrap_or_default());
+            hold.step(|validity| {
+                validity.renewal_failed(now, random);
+                validity.defer_renewal(now, error.retry_after().unwrap_or_default());
             });
             observe::renewal_failed(hold.locked(), shared.store.name(), now, Some(&error));
         }
         None if hold.last_standing() != Standing::Held => {}
         None => {
-            // An earlier error from the store says more than a timeout.
+            // An earlier error from the store is more informative than a timeout.
             let timed_out = || Arc::new(StoreError::unknown(format!("no response within {limit:.1?}")));
             hold.renewal_error.lock().get_or_insert_with(timed_out);
             slot.timed_out();
-            hold.step(|term| term.renewal_failed(now, random));
+            hold.step(|validity| validity.renewal_failed(now, random));
             shared.store.reach().silent(now.since(sent));
             observe::renewal_failed(hold.locked(), shared.store.name(), now, None);
         }
     }
-    alarm.0 = None;
+    lose_on_panic.0 = None;
 }
 
-/// Ends when a renewal has to be retried. On a very slow link even the smallest window takes longer than `limit`. Retrying
-/// would then waste every response, so a renewal keeps its place while those ahead of it complete.
+/// Completes when a renewal has timed out. On a very slow link, even the minimum number of concurrent renewals takes
+/// longer than `limit`. Retrying would then waste every response, so the timeout is extended while earlier renewals
+/// complete.
 async fn time_out(shared: &Shared, hold: &HeldState, slot: &Slot<'_>, sent: Moment, limit: Duration) {
-    let (deadline, is_retry) = hold.step(|term| (term.stop_at(), term.is_retrying()));
+    let (deadline, is_retry) = hold.step(|validity| (validity.stop_at(), validity.is_retrying()));
     let is_crowded = || shared.leases.load().0 as u64 > flow::MIN_WINDOW;
-    // A retry may be behind the abandoned attempts of other locks, whose responses nobody sees.
+    // A retry may be queued behind abandoned attempts of other locks, whose responses are never observed.
     let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
     loop {
         shared.env.sleep_until(at.min(deadline)).await;
@@ -185,10 +187,9 @@ async fn time_out(shared: &Shared, hold: &HeldState, slot: &Slot<'_>, sent: Mome
     }
 }
 
-/// Renews all leases. Returns the shortest time that any of them lasts, or `None` if one is lost.
+/// Renews all leases, and returns the shortest remaining time, or `None` if one is lost.
 ///
-/// They are renewed at the same time. One after the other, the last lease could run out while we wait for the
-/// answers about the others.
+/// The renewals are concurrent. In sequence, the last lease could expire while the others are being renewed.
 pub(crate) async fn renew_all(shared: &Shared, leases: &[Lease]) -> Result<Option<Duration>, StoreError> {
     let mut renewals: Vec<_> = leases.iter().map(|lease| shared.store.renew(lease)).collect();
     let mut shortest = Duration::MAX;
@@ -210,14 +211,15 @@ pub(crate) async fn renew_all(shared: &Shared, leases: &[Lease]) -> Result<Optio
     .await
 }
 
-/// Whether others have had a key since its grant. Somebody may have ended the lease by hand, and then a late request of the
-/// same owner got the key once more. The store renews that lease as if it were the first.
+/// Marks the lock as lost if a key's token shows that another holder has had it since the grant. After a forced
+/// release, a delayed request of the same owner may reacquire the key, and the store renews that lease as if it were
+/// the original.
 async fn look_for_others(shared: Arc<Shared>, hold: Arc<HeldState>) {
     // A shared key gets new tokens while the lease lasts, and the nodes of a quorum may get them at a renewal.
     if hold.leases[0].mode != Mode::Exclusive || !shared.store.supports(Feature::OneStep) {
         return;
     }
-    let look = async {
+    let check = async {
         for (lease, last) in hold.last_tokens() {
             if let Ok(Some(record)) = shared.store.inspect(&lease.key).await
                 && record.token > last
@@ -227,12 +229,12 @@ async fn look_for_others(shared: Arc<Shared>, hold: Arc<HeldState>) {
             }
         }
     };
-    // Without an answer, the next renewal asks again.
-    shared.within(RELEASE_TIMEOUT, pin!(look)).await;
+    // If this times out, the next renewal checks again.
+    shared.within(RELEASE_TIMEOUT, pin!(check)).await;
 }
 
-/// Wakes a body that has been idle for long. If it is not polled even then, its task is stuck, and we log a
-/// warning: its lock would be renewed for ever.
+/// Wakes a body that has long been idle. If it is still not polled, its task is stuck and its lock would be renewed
+/// forever, so a warning is logged.
 fn look_at_body(shared: &Shared, hold: &HeldState) {
     let Some(polled) = hold.guards.last_polled() else { return };
     let idle = shared.env.now().since(polled);

@@ -1,7 +1,7 @@
-//! A lost lock whose body runs on, because a transaction of the application keeps the lock from everybody else.
+//! Lets the body of a lost lock continue while a pin, the application's open transaction, still excludes other holders.
 //!
-//! Invariant: while a body runs on, the store is asked whether the transaction is still open. However the asking ends,
-//! the body is woken then, and stops.
+//! Invariant: meanwhile, the store is polled for whether the transaction is still open. However the polling ends, the
+//! body is then woken and stops.
 
 use std::time::Duration;
 
@@ -10,10 +10,9 @@ use crate::held::validity::Validity;
 use crate::lock::engine::shared::Shared;
 use crate::rt::future::until;
 
-/// The pause between two questions.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Ends the time of the bodies, also if the store's driver panics.
+/// Clears the pin and wakes the bodies so that they stop, even if the store's driver panics.
 struct End<'a>(&'a HeldState);
 
 impl Drop for End<'_> {
@@ -25,27 +24,27 @@ impl Drop for End<'_> {
 
 /// Waits until the bodies of a lost lock have to stop, and wakes them.
 pub(super) async fn watch(shared: &Shared, hold: &HeldState) {
-    let end = End(hold);
-    while let Some(last) = hold.runs_on_until()
+    let unpin = End(hold);
+    while let Some(deadline) = hold.runs_on_until()
         && !hold.guards.are_gone()
     {
         let sent = shared.env.now();
-        if hold.step(|term| term.may_be_open())
-            && let Some(asking) = hold.ask_if_kept()
+        if hold.step(|validity| validity.may_be_open())
+            && let Some(check) = hold.ask_if_kept()
         {
-            let answer = until(shared.env.sleep_until(last), asking).await;
+            let response = until(shared.env.sleep_until(deadline), check).await;
             let now = shared.env.now();
-            match answer {
-                Some(Ok(true)) => hold.step(|term| term.pinned(sent)),
-                Some(Ok(false)) => hold.step(|term| term.not_pinned(now)),
+            match response {
+                Some(Ok(true)) => hold.step(|validity| validity.pinned(sent)),
+                Some(Ok(false)) => hold.step(|validity| validity.not_pinned(now)),
                 Some(Err(error)) => {
                     tracing::debug!(%error, "failed to check whether a lost lock is still pinned");
                 }
                 None => {}
             }
         }
-        let last = hold.runs_on_until().unwrap_or_default();
-        shared.env.sleep_until((shared.env.now() + PAUSE).min(last)).await;
+        let deadline = hold.runs_on_until().unwrap_or_default();
+        shared.env.sleep_until((shared.env.now() + PAUSE).min(deadline)).await;
     }
-    drop(end);
+    drop(unpin);
 }
