@@ -1,6 +1,6 @@
-//! How far a lease may pass from task to task in this process: decisions, no I/O.
+//! The handoff budget: how often and how long a lease may pass between local tasks. No I/O.
 //!
-//! Invariant: each task has a larger token than the one before, from the lease's own block.
+//! Invariant: each task gets a larger token than the previous one, from the block that the lease has reserved.
 
 use std::time::Duration;
 
@@ -9,41 +9,40 @@ use crate::held::HandoffBudget;
 use crate::lease::{FencingToken, Lease};
 use crate::time::Moment;
 
-/// Once another process waits, or may wait for all we know, a lease is passed on for at most this long.
+/// How long handoffs may continue once another process is, or may be, waiting.
 pub(super) const MAX_RELAY: Duration = Duration::from_millis(5);
 
-/// How many tokens to request: one for each task that may take the lease over. `behind` tasks wait in the
-/// line, which held its last lease for `lasted`. Tokens are made from the store's clock, in microseconds. If
-/// a lease took more of them than it lasts microseconds, they would run ahead of that clock, and would not
-/// grow after the store has lost its data.
-pub(crate) fn block(behind: usize, lasted: Duration, others: &Contention) -> u16 {
-    let behind = u16::try_from(behind).unwrap_or(u16::MAX).saturating_add(1).min(MOST);
-    if behind == 1 || !others.reports_waiters() {
-        return behind;
+/// How many tokens to request: one for each task that may receive the lease. `waiters` tasks are queued locally, and
+/// their previous lease was held for `last_span`.
+///
+/// Tokens come from the store's clock, in microseconds. If a lease reserved more tokens than the microseconds it lasts,
+/// they would run ahead of that clock, and would not increase after the store loses its data.
+pub(crate) fn block(waiters: usize, last_span: Duration, contention: &Contention) -> u16 {
+    let waiters = u16::try_from(waiters).unwrap_or(u16::MAX).saturating_add(1).min(MOST);
+    if waiters == 1 || !contention.reports_waiters() {
+        return waiters;
     }
-    let lasted = u16::try_from(lasted.as_micros()).unwrap_or(u16::MAX);
-    behind.max(MOST_WHILE_WANTED).max(lasted)
+    let last_span = u16::try_from(last_span.as_micros()).unwrap_or(u16::MAX);
+    waiters.max(MOST_WHILE_WANTED).max(last_span)
 }
 
 impl HandoffBudget {
-    /// How far leases may be passed on that were granted at `now`, with `tokens` as the first ones of their
-    /// blocks. `None` if they are for one task only.
+    /// The budget of leases granted at `now`, whose token blocks start at `tokens`. `None` if they allow no handoff.
     pub(crate) fn of(leases: &[Lease], tokens: &[FencingToken], now: Moment) -> Option<Self> {
         let ([lease], [token]) = (leases, tokens) else { return None };
         let last = token.get().saturating_add(u64::from(lease.tokens.max(1)) - 1);
         (last > token.get()).then_some(Self { token: *token, last, since: now, bound: None })
     }
 
-    /// The same for the task that would take the lease over at `now`. `None` if the lease must go back to the
-    /// store.
-    pub(crate) fn next(self, key: &str, now: Moment, others: &Contention) -> Option<Self> {
+    /// The budget that remains after a handoff at `now`. `None` if the lease must be released instead.
+    pub(crate) fn next(self, key: &str, now: Moment, contention: &Contention) -> Option<Self> {
         let token = self.token.get() + 1;
-        // If the store does not tell us about other waiters, they may have waited since the grant.
-        let since = if others.reports_waiters() { now } else { self.since };
+        // If the store does not report remote waiters, they may have been waiting since the grant.
+        let since = if contention.reports_waiters() { now } else { self.since };
         let bound =
-            self.bound.or_else(|| others.limit(key, now).map(|sections| (sections, since + MAX_RELAY)));
+            self.bound.or_else(|| contention.limit(key, now).map(|tasks| (tasks, since + MAX_RELAY)));
         let bound = match bound {
-            Some((left, until)) if left > 1 && now < until => Some((left - 1, until)),
+            Some((remaining, until)) if remaining > 1 && now < until => Some((remaining - 1, until)),
             Some(_) => return None,
             None => None,
         };

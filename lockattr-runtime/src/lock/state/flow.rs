@@ -1,9 +1,9 @@
 //! Flow control for renewals, and the overload signal that it yields.
 //!
-//! A renewal that waits inside a store spends its timeout there, so under overload every renewal would time out just
-//! before its response. Renewals therefore wait here, earliest deadline first, and only a window of them is in flight.
-//! The window grows until latency does. A lease is due after a third of its ttl, so the held locks survive more than twice
-//! the load at which this queue starts to grow.
+//! A renewal that is queued inside a store spends its timeout there, so under overload every renewal would time out
+//! just before its response. Renewals therefore wait here, earliest deadline first, and only a limited number is in
+//! flight. The limit grows until latency does. A lease is due after a third of its TTL, so the held locks survive more
+//! than twice the load at which this queue starts to grow.
 //!
 //! Invariant: only successful responses count as evidence of overload. A store that fails or stalls is not overloaded.
 
@@ -19,9 +19,9 @@ use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// The smallest window, in keys. A locker that holds no more than this never queues a renewal.
+/// The lowest concurrency limit, in keys. A locker that holds no more than this never queues a renewal.
 pub(crate) const MIN_WINDOW: u64 = 16;
-/// Added latency that is taken for noise rather than for queueing in the store.
+/// Extra latency up to this much counts as noise rather than as queueing in the store.
 const JITTER: Duration = Duration::from_millis(25);
 /// Renewals are behind when draining the queue takes more than this fraction of their interval.
 const LAG_DIVISOR: u64 = 16;
@@ -41,7 +41,7 @@ pub(crate) fn demand(leases: &[Lease]) -> Rate {
     rate(3 * leases.len() as u64, leases[0].ttl)
 }
 
-/// What a request asks of the link.
+/// The cost and time limits of one request.
 #[derive(Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) keys: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Load {
     pub(crate) timeout: Duration,
 }
 
-/// The renewals of a locker. Retries have their own lane, so that keys on a failed node do not delay the others.
+/// A locker's renewal limiters. Retries have their own, so that keys on a failed node do not delay the others.
 #[derive(Default)]
 pub(crate) struct Renewals {
     pub(crate) first: Lane,
@@ -66,7 +66,7 @@ impl Renewals {
     }
 }
 
-/// A queue and its window.
+/// A concurrency limit that adapts to latency, and the queue of requests waiting for it.
 #[derive(Default)]
 pub(crate) struct Lane {
     state: Mutex<State>,
@@ -79,25 +79,25 @@ struct State {
     next_id: u64,
     queue: BTreeMap<(Moment, u64), (Load, Arc<Notify>)>,
     queued_demand: Rate,
-    /// Ids and key counts of the requests that occupy the window, oldest first.
+    /// IDs and key counts of the requests that count against the limit, oldest first.
     in_flight: VecDeque<(u64, u64)>,
     keys_in_flight: u64,
     last_sent: Moment,
-    /// How much larger than `MIN_WINDOW` the window is.
+    /// How far the limit exceeds `MIN_LIMIT`.
     growth: u64,
     latency: Duration,
-    /// The lowest latency since the window was last at its minimum.
+    /// The lowest latency since the limit was last at its minimum.
     base_latency: Duration,
     keys_completed: u64,
     last_response: Moment,
     /// The best throughput in each of the latest round trips, newest first.
     throughput: [Rate; ROUNDS],
     round_started: Moment,
-    /// Until when `throughput` counts as the store's capacity. It only does if it was measured with a full window.
+    /// Until when `throughput` counts as the store's capacity. It only does if it was measured at the limit.
     measured_until: Moment,
 }
 
-/// A request's place in the queue, and then in the window. Dropping it frees the place.
+/// A request's entry in the limiter, first queued and then in flight. Dropping it makes room for the next.
 pub(crate) struct Slot<'a> {
     lane: &'a Lane,
     env: &'a Env,
@@ -110,23 +110,23 @@ pub(crate) struct Slot<'a> {
 }
 
 impl Lane {
-    pub(crate) fn enter<'a>(&'a self, env: &'a Env, load: Load) -> Slot<'a> {
+    pub(crate) fn enter<'a>(&'a self, env: &'a Env, cost: Load) -> Slot<'a> {
         let mut state = self.state.lock();
         let id = state.next_id;
         state.next_id += 1;
         let ready = (!state.has_room()).then(Arc::<Notify>::default);
         if let Some(ready) = &ready {
-            state.queue.insert((load.deadline, id), (load, Arc::clone(ready)));
-            state.queued_demand += load.demand;
+            state.queue.insert((cost.deadline, id), (cost, Arc::clone(ready)));
+            state.queued_demand += cost.demand;
             self.has_queue.store(true, Ordering::Relaxed);
         } else {
-            state.send(id, load.keys, env.now());
+            state.send(id, cost.keys, env.now());
         }
         Slot {
             lane: self,
             env,
             id,
-            load,
+            load: cost,
             ready,
             completed_before: state.keys_completed,
             has_succeeded: false,
@@ -159,8 +159,8 @@ impl State {
         self.last_sent = now;
     }
 
-    fn dequeue(&mut self, place: (Moment, u64)) -> Option<(Load, Arc<Notify>)> {
-        self.queue.remove(&place).inspect(|(load, _)| self.queued_demand -= load.demand)
+    fn dequeue(&mut self, queue_key: (Moment, u64)) -> Option<(Load, Arc<Notify>)> {
+        self.queue.remove(&queue_key).inspect(|(cost, _)| self.queued_demand -= cost.demand)
     }
 
     fn position(&self, id: u64) -> Option<usize> {
@@ -171,41 +171,41 @@ impl State {
         while self.has_room() {
             // Serving leases that will expire in flight anyway would make all those behind them late too.
             let viable = self.queue.range((now + self.latency * 2, 0)..).next();
-            let Some((&place, _)) = viable.or_else(|| self.queue.last_key_value()) else { return };
-            if let Some((load, ready)) = self.dequeue(place) {
-                self.send(place.1, load.keys, now);
+            let Some((&queue_key, _)) = viable.or_else(|| self.queue.last_key_value()) else { return };
+            if let Some((cost, ready)) = self.dequeue(queue_key) {
+                self.send(queue_key.1, cost.keys, now);
                 ready.notify_one();
             }
         }
     }
 
-    fn resize(&mut self, load: Load, latency: Duration) {
+    fn resize(&mut self, cost: Load, latency: Duration) {
         self.latency = latency;
-        // Latency at the smallest window is the link's own, which may have risen.
+        // Latency at the minimum limit is the link's own, which may have risen.
         self.base_latency = if self.growth == 0 { latency } else { self.base_latency.min(latency) };
-        let target = self.base_latency * 3 / 2 + JITTER.min(load.timeout / 8);
+        let target = self.base_latency * 3 / 2 + JITTER.min(cost.timeout / 8);
         // Leave half of the remaining timeout as a margin.
-        if latency > target.min((self.base_latency + load.timeout) / 2) {
-            self.growth = self.growth.saturating_sub(load.keys);
+        if latency > target.min((self.base_latency + cost.timeout) / 2) {
+            self.growth = self.growth.saturating_sub(cost.keys);
         } else if !self.queue.is_empty() {
-            self.growth += load.keys;
+            self.growth += cost.keys;
         }
     }
 }
 
 impl Slot<'_> {
-    /// Whether the request may be sent. If the window has not moved for `patience`, one request is sent regardless: those
-    /// in flight may be stuck, with timeouts longer than this lease lasts.
-    pub(crate) fn try_start(&mut self, patience: Duration) -> bool {
+    /// Whether the request may be sent. If nothing has been sent for `stall_timeout`, one request is sent regardless:
+    /// those in flight may be stuck, with timeouts longer than this lease lasts.
+    pub(crate) fn try_start(&mut self, stall_timeout: Duration) -> bool {
         let (mut state, now) = (self.lane.state.lock(), self.env.now());
-        let place = (self.load.deadline, self.id);
-        if now.since(state.last_sent) >= patience && state.dequeue(place).is_some() {
+        let queue_key = (self.load.deadline, self.id);
+        if now.since(state.last_sent) >= stall_timeout && state.dequeue(queue_key).is_some() {
             state.send(self.id, self.load.keys, now);
             // Its response says nothing about capacity.
             self.ready = None;
         }
         self.completed_before = state.keys_completed;
-        !state.queue.contains_key(&place)
+        !state.queue.contains_key(&queue_key)
     }
 
     /// Whether responses are still arriving for requests from about the time when this one was `sent`.
@@ -214,7 +214,7 @@ impl Slot<'_> {
         now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
     }
 
-    /// Raises the latency up to which this request grows the window, if the link alone is about that slow.
+    /// Raises the latency up to which this request increases the limit, if the link alone is about that slow.
     pub(crate) fn allow_for_base_latency(mut self) -> Self {
         self.load.timeout = self.load.timeout.max(self.lane.state.lock().base_latency * 2);
         self
@@ -224,7 +224,8 @@ impl Slot<'_> {
     pub(crate) fn succeeded(mut self, sent: Moment, now: Moment) {
         self.has_succeeded = true;
         let mut state = self.lane.state.lock();
-        // Requests that this one has overtaken are not waiting for the link, so they leave the window too.
+        // Requests that this one has overtaken are not waiting for the link, so they stop counting against the limit
+        // too.
         if let Some(position) = state.position(self.id) {
             let keys: u64 = state.in_flight.drain(..=position).map(|(_, keys)| keys).sum();
             state.keys_in_flight -= keys;
@@ -243,7 +244,7 @@ impl Slot<'_> {
         }
     }
 
-    /// Records a timeout, which shrinks the window unless later requests have succeeded.
+    /// Records a timeout, which lowers the limit unless later requests have succeeded.
     pub(crate) fn timed_out(self) {
         let mut state = self.lane.state.lock();
         if state.position(self.id).is_some() {

@@ -27,7 +27,7 @@ impl Backoff {
         self.deadline.max(self.started + THROTTLING_GRACE)
     }
 
-    /// Returns `None` if `error` is final. A retry is never earlier than the store has asked for.
+    /// Returns `None` if `error` is final. A retry is never earlier than the error's `retry_after`.
     pub(crate) fn retry_at(&mut self, error: &StoreError, now: Moment, random: u64) -> Option<Moment> {
         self.failures = self.failures.saturating_add(1);
         let at = now + full_jitter(self.failures, random);

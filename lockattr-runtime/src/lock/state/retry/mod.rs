@@ -1,8 +1,7 @@
-//! When to ask the store again, and when to give up: decisions about each answer, no I/O.
+//! The retry policy of an acquisition: when to send the next attempt, and when to give up. No I/O.
 //!
-//! Invariants: a request is only reported as busy after the store said "taken", and a store failure is never
-//! reported as busy. The last pause ends at the deadline, and one last attempt follows it, but none after two failures in
-//! a row.
+//! Invariants: a call fails as busy only after the store reported the key as held, never after a store failure. The
+//! last delay ends at the deadline and is followed by one final attempt, except after two consecutive failures.
 
 mod backoff;
 #[cfg(test)]
@@ -18,30 +17,29 @@ use crate::options::Wait;
 use crate::rt::queue_timeout;
 use crate::time::Moment;
 
-/// Pauses between attempts are drawn up to this, then up to twice as much, and so on.
+/// The upper bound of the first random delay. It doubles with each attempt.
 const FIRST: Duration = Duration::from_millis(25);
 const LONGEST: Duration = Duration::from_secs(1);
 const SHORTEST: Duration = Duration::from_millis(1);
-/// A waiter that knows when a lease ends asks again up to this much later. The time is random, so that not
-/// all waiters ask at once.
+/// A waiter that knows when a lease expires retries up to this much later, so that waiters do not all retry at once.
 const AFTER_EXPIRY: Duration = Duration::from_millis(25);
-/// The store tells these waiters when the key is free or granted to them. They still ask about this often, in
-/// case the message is lost.
+/// How often a waiter polls although the store sends it wakeups, in case one is lost.
 pub(super) const TOLD: Duration = Duration::from_secs(1);
-/// How long the store keeps a place in its queue for a waiter that does not ask again.
+/// How long the store keeps the queue entry of a waiter that stops polling.
 const STAYS: Duration = Duration::from_secs(3);
-/// A waiter for the next window asks this often whether the current one has been reopened.
+/// How often a waiter for the next window checks whether the current one has been reopened.
 const REOPENED: Duration = Duration::from_secs(60);
-/// A longer wait is logged, and sends at most two requests a second. What a crash left behind has usually expired by then.
+/// A longer wait is logged, and sends at most two requests a second. A crashed holder's lease has usually expired by
+/// then.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(60);
-/// From this attempt on, the pauses do not grow any more.
+/// The attempt at which the backoff stops growing.
 const GROWN: u32 = 6;
-/// When the key has a new holder, the pauses grow again from a tenth of a second. The key was free for a
-/// moment, and a process that keeps taking it would otherwise win every time.
+/// When the key has a new holder, the backoff restarts from this step, 100 ms. The key was briefly free, and a process
+/// that keeps reacquiring it would otherwise win every time.
 const CHANGED: u32 = 2;
-/// The end of one lease may seem to move by this much, since some answers take longer than others.
+/// The expiry of one lease may appear to move by this much, because response times vary.
 const ON_THE_WAY: Duration = Duration::from_millis(10);
-/// A store that answers "spent" more often than this to one request breaks the contract.
+/// A store that returns `Spent` more often than this to one call violates its contract.
 const MOST_SPENT: u32 = 3;
 
 /// The result of an attempt.
@@ -52,29 +50,29 @@ pub(crate) enum Answer {
     },
     Taken {
         remaining: Duration,
-        /// Other keys of the same attempt were granted and given back.
+        /// Other keys of the same attempt were granted and then released.
         undone: bool,
         news: News,
     },
     Spent,
-    /// Refused, unknown, or no answer in time.
+    /// The request was rejected, timed out, or has an unknown outcome.
     Failed {
-        /// Keys of the same attempt may have been given back, and such a release may still be on its way. It
-        /// would end the lease of a later attempt with the same owner.
+        /// Keys of the same attempt may have been released, and that release may still be in flight. It would end the
+        /// lease of a later attempt with the same owner.
         undone: bool,
     },
 }
 
-/// What the store will tell a waiter about a key that is taken.
+/// Which wakeup a waiter for a held key can expect from the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum News {
-    /// Nothing: the waiter has to ask.
+    /// None: the waiter must poll.
     None,
-    /// That it may be free.
+    /// A notification that the key may be free.
     Freed,
-    /// That the store's queue has granted it the key.
+    /// A grant from the store's queue.
     Turn,
-    /// Nothing, and it rarely needs to ask: a window ends by itself, unless it is reopened.
+    /// None, but polling is rarely needed: a window ends at a known time, unless it is reopened.
     Window,
 }
 
@@ -82,8 +80,7 @@ pub(crate) enum News {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Next {
     Enter(Validity),
-    /// Ask again at that moment, or sooner on a hint. `fresh` is for a new owner, since the old one is used
-    /// up.
+    /// Retry at `at`, or earlier on a wakeup. `new_owner` is set if the current owner must not be reused.
     Again {
         at: Moment,
         fresh: bool,
@@ -96,11 +93,11 @@ pub(crate) enum Next {
 pub(crate) enum Reason {
     Busy,
     Store,
-    /// Grants came too late to be used, or the store answered "spent" to new owners.
+    /// Grants arrived too late to be used, or the store returned `Spent` for new owners.
     TooLate,
 }
 
-/// One request on its way to a lease.
+/// The retry state of one acquisition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Retry {
     terms: Terms,
@@ -111,25 +108,25 @@ pub(crate) struct Retry {
     /// The last attempt has failed.
     has_just_failed: bool,
     spent: u32,
-    /// The last answer was "spent".
+    /// The last outcome was `Spent`.
     was_spent: bool,
-    /// Until this moment the key may be taken by an earlier owner of this same request. That must not be
-    /// reported as busy.
+    /// Until then, the key may be held by an owner that this same call has abandoned, which must not be reported as
+    /// busy.
     in_own_way: Moment,
-    /// What to report instead: why that owner was given up.
+    /// Why that owner was abandoned. It is reported instead of `Busy`.
     left_behind: Reason,
-    /// When the lease ends that last kept this request from the key, as far as the store said.
+    /// When the lease that blocked the last attempt expires, according to the store.
     over_at: Moment,
 }
 
 impl Retry {
-    pub(crate) fn new(terms: Terms, wait: Wait, now: Moment) -> Self {
+    pub(crate) fn new(policy: Terms, wait: Wait, now: Moment) -> Self {
         let deadline = match wait {
             Wait::AtMost(limit) => now + limit,
             Wait::Forever => Moment::NEVER,
         };
         Self {
-            terms,
+            terms: policy,
             started: now,
             deadline,
             attempts: 0,
@@ -156,61 +153,60 @@ impl Retry {
         self.attempts > 0
     }
 
-    /// How long the store is to keep a place in its queue after an attempt sent at `now`.
+    /// How long the store should keep this waiter in its queue after an attempt sent at `now`.
     pub(crate) fn stays(&self, now: Moment) -> Duration {
         if now < self.deadline { STAYS } else { Duration::ZERO }
     }
 
-    /// The store's queue has granted the key. That is the late answer to a request that was sent at `asked`,
-    /// so the lease counts from then. `None` if too little of it is left at `now`: the store has to be asked
-    /// how much.
-    pub(crate) fn turn(&self, asked: Moment, now: Moment, random: u64) -> Option<Validity> {
-        let term = Validity::granted(self.terms, asked, now, self.terms.ttl, random);
-        // The lease counts from `asked`, but the time that the holder may have the lock (`max_hold`) counts
-        // from `now`.
-        (self.started <= asked && asked <= now && term.is_fresh(now)).then(|| term.passed_on(self.terms, now))
+    /// The validity of a queue grant. It is a late response to the request sent at `sent`, so the lease counts from
+    /// then. `None` if too little seems to remain at `now`, in which case another attempt must fetch the actual expiry.
+    pub(crate) fn turn(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
+        let validity = Validity::granted(self.terms, sent, now, self.terms.ttl, random);
+        // The lease counts from `sent`, but `max_hold` counts from `now`.
+        (self.started <= sent && sent <= now && validity.is_fresh(now)).then(|| validity.passed_on(self.terms, now))
     }
 
-    /// How long an attempt sent at `now` may take if the store is silent. The last one gets at least a second.
+    /// The timeout of an attempt sent at `now`, if the store responds to nothing. The last attempt gets at least a
+    /// second.
     pub(crate) fn attempt_timeout(&self, now: Moment) -> Duration {
-        let most = max_attempt_timeout(self.terms.ttl);
+        let max = max_attempt_timeout(self.terms.ttl);
         if self.deadline == self.started {
-            return most;
+            return max;
         }
-        most.min(now.until(self.deadline).max(Duration::from_secs(1)))
+        max.min(now.until(self.deadline).max(Duration::from_secs(1)))
     }
 
     /// How long an attempt sent at `now` may wait in the store's queue.
     pub(crate) fn queue_timeout(&self, now: Moment) -> Duration {
-        let most = queue_timeout::within(max_attempt_timeout(self.terms.ttl));
-        now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(most / 16, most)
+        let max = queue_timeout::within(max_attempt_timeout(self.terms.ttl));
+        now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(max / 16, max)
     }
 
-    /// Takes the answer, received at `now`, to an attempt that was sent at `sent`, and says what to do next.
-    pub(crate) fn answered(&mut self, sent: Moment, now: Moment, answer: Answer, random: u64) -> Next {
+    /// Records the outcome of an attempt sent at `sent` and completed at `now`, and returns the next step.
+    pub(crate) fn answered(&mut self, sent: Moment, now: Moment, outcome: Answer, random: u64) -> Next {
         let had_failed =
-            std::mem::replace(&mut self.has_just_failed, matches!(answer, Answer::Failed { .. }));
-        let step = match answer {
+            std::mem::replace(&mut self.has_just_failed, matches!(outcome, Answer::Failed { .. }));
+        let step = match outcome {
             Answer::Granted { remaining } => {
-                let term = Validity::granted(self.terms, sent, now, remaining, random);
-                if now < term.stop_at() {
-                    Next::Enter(term)
+                let validity = Validity::granted(self.terms, sent, now, remaining, random);
+                if now < validity.stop_at() {
+                    Next::Enter(validity)
                 } else {
                     (self.in_own_way, self.left_behind) = (now + remaining, Reason::TooLate);
                     self.again(sent, now, Reason::TooLate, true, random)
                 }
             }
-            Answer::Taken { remaining, undone, news } => {
-                // The first "taken" after "spent": an earlier owner of this request has used up the window.
-                let is_own = std::mem::take(&mut self.was_spent) && news == News::Window;
+            Answer::Taken { remaining, undone: rolled_back, news: wakeup } => {
+                // `Held` right after `Spent` means that an earlier owner of this call has used the window.
+                let is_own = std::mem::take(&mut self.was_spent) && wakeup == News::Window;
                 let reason = if is_own || sent < self.in_own_way { self.left_behind } else { Reason::Busy };
-                if news == News::Window && self.deadline < now + remaining {
+                if wakeup == News::Window && self.deadline < now + remaining {
                     return Next::GiveUp(reason);
                 }
-                if news == News::None && self.has_changed_hands(now, remaining) {
+                if wakeup == News::None && self.has_changed_hands(now, remaining) {
                     self.attempts = self.attempts.min(CHANGED);
                 }
-                let mut pause = match news {
+                let mut delay = match wakeup {
                     News::Turn => told(random),
                     News::Freed if self.attempts >= GROWN => told(random),
                     News::None if self.attempts >= GROWN && now.since(self.started) >= LONG_WAIT => {
@@ -220,9 +216,9 @@ impl Retry {
                     News::Freed | News::None => full_jitter(self.attempts, random),
                 };
                 if !remaining.is_zero() {
-                    pause = pause.min(remaining + drawn(AFTER_EXPIRY, random));
+                    delay = delay.min(remaining + drawn(AFTER_EXPIRY, random));
                 }
-                self.again_after(pause, sent, now, reason, undone)
+                self.again_after(delay, sent, now, reason, rolled_back)
             }
             Answer::Spent => {
                 self.spent += 1;
@@ -233,18 +229,18 @@ impl Retry {
                     Next::GiveUp(Reason::TooLate)
                 }
             }
-            Answer::Failed { undone } => {
+            Answer::Failed { undone: rolled_back } => {
                 self.failures += 1;
-                if undone {
+                if rolled_back {
                     (self.in_own_way, self.left_behind) = (now + self.terms.ttl, Reason::Store);
                 }
                 if self.deadline == self.started && self.failures == 1 {
-                    Next::Again { at: now, fresh: undone }
+                    Next::Again { at: now, fresh: rolled_back }
                 } else if now >= self.deadline && had_failed {
                     // Another attempt could take as long as this one.
                     Next::GiveUp(Reason::Store)
                 } else {
-                    self.again(sent, now, Reason::Store, undone, random)
+                    self.again(sent, now, Reason::Store, rolled_back, random)
                 }
             }
         };
@@ -252,17 +248,16 @@ impl Retry {
         step
     }
 
-    /// Like [`answered`](Self::answered), for an attempt that the store has throttled with `error`.
-    pub(crate) fn throttled(&mut self, now: Moment, error: &StoreError, undone: bool, random: u64) -> Next {
-        self.answered(now, now, Answer::Failed { undone }, random);
+    /// Like [`on_outcome`](Self::on_outcome), for an attempt that the store has throttled with `error`.
+    pub(crate) fn throttled(&mut self, now: Moment, error: &StoreError, rolled_back: bool, random: u64) -> Next {
+        self.answered(now, now, Answer::Failed { undone: rolled_back }, random);
         match Backoff::new(self.started, self.deadline).retry_at(error, now, random) {
-            Some(at) => Next::Again { at, fresh: undone },
+            Some(at) => Next::Again { at, fresh: rolled_back },
             None => Next::GiveUp(Reason::Store),
         }
     }
 
-    /// Whether the key, which is taken for `remaining` from `now`, is held by another lease than at the last
-    /// attempt.
+    /// Whether the key, now held for another `remaining`, has a different holder than at the last attempt.
     fn has_changed_hands(&mut self, now: Moment, remaining: Duration) -> bool {
         if remaining.is_zero() {
             return false;
@@ -273,43 +268,44 @@ impl Retry {
         before + ON_THE_WAY < self.over_at && self.over_at < before + self.terms.ttl / 4
     }
 
-    fn again(&self, sent: Moment, now: Moment, reason: Reason, fresh: bool, random: u64) -> Next {
-        self.again_after(full_jitter(self.attempts, random), sent, now, reason, fresh)
+    fn again(&self, sent: Moment, now: Moment, reason: Reason, new_owner: bool, random: u64) -> Next {
+        self.again_after(full_jitter(self.attempts, random), sent, now, reason, new_owner)
     }
 
-    fn again_after(&self, pause: Duration, sent: Moment, now: Moment, reason: Reason, fresh: bool) -> Next {
+    fn again_after(&self, delay: Duration, sent: Moment, now: Moment, reason: Reason, new_owner: bool) -> Next {
         if sent >= self.deadline {
             return Next::GiveUp(reason);
         }
-        Next::Again { at: (now + pause).min(self.deadline.max(now)), fresh }
+        Next::Again { at: (now + delay).min(self.deadline.max(now)), fresh: new_owner }
     }
 }
 
-/// How long an attempt may take if the store is answering others, or if the caller does not wait.
+/// The timeout of an attempt if the store is responding to other requests, or if the caller does not wait.
 pub(crate) fn max_attempt_timeout(ttl: Duration) -> Duration {
     (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5))
 }
 
-/// The pause of a waiter whose key is held in its own process. `is_told`: the store reports other waiters to the holder.
-pub(crate) fn behind_local_holder(is_told: bool, random: u64) -> Duration {
+/// The delay before polling a key that is held in this process. `reports_waiters` is whether the store reports remote
+/// waiters to the holder.
+pub(crate) fn behind_local_holder(reports_waiters: bool, random: u64) -> Duration {
     // A request in flight would prevent a handoff.
-    if is_told { told(random) } else { MAX_RELAY + full_jitter(0, random) }
+    if reports_waiters { told(random) } else { MAX_RELAY + full_jitter(0, random) }
 }
 
-/// The pause of a waiter that the store tells about the key: about a second, and not the same for all.
+/// About a second, with jitter: the delay between polls of a waiter that relies on wakeups.
 fn told(random: u64) -> Duration {
     TOLD * 19 / 20 + drawn(TOLD / 10, random)
 }
 
-/// The pause after the attempt number `attempt` (from 0): evenly drawn up to 25 ms, 50 ms, … 1 s. So waiters that start
-/// together do not stay together (M. Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015).
+/// The backoff after attempt number `attempt` (from 0): uniformly random up to 25 ms, 50 ms, … 1 s, so that waiters
+/// that start together spread out (M. Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015).
 pub(crate) fn full_jitter(attempt: u32, random: u64) -> Duration {
-    let most = FIRST.saturating_mul(1 << attempt.min(10)).min(LONGEST);
-    drawn(most, random).max(SHORTEST)
+    let max = FIRST.saturating_mul(1 << attempt.min(10)).min(LONGEST);
+    drawn(max, random).max(SHORTEST)
 }
 
-/// A duration evenly drawn from zero to `most`.
-pub(crate) fn drawn(most: Duration, random: u64) -> Duration {
-    let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
+/// A uniformly random duration from zero to `max`.
+pub(crate) fn drawn(max: Duration, random: u64) -> Duration {
+    let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random % nanos.saturating_add(1).max(1))
 }

@@ -1,4 +1,4 @@
-//! What each answer leads to, and when the next request follows.
+//! The step that follows each outcome, and the timing of retries.
 
 use super::*;
 
@@ -34,7 +34,7 @@ fn after_keys_were_given_back_on_the_way_the_owner_is_another() {
         let mut retry = retry(wait);
         let failed = Answer::Failed { undone: true };
         assert!(matches!(retry.answered(at(0), at(9), failed, 0), Next::Again { fresh: true, .. }));
-        // A lease that the earlier owner left behind is no reason to report the keys as taken.
+        // A lease that the earlier owner left behind must not be reported as busy.
         assert_eq!(retry.answered(at(60_000), at(60_001), TAKEN, 0), Next::GiveUp(Reason::Store));
     }
 }
@@ -47,8 +47,8 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
         attempts += 1;
         assert!(attempts < 1_000, "it never gives up");
         match retry.answered(now, now, TAKEN, u64::MAX / 3) {
-            Next::Again { at: next, fresh } => {
-                assert!(!fresh && next >= now && next <= at(500));
+            Next::Again { at: next, fresh: new_owner } => {
+                assert!(!new_owner && next >= now && next <= at(500));
                 now = next;
             }
             step => {
@@ -111,14 +111,14 @@ fn a_known_expiry_shortens_the_pause() {
     }
 }
 
-/// The longest pause between a hundred attempts, while a new lease takes the key every `lasts`.
-fn longest_pause(ttl: Duration, lasts: Duration, news: News) -> Duration {
-    let terms = Terms { ttl, renews: true, max_hold: None };
-    let (mut retry, mut now, mut longest) = (Retry::new(terms, Wait::Forever, at(0)), at(0), Duration::ZERO);
+/// The longest delay among a hundred attempts, while the key gets a new holder every `lasts`.
+fn longest_pause(ttl: Duration, lasts: Duration, wakeup: News) -> Duration {
+    let policy = Terms { ttl, renews: true, max_hold: None };
+    let (mut retry, mut now, mut longest) = (Retry::new(policy, Wait::Forever, at(0)), at(0), Duration::ZERO);
     for random in (1..=100_u64).map(|number| number.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
         let age = now.since(at(0)).as_nanos() % lasts.as_nanos();
         let remaining = ttl.saturating_sub(Duration::from_nanos(u64::try_from(age).unwrap_or_default()));
-        let step = retry.answered(now, now, Answer::Taken { remaining, undone: false, news }, random);
+        let step = retry.answered(now, now, Answer::Taken { remaining, undone: false, news: wakeup }, random);
         let Next::Again { at: next, .. } = step else { panic!("{step:?}") };
         longest = longest.max(now.until(next));
         now = next;
@@ -138,8 +138,8 @@ fn a_key_that_changes_hands_is_asked_for_more_often_than_one_that_is_renewed() {
 
 #[test]
 fn a_waiter_that_will_be_told_asks_once_a_second() {
-    for news in [News::Freed, News::Turn] {
-        let longest = longest_pause(TTL, Duration::from_millis(6), news).as_millis();
+    for wakeup in [News::Freed, News::Turn] {
+        let longest = longest_pause(TTL, Duration::from_millis(6), wakeup).as_millis();
         assert!((1_000..=1_050).contains(&longest), "{longest}");
     }
 }
@@ -163,8 +163,8 @@ fn a_failure_that_comes_after_the_wait_ends_it_unless_it_is_the_first() {
 #[test]
 fn a_failure_long_before_does_not_end_the_wait() {
     let mut retry = retry(Duration::from_millis(500));
-    for (answer, now) in [(FAILED, 0), (TAKEN, 100), (FAILED, 600)] {
-        let step = retry.answered(at(now.min(400)), at(now), answer, 0);
+    for (outcome, now) in [(FAILED, 0), (TAKEN, 100), (FAILED, 600)] {
+        let step = retry.answered(at(now.min(400)), at(now), outcome, 0);
         assert!(matches!(step, Next::Again { .. }), "{step:?} at {now}");
     }
     assert_eq!(retry.answered(at(450), at(700), FAILED, 0), Next::GiveUp(Reason::Store));
@@ -173,21 +173,21 @@ fn a_failure_long_before_does_not_end_the_wait() {
 #[test]
 fn pauses_grow_to_a_second_and_never_beyond() {
     for attempt in 0..40 {
-        let most = Duration::from_millis(25 << attempt.min(6)).min(LONGEST);
+        let max = Duration::from_millis(25 << attempt.min(6)).min(LONGEST);
         for random in [0, 1, 7, u64::MAX / 3, u64::MAX] {
             let pause = full_jitter(attempt, random);
-            assert!(pause >= SHORTEST && pause <= most, "{attempt} {random} {pause:?}");
+            assert!(pause >= SHORTEST && pause <= max, "{attempt} {random} {pause:?}");
         }
     }
 }
 
-/// The random number that draws this many milliseconds from any range that contains them.
+/// The random number that yields a delay of `millis` from any range that contains it.
 fn draws(millis: u64) -> u64 {
     millis * 1_000_000
 }
 
-fn taken(millis: u64, news: News) -> Answer {
-    Answer::Taken { remaining: Duration::from_millis(millis), undone: false, news }
+fn taken(millis: u64, wakeup: News) -> Answer {
+    Answer::Taken { remaining: Duration::from_millis(millis), undone: false, news: wakeup }
 }
 
 fn again_at(millis: u64) -> Next {
@@ -210,7 +210,7 @@ fn the_last_attempt_leaves_the_queue() {
 
 #[test]
 fn a_queue_grant_must_be_fresh_and_belong_to_this_request() {
-    let entered = |asked, now| retry(TTL).turn(asked, now, 0).map(|term| term.entered());
+    let entered = |sent, now| retry(TTL).turn(sent, now, 0).map(|validity| validity.entered());
     assert_eq!(entered(at(0), at(0)), Some(at(0)));
     assert_eq!(entered(at(0), at(23_398)), Some(at(23_398)));
     assert_eq!(entered(at(0), at(23_399)), None);
@@ -246,10 +246,10 @@ fn a_window_is_retried_just_after_its_end_and_once_a_minute() {
 
 #[test]
 fn a_window_used_by_a_spent_owner_of_this_request_is_not_busy() {
-    for (news, reason) in [(News::Window, Reason::TooLate), (News::None, Reason::Busy)] {
+    for (wakeup, reason) in [(News::Window, Reason::TooLate), (News::None, Reason::Busy)] {
         let mut retry = retry(Duration::ZERO);
         retry.answered(at(0), at(1), Answer::Spent, 0);
-        assert_eq!(retry.answered(at(1), at(2), taken(5_000, news), 0), Next::GiveUp(reason));
+        assert_eq!(retry.answered(at(1), at(2), taken(5_000, wakeup), 0), Next::GiveUp(reason));
     }
 }
 
@@ -281,9 +281,9 @@ fn the_deadline_and_the_first_attempt_are_recorded() {
 
 #[test]
 fn the_queue_timeout_shrinks_towards_the_deadline_down_to_a_sixteenth() {
-    let (retry, most) = (retry(TTL), queue_timeout::within(Duration::from_secs(5)));
+    let (retry, max) = (retry(TTL), queue_timeout::within(Duration::from_secs(5)));
     let timeouts = [0, 59_000, 60_000].map(|now| retry.queue_timeout(at(now)));
-    assert_eq!(timeouts, [most, Duration::from_secs(1), most / 16]);
+    assert_eq!(timeouts, [max, Duration::from_secs(1), max / 16]);
 }
 
 #[test]

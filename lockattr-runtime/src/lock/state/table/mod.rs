@@ -1,9 +1,8 @@
-//! The leases of a locker, in one table. Each is there from before its first request until the store has answered its
+//! The table of a locker's leases. Each is listed from before its first request until the store responds to its
 //! release, so a shutdown sees them all.
 //!
-//! Invariants: a task begins only under a lease that it has in the table, and never under one that goes back. A lease
-//! that is offered to a task and not taken in time goes back. Nothing here sends a request: `engine::renewal` does what is
-//! due.
+//! Invariants: a hold starts only under a lease that is in the table and is not being released. An offer that is not
+//! taken in time is released. Nothing here sends a request: `engine::renewal` does the due work.
 
 mod stalled;
 mod totals;
@@ -28,8 +27,8 @@ use crate::rt::executor;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// The next task has this long to take a lease. If it is not being polled, other processes should not have to wait
-/// for it.
+/// How long a task has to take an offer. If the task is not being polled, other processes should not have to wait for
+/// it.
 const PATIENCE: Duration = Duration::from_millis(20);
 /// A locker that holds more keys than this spreads their first renewals.
 const MANY: usize = 64;
@@ -38,7 +37,7 @@ const MANY: usize = 64;
 pub(crate) struct LeaseTable {
     table: Mutex<Table>,
     are_many: AtomicBool,
-    /// Notified when a lease is due earlier than any other, and when the locker is gone.
+    /// Notified when work becomes due before the renewal task would wake, and when the locker is dropped.
     pub(crate) earlier: Arc<Notify>,
     /// Notified when a lease is not held any more, or has left the table.
     pub(crate) changed: Notify,
@@ -46,65 +45,65 @@ pub(crate) struct LeaseTable {
 
 struct Table {
     of: BTreeMap<Owner, Entry>,
-    /// How many were given back.
+    /// How many releases have finished.
     settled: u64,
     held: Totals,
-    /// The keys that go back, each with its owner.
+    /// The keys being released, each with its owner.
     going_back: BTreeSet<(Arc<str>, Owner)>,
-    /// When to look at which lease, at the latest.
+    /// When each lease must next be checked.
     due: BTreeSet<(Moment, Owner)>,
-    /// When the upkeep task wakes by itself. Only what is due before that has to wake it.
+    /// When the renewal task's timer fires. Only work due before that needs to wake it.
     asleep_until: Moment,
 }
 
 struct Entry {
     leases: Arc<[Lease]>,
     locked: Locked,
-    /// Wakes the task that asks for the lease when the store's queue grants it; `None` if it does not wait.
+    /// Wakes the requesting task on a queue grant. `None` if the task does not wait.
     wake: Option<Arc<Notify>>,
     /// The thread on which the lease was requested.
     thread: ThreadId,
     stage: Stage,
     release: Release,
-    /// Its place in the list of what is due; `NEVER` if it has none.
+    /// Its time in `Table::due`, or `NEVER` if it is not scheduled.
     due: Moment,
 }
 
-/// Which part of the process looks after a lease.
+/// The stage of a lease's life, which determines who is responsible for it.
 enum Stage {
-    /// The task that asks the store for it. The store's queue may grant it at any time.
+    /// A task is requesting it. The store's queue may grant it at any time.
     Asked,
-    /// The same task, which has just been granted it.
+    /// The requesting task has accepted the grant, and is about to start its hold.
     Taken,
-    /// Nobody, until then: the task that is to take it has not seen it yet.
+    /// It is waiting, until the given deadline, for a task to take it.
     Offered(Box<Offer>, Moment),
-    /// The guards of this lock, or the keeper for the rest of its minimum hold.
+    /// It is held by guards, or by the keeper for the rest of its minimum hold.
     Held(Arc<HeldState>),
-    /// Its last guard or a background task, which releases it.
+    /// Its last guard or a background task is releasing it.
     GoingBack,
 }
 
-/// A lease that its next task need not ask for.
+/// A lease that a task can take without sending a request.
 pub(crate) enum Offer {
-    /// The store's queue has granted it, in answer to an earlier request.
+    /// A grant from the store's queue, in response to an earlier request.
     ByStore(Turn),
-    /// The task that held it has left it for the next one of this process.
+    /// A handoff from the local task that held it.
     ByTask(Arc<HeldState>, Grant),
 }
 
-/// What has to be done for a lease.
+/// Work that the renewal task must do for a lease.
 pub(crate) enum Due {
     Look(Arc<HeldState>),
-    /// It was not taken in time.
+    /// The offer was not taken in time.
     GiveBack(Locked, Box<Offer>),
 }
 
-/// The lease was not taken in time, and goes back.
+/// The offer was not taken in time, so its lease is being released.
 #[derive(Debug)]
 pub(crate) struct Missed;
 
 impl LeaseTable {
-    /// A task is about to ask for `leases`.
+    /// Registers `leases`, which a task is about to request.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
         let (owner, thread) = (leases[0].owner, executor::mark());
         let (stage, release) = (Stage::Asked, Release::Other);
@@ -113,12 +112,12 @@ impl LeaseTable {
             .insert(owner, Entry { leases, locked, wake, thread, stage, release, due: Moment::NEVER });
     }
 
-    /// The store's queue has granted a lease at `now`. `Err` returns the grant if this process does not use the lease.
-    /// This happens when a request arrives after its task has given up, and puts the owner into the queue once more.
+    /// Offers a queue grant to the task that requested it, or returns it in `Err` if the owner is unknown. That happens
+    /// when a delayed request enqueues the owner again after its task has given up.
     pub(crate) fn deliver(&self, turn: Turn, now: Moment) -> Result<(), Turn> {
         let mut table = self.table();
         let Some(entry) = table.of.get(&turn.owner) else { return Err(turn) };
-        // The task that has the lease already, or the one that gives it back, looks after this grant too.
+        // In any other stage, whoever holds or releases the lease also covers this grant.
         if matches!(entry.stage, Stage::Asked) {
             let wake = entry.wake.clone();
             self.offer(&mut table, turn.owner, Offer::ByStore(turn), now);
@@ -128,19 +127,19 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Leaves the lease of `hold`, which has ended, for the next task of this process.
+    /// Offers the lease of `hold`, which has ended, to the next local task.
     pub(crate) fn leave_to_next(&self, hold: &Arc<HeldState>, grant: Grant, now: Moment) {
         self.offer(&mut self.table(), hold.owner(), Offer::ByTask(Arc::clone(hold), grant), now);
         self.changed.notify_waiters();
     }
 
-    /// Whether the task that asks for the lease of `owner` need not wait for the answer.
+    /// Whether the lease of `owner` has left the `Requested` stage, so that its task need not wait for a response.
     pub(crate) fn has_news(&self, owner: Owner) -> bool {
         !matches!(self.table().of.get(&owner), Some(Entry { stage: Stage::Asked, .. }))
     }
 
-    /// Takes the lease of `owner`, which the store has granted, and returns what was offered with it. After this it can
-    /// only go back if the caller says so.
+    /// Accepts the granted lease of `owner`, and returns its offer, if any. From then on, only the caller can start its
+    /// release.
     pub(crate) fn take(&self, owner: Owner) -> Result<Option<Offer>, Missed> {
         let mut table = self.table();
         let entry = table.of.get_mut(&owner).ok_or(Missed)?;
@@ -154,12 +153,12 @@ impl LeaseTable {
         }
     }
 
-    /// What was offered with the lease of `owner` is of no use, and its task goes on asking.
+    /// Returns the lease of `owner` to the `Requested` stage, because its offer was unusable.
     pub(crate) fn asks_on(&self, owner: Owner) {
         self.table().put(owner, Stage::Asked);
     }
 
-    /// `hold` begins. It is to be looked at when it is `at`.
+    /// Marks the lease of `hold` as held, and schedules its first check for `at`.
     pub(crate) fn hold(&self, hold: &Arc<HeldState>, at: Moment) {
         let mut table = self.table();
         table.put(hold.owner(), Stage::Held(Arc::clone(hold)));
@@ -167,27 +166,28 @@ impl LeaseTable {
         self.plan(&mut table, hold.owner(), at);
     }
 
-    /// Has `hold` looked at when it is `at`, or earlier.
+    /// Schedules a check of `hold` no later than `at`.
     pub(crate) fn look_at(&self, hold: &HeldState, at: Moment) {
         self.plan(&mut self.table(), hold.owner(), at);
     }
 
-    /// The lease of `owner` goes back: no task may begin under it any more. Returns false if that is so already.
+    /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns false if it already
+    /// was.
     pub(crate) fn send_back(&self, owner: Owner) -> bool {
         let mut table = self.table();
-        let was_here = table.of.get(&owner).is_some_and(|entry| !matches!(entry.stage, Stage::GoingBack));
+        let is_first = table.of.get(&owner).is_some_and(|entry| !matches!(entry.stage, Stage::GoingBack));
         table.put(owner, Stage::GoingBack);
         drop(table);
         self.changed.notify_waiters();
-        was_here
+        is_first
     }
 
-    /// How many leases were given back.
+    /// How many releases have finished.
     pub(crate) fn settled(&self) -> u64 {
         self.table().settled
     }
 
-    /// The owners whose leases of `key` go back.
+    /// The owners whose leases on `key` are being released.
     pub(crate) fn going_back(&self, key: &Arc<str>) -> Vec<Owner> {
         let first = (Arc::clone(key), Owner::from_uuid(Uuid::nil()));
         let table = self.table();
@@ -195,14 +195,14 @@ impl LeaseTable {
         of_key.map(|(_, owner)| *owner).collect()
     }
 
-    /// Whether the lease of one of these owners is still here.
+    /// Whether the table still has a lease of any of `owners`.
     pub(crate) fn has_any(&self, owners: &[Owner]) -> bool {
         let table = self.table();
         owners.iter().any(|owner| table.of.contains_key(owner))
     }
 
-    /// The task that asked for the lease of `owner` has gone. Returns whether there is something to give back: if the
-    /// store `may_hold` something for it, or if its queue has granted the lease meanwhile.
+    /// Records that the task requesting the lease of `owner` is gone. Returns whether a release is needed: if the store
+    /// `may_hold` the lease, or if its queue has granted it meanwhile.
     pub(crate) fn give_up(&self, owner: Owner, may_hold: bool) -> bool {
         let mut table = self.table();
         let was_offered = matches!(table.of.get(&owner), Some(Entry { stage: Stage::Offered(..), .. }));
@@ -215,26 +215,26 @@ impl LeaseTable {
         may_hold || was_offered
     }
 
-    /// The store has answered a release of `owner`. Returns whether that is the first answer.
+    /// Removes the lease of `owner` after its release. Returns whether it was still in the table.
     pub(crate) fn settle(&self, owner: Owner) -> bool {
         let mut table = self.table();
-        let was_here = table.remove(owner);
-        table.settled += u64::from(was_here);
+        let existed = table.remove(owner);
+        table.settled += u64::from(existed);
         drop(table);
         self.changed.notify_waiters();
-        was_here
+        existed
     }
 
-    /// The locks that are held, in the order in which they were taken.
+    /// The held locks, in order of acquisition.
     pub(crate) fn held(&self) -> Vec<Arc<HeldState>> {
         let mut held: Vec<_> = self.table().of.values().filter_map(|entry| entry.hold().cloned()).collect();
-        // The guard of a lost lock may still be there.
+        // A lost lock stays in the table until its guard is dropped.
         held.retain(|hold| hold.standing() == Standing::Held);
         held.sort_by_key(|hold| hold.entered());
         held
     }
 
-    /// Whether a lease is on its way back to the store.
+    /// Whether any lease is being released.
     pub(crate) fn are_going_back(&self) -> bool {
         !self.table().going_back.is_empty()
     }
@@ -256,7 +256,7 @@ impl LeaseTable {
         self.are_many.load(Ordering::Relaxed)
     }
 
-    /// What has to be done at `now`, and when to look again.
+    /// Removes and returns the work due at `now`, and the time at which more is due.
     pub(crate) fn take_due(&self, now: Moment) -> (Vec<Due>, Moment) {
         let mut table = self.table();
         let Table { of, going_back, due, asleep_until, .. } = &mut *table;
@@ -274,7 +274,7 @@ impl LeaseTable {
                     continue;
                 }
                 Stage::Offered(offer, until) => {
-                    // Its place in the list was from an earlier stage.
+                    // This check was scheduled in an earlier stage, so reschedule it for the offer's deadline.
                     due.insert((until, owner));
                     (entry.stage, entry.due) = (Stage::Offered(offer, until), until);
                 }
@@ -297,7 +297,7 @@ impl LeaseTable {
 
     fn plan(&self, table: &mut Table, owner: Owner, at: Moment) {
         let Table { of, due, asleep_until, .. } = table;
-        // If it is looked at earlier anyway, that is when its next look is planned.
+        // If an earlier check is already scheduled, it will schedule the next one.
         if let Some(entry) = of.get_mut(&owner).filter(|entry| at < entry.due) {
             due.remove(&(entry.due, owner));
             due.insert((at, owner));
@@ -327,18 +327,18 @@ impl Table {
     }
 
     fn remove(&mut self, owner: Owner) -> bool {
-        let Some(gone) = self.of.remove(&owner) else { return false };
-        self.held.remove(&gone);
-        for key in gone.keys_going_back() {
+        let Some(removed) = self.of.remove(&owner) else { return false };
+        self.held.remove(&removed);
+        for key in removed.keys_going_back() {
             self.going_back.remove(&key);
         }
-        self.due.remove(&(gone.due, owner));
+        self.due.remove(&(removed.due, owner));
         true
     }
 }
 
 impl Entry {
-    /// Its keys if it goes back, and none otherwise.
+    /// Its keys if it is being released, and none otherwise.
     fn keys_going_back(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
         let leases = if matches!(self.stage, Stage::GoingBack) { &*self.leases } else { &[] };
         leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
@@ -382,7 +382,7 @@ mod tests {
         add("j");
         leases.send_back(add("l"));
         let key = Arc::from("k");
-        // Through all leases each time, this would take minutes.
+        // If each lookup scanned all leases, this would take minutes.
         for _ in 0..50_000 {
             assert!(leases.going_back(&key).is_empty());
         }

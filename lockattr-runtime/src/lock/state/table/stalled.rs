@@ -1,4 +1,4 @@
-//! Finds the leases that may be in the way of a blocked thread.
+//! Finds the leases that a blocked thread may be waiting for.
 
 use std::sync::Arc;
 use std::thread::ThreadId;
@@ -29,7 +29,7 @@ impl LeaseTable {
     }
 
     /// Withdraws the pending requests that `thread` made for any of `keys`, and returns the leases to release. As after
-    /// a missed offer, their tasks retry with a new owner.
+    /// an expired offer, their tasks retry with a new owner.
     pub(crate) fn withdraw(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<(Arc<[Lease]>, Locked)> {
         let mut table = self.table();
         let (withdrawn, wakes): (Vec<_>, Vec<_>) = table

@@ -1,4 +1,4 @@
-//! What the held leases of a locker add up to.
+//! Running totals over a locker's held leases.
 
 use super::Entry;
 use crate::lock::state::flow::{self, Rate};
