@@ -1,5 +1,5 @@
-//! A client: the real decisions (`Retry`, `Cleanup`, `Validity`), and around them the model's version of the wait loop,
-//! the keeper and the guard. What a client does by itself is in `moves.rs`.
+//! A model client: the real state machines (`Retry`, `Outstanding`, `Validity`) inside simplified versions of the wait
+//! loop, the keeper and the guard. The actions that a client initiates are in `moves.rs`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::lease::{Owner, Released};
 use crate::lock::state::retry::{Answer as Attempt, News, Next, Retry};
 use crate::time::Moment;
 
-/// An owner, as the model writes it: `number` counts the owners that a client has drawn.
+/// A compact owner: the client, and the sequence number of the owner within that client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Name {
     pub(super) client: u8,
@@ -35,10 +35,10 @@ impl Name {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Client {
     pub(super) me: u8,
-    /// How many owners it has drawn; the last is in use.
+    /// How many owners it has created. The last is the current one.
     pub(super) owners: u8,
     pub(super) phase: Phase,
-    /// Owners that it does not use any more, with what the store may hold for them. It goes on releasing that.
+    /// Abandoned owners, with what the store may still hold for them. The client keeps releasing those leases.
     pub(super) left: Vec<(Name, Cleanup)>,
 }
 
@@ -48,7 +48,7 @@ pub(super) enum Phase {
     Acquiring {
         retry: Retry,
         state: Cleanup,
-        /// When the attempt was sent whose answer the client waits for; none between two attempts.
+        /// The send time of the attempt in flight. `None` between attempts.
         sent: Option<Moment>,
     },
     Holding(Holding),
@@ -62,14 +62,14 @@ pub(super) struct Holding {
     pub(super) state: Cleanup,
     pub(super) token: u64,
     pub(super) grant: u8,
-    /// When the renewal was sent whose answer the client waits for.
+    /// The send time of the renewal in flight.
     pub(super) renewing: Option<Moment>,
     pub(super) body: Body,
-    /// Whether an answer was lost, and the same owner asked again and was told of the same grant.
+    /// Whether a response was lost, and a retry by the same owner returned the same grant.
     after_lost_answer: bool,
 }
 
-/// What the store says about a grant of its queue.
+/// The notification of a grant from the store's queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Turn {
     pub(super) owner: Name,
@@ -78,7 +78,7 @@ pub(super) struct Turn {
     pub(super) asked: Moment,
 }
 
-/// How far the body has come.
+/// The progress of the body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Body {
     #[default]
@@ -98,12 +98,12 @@ impl Client {
         Name { client: self.me, number: self.owners }
     }
 
-    /// Whether its guard says, at `now`, that the lock is held.
+    /// Whether its guard reports the lock as held at `now`.
     pub(super) fn believes(&self, now: Moment) -> bool {
         matches!(&self.phase, Phase::Holding(holding) if holding.term.clone().check(now) == Standing::Held)
     }
 
-    /// Whether the client acquires, holds or gives back a lease of `owner`.
+    /// Whether the client is acquiring, holding or releasing a lease of `owner`.
     pub(super) fn knows_of(&self, owner: Name) -> bool {
         self.uses(owner) || self.left.iter().any(|(left, _)| *left == owner)
     }
@@ -114,46 +114,46 @@ impl Client {
 
     /// Whether a renewal has moved the deadline of the held lease, with leases of `ttl`.
     pub(super) fn has_renewed(&self, ttl: Duration) -> bool {
-        matches!(&self.phase, Phase::Holding(Holding { term, .. }) if term.stop_at() > term.entered() + ttl)
+        matches!(&self.phase, Phase::Holding(Holding { term: validity, .. }) if validity.stop_at() > validity.entered() + ttl)
     }
 
-    /// Whether the client learned of its grant only after an answer had been lost.
+    /// Whether the client learned of its grant only by retrying after a lost response.
     pub(super) fn was_told_again(&self) -> bool {
         matches!(self.phase, Phase::Holding(Holding { after_lost_answer: true, .. }))
     }
 
-    /// Does what a lease does that is dropped before it is granted.
-    pub(super) fn give_up(&mut self, mut state: Cleanup, network: &mut Network) {
+    /// Models dropping a claim before its grant.
+    pub(super) fn give_up(&mut self, mut outstanding: Cleanup, network: &mut Network) {
         network.forget(self.me);
-        state.not_answered();
-        self.leave(self.name(), state);
+        outstanding.not_answered();
+        self.leave(self.name(), outstanding);
     }
 
-    /// Goes on releasing what the store may hold for `owner`.
-    pub(super) fn leave(&mut self, owner: Name, state: Cleanup) {
-        if !state.is_clear() {
-            self.left.push((owner, state));
+    /// Starts releasing whatever the store may hold for `owner`.
+    pub(super) fn leave(&mut self, owner: Name, outstanding: Cleanup) {
+        if !outstanding.is_clear() {
+            self.left.push((owner, outstanding));
             self.left.sort_unstable_by_key(|(owner, _)| *owner);
         }
     }
 
-    /// The store has answered a release of `owner` with `answer`.
-    pub(super) fn hear_release(&mut self, owner: Name, answer: Released) {
-        self.left.retain_mut(|(left, state)| {
+    /// Handles the store's response to a release of `owner`.
+    pub(super) fn hear_release(&mut self, owner: Name, response: Released) {
+        self.left.retain_mut(|(left, outstanding)| {
             if *left == owner {
-                state.released(answer == Released::Released);
+                outstanding.released(response == Released::Released);
             }
-            !state.is_clear()
+            !outstanding.is_clear()
         });
     }
 
-    /// The client assumes that no answer comes any more.
+    /// Handles a timeout of the request in flight.
     pub(super) fn hear_nothing(&mut self, now: Moment, network: &mut Network) {
         network.forget(self.me);
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Acquiring { retry, mut state, sent: Some(sent) } => {
-                state.not_answered();
-                self.attempted(retry, state, sent, now, Attempt::Failed { undone: false }, network);
+            Phase::Acquiring { retry, state: mut outstanding, sent: Some(sent) } => {
+                outstanding.not_answered();
+                self.attempted(retry, outstanding, sent, now, Attempt::Failed { undone: false }, network);
             }
             Phase::Holding(mut holding) => {
                 holding.renewing = None;
@@ -164,37 +164,36 @@ impl Client {
         }
     }
 
-    /// The answer has come that the client waits for.
+    /// Handles the response to the request in flight.
     pub(super) fn hear(
         &mut self,
         rules: Rules,
         bounds: Bounds,
         now: Moment,
         network: &mut Network,
-        answer: Answer,
+        response: Answer,
     ) {
         network.forget(self.me);
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Acquiring { retry, mut state, sent: Some(sent) } => {
-                let asked_twice = {
-                    let mut earlier = state;
+            Phase::Acquiring { retry, state: mut outstanding, sent: Some(sent) } => {
+                let was_retried = {
+                    let mut earlier = outstanding;
                     earlier.did_nothing();
                     !earlier.is_clear()
                 };
-                if rules.ends_all_doubt(answer) {
-                    state = Cleanup::default();
+                if rules.ends_all_doubt(response) {
+                    outstanding = Cleanup::default();
                 }
-                match answer {
+                match response {
                     Answer::Granted { remaining, .. } => {
-                        state.granted(far(), bounds.ttl().saturating_sub(remaining), now.since(sent));
+                        outstanding.granted(far(), bounds.ttl().saturating_sub(remaining), now.since(sent));
                     }
-                    Answer::Taken { queued } => state.taken(queued.then(far)),
-                    _ => state.taken(None),
+                    Answer::Taken { queued } => outstanding.taken(queued.then(far)),
+                    _ => outstanding.taken(None),
                 }
-                let attempt = match answer {
+                let attempt = match response {
                     Answer::Granted { remaining, .. } => Attempt::Granted { remaining },
-                    // The remaining time only decides when to ask again, and in the model that may be at any
-                    // time.
+                    // The remaining time only determines when to retry, and the model may retry at any time.
                     Answer::Taken { queued } => Attempt::Taken {
                         remaining: Duration::ZERO,
                         undone: false,
@@ -203,17 +202,17 @@ impl Client {
                     Answer::Spent => Attempt::Spent,
                     Answer::Renewed { .. } | Answer::Lost => unreachable!("an answer to another request"),
                 };
-                self.attempted(retry, state, rules.counted_from(sent, now), now, attempt, network);
+                self.attempted(retry, outstanding, rules.counted_from(sent, now), now, attempt, network);
                 if let (Phase::Holding(holding), Answer::Granted { token, grant, again, .. }) =
-                    (&mut self.phase, answer)
+                    (&mut self.phase, response)
                 {
                     (holding.token, holding.grant) = (token, grant);
-                    holding.after_lost_answer = again && asked_twice;
+                    holding.after_lost_answer = again && was_retried;
                 }
             }
             Phase::Holding(mut holding) => {
                 let sent = holding.renewing.take().expect("a renewal that is waited for");
-                if let Answer::Renewed { remaining } = answer {
+                if let Answer::Renewed { remaining } = response {
                     holding.term.renewed(rules.counted_from(sent, now), now, remaining, 0);
                 } else {
                     holding.term.lose(LossCause::NotOurs, now);
@@ -229,24 +228,24 @@ impl Client {
     pub(super) fn hear_turn(&mut self, rules: Rules, now: Moment, network: &mut Network, turn: Turn) {
         if !self.knows_of(turn.owner) {
             // Nobody waits for it.
-            let mut state = Cleanup::default();
-            state.given_up(far());
-            self.leave(turn.owner, state);
+            let mut outstanding = Cleanup::default();
+            outstanding.given_up(far());
+            self.leave(turn.owner, outstanding);
         }
         if !self.uses(turn.owner) {
             return;
         }
-        let Phase::Acquiring { retry, state, sent } = &self.phase else { return };
-        let Some(term) = retry.turn(rules.counted_from(turn.asked, now), now, 0) else { return };
-        let mut state = *state;
+        let Phase::Acquiring { retry, state: outstanding, sent } = &self.phase else { return };
+        let Some(validity) = retry.turn(rules.counted_from(turn.asked, now), now, 0) else { return };
+        let mut outstanding = *outstanding;
         // Two requests can share a tick, but never a real timestamp. So a turn cannot name one that has yet to arrive.
         let answers_the_last =
             sent.is_none_or(|sent| turn.asked >= sent) && !network.carries_attempt(turn.owner);
-        state.granted_by_queue(far(), if answers_the_last { far() } else { Moment::default() });
+        outstanding.granted_by_queue(far(), if answers_the_last { far() } else { Moment::default() });
         network.forget(self.me);
         self.phase = Phase::Holding(Holding {
-            term,
-            state,
+            term: validity,
+            state: outstanding,
             token: turn.token,
             grant: turn.grant,
             renewing: None,
@@ -258,36 +257,36 @@ impl Client {
     fn attempted(
         &mut self,
         mut retry: Retry,
-        state: Cleanup,
+        outstanding: Cleanup,
         sent: Moment,
         now: Moment,
-        answer: Attempt,
+        response: Attempt,
         network: &mut Network,
     ) {
-        self.phase = match retry.answered(sent, now, answer, 0) {
-            Next::Enter(term) => Phase::Holding(Holding {
-                term,
-                state,
+        self.phase = match retry.answered(sent, now, response, 0) {
+            Next::Enter(validity) => Phase::Holding(Holding {
+                term: validity,
+                state: outstanding,
                 token: 0,
                 grant: 0,
                 renewing: None,
                 body: Body::Running,
                 after_lost_answer: false,
             }),
-            Next::Again { fresh: false, .. } => Phase::Acquiring { retry, state, sent: None },
+            Next::Again { fresh: false, .. } => Phase::Acquiring { retry, state: outstanding, sent: None },
             Next::Again { fresh: true, .. } => {
-                self.give_up(state, network);
+                self.give_up(outstanding, network);
                 self.owners += 1;
                 Phase::Acquiring { retry, state: Cleanup::default(), sent: None }
             }
             Next::GiveUp(_) => {
-                self.give_up(state, network);
+                self.give_up(outstanding, network);
                 Phase::Idle
             }
         };
     }
 
-    /// The write of this grant has arrived.
+    /// Records that the write made under grant number `written` has arrived.
     pub(super) fn has_written(&mut self, written: u8) {
         if let Phase::Holding(Holding { grant, body, .. }) = &mut self.phase
             && *grant == written
@@ -296,15 +295,14 @@ impl Client {
         }
     }
 
-    /// Time has passed. A lease that has run out is lost even if no code looks at it right now, since a term
-    /// that is asked later says the same.
+    /// Marks an expired lease as lost after a tick. The real code may only notice later, but reaches the same result.
     pub(super) fn look(&mut self, now: Moment, network: &mut Network) {
         if let Phase::Holding(holding) = &mut self.phase
             && holding.term.check(now) != Standing::Held
         {
             network.forget(self.me);
-            let state = holding.state;
-            self.phase = Phase::Lost(state);
+            let outstanding = holding.state;
+            self.phase = Phase::Lost(outstanding);
         }
     }
 }

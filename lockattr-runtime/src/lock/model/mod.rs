@@ -1,24 +1,23 @@
-//! The rules of the core, tried in every order of events within bounds: a model of two clients of one key.
+//! A bounded model check of the core: two clients of one key, in every order of events.
 //!
-//! **Real** are the state machines [`Retry`](super::state::retry::Retry), [`Cleanup`](crate::held::validity::Cleanup) and
-//! [`Validity`](crate::held::validity::Validity), and the rules of the store in `rules::ops`, its queue among them. **Written again**
-//! for the model is the code between them: that a renewal is dropped before the release is sent (`claim::release`),
-//! and that one renewal is on its way at a time (`engine::renewal`).
+//! **Real code:** the state machines [`Retry`](super::state::retry::Retry),
+//! [`Outstanding`](crate::held::validity::Outstanding) and [`Validity`](crate::held::validity::Validity), and the
+//! store's rules in `rules::ops`, including its queue. **Reimplemented:** the code between them, which drops a renewal
+//! before sending the release (`claim::release`) and keeps one renewal in flight at a time (`engine::renewal`).
 //!
-//! Anything that waits for a timer or an answer may go on at any moment. A pause between attempts ends at once (a hint) or
-//! never. An answer is given up at once (an error) or never. A renewal is sent as soon as it is due or much later.
-//! Messages arrive in any order, at any time, twice or never. A release in the background arrives at any time. The
+//! Anything that waits for a timer or a response may continue at any moment. A delay between attempts may end at once
+//! (a wakeup) or never. A request may fail at once or never time out. A renewal is sent when it is due or much later.
+//! Messages arrive in any order, at any time, twice or never, and a background release arrives at any time. The
 //! register applies a write if its token is not below the last one's. The body checks its lock, and its write arrives
-//! at any time after that.
+//! at any later time.
 //!
-//! **Not in the model**: clocks that run at different rates or jump; anything shorter than a tick of one second, and so
-//! the margins of `time.rs`; the random spread of renewals and pauses; lock delay, minimum hold, `max_hold`, `once_per`
-//! and blocks of tokens; releases without an answer; several keys, and lines of waiters in a process; more than two
-//! clients; threads. The simulation and the torture have those. The tokens of a quorum have a model of their own, in
-//! `store/quorum`.
+//! **Not modelled:** clock drift and jumps; anything shorter than a one-second tick, such as the margins of `time.rs`;
+//! jitter; lock delay, minimum hold, `max_hold`, `once_per` and token blocks; releases without a response; multiple
+//! keys and local wait queues; more than two clients; threads. The simulation and the torture tests cover those. Quorum
+//! tokens have their own model, in `store/quorum`.
 //!
-//! **Bounds**: see [`CASES`]. `LOCKATTR_MODEL_DEPTH=n` allows `n` more ticks and `n` more requests.
-//! Each step of `n` makes ten to twenty-five times as many states.
+//! **Bounds:** see [`CASES`]. `LOCKATTR_MODEL_DEPTH=n` allows `n` more ticks and `n` more requests. Each increment
+//! multiplies the number of states by 10 to 25.
 
 mod client;
 mod moves;
@@ -46,7 +45,7 @@ const DOUBLED: Bounds = Bounds {
 };
 /// Three acquisitions.
 const THREE: Bounds = Bounds { owners: 3, doubles: 0, ..DOUBLED };
-/// Renewals that ask for less than is left.
+/// Renewals that request less time than the lease has left.
 const SHORT: Bounds = Bounds { ttl: 3, ticks: 4, doubles: 0, short_renewals: true, ..DOUBLED };
 
 /// A store with a queue.

@@ -1,5 +1,5 @@
-//! What a client does by itself, at any moment at which the rules allow it: so early that no timer was late,
-//! or so late that its process had been paused.
+//! The actions that a client initiates. Each may happen whenever the rules allow it: on time, or as late as after a
+//! process pause.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::time::Moment;
 pub(super) enum Move {
     /// Begins an acquisition.
     Acquire,
-    /// Sends the next attempt: because its pause is over, or sooner because of a hint.
+    /// Sends the next attempt, after its backoff or earlier on a wakeup.
     AskAgain,
-    /// Assumes that no answer comes any more.
+    /// Stops waiting for a response.
     HearNothing,
     /// The caller drops the future.
     DropFuture,
@@ -26,12 +26,12 @@ pub(super) enum Move {
     },
     /// The body checks the lock and is about to write.
     Write,
-    /// The guard is given back; after a loss, once the body was dropped.
+    /// Releases the guard. After a loss, this follows dropping the body.
     Release,
 }
 
 impl Move {
-    /// Whether this move sends a request to take or to renew a lease.
+    /// Whether this move sends an acquire or renew request.
     pub(super) fn asks(self) -> bool {
         matches!(self, Self::Acquire | Self::AskAgain | Self::Renew { .. })
     }
@@ -45,18 +45,18 @@ pub(super) struct Left {
 }
 
 impl Client {
-    pub(super) fn moves(&self, bounds: Bounds, left: Left, now: Moment, moves: &mut Vec<Move>) {
-        let may_ask = left.requests > 0;
+    pub(super) fn moves(&self, bounds: Bounds, remaining: Left, now: Moment, moves: &mut Vec<Move>) {
+        let may_send = remaining.requests > 0;
         match &self.phase {
             Phase::Idle => {
-                if may_ask && left.owners > 0 {
+                if may_send && remaining.owners > 0 {
                     moves.push(Move::Acquire);
                 }
             }
             Phase::Acquiring { sent, .. } => {
                 if sent.is_some() {
                     moves.push(Move::HearNothing);
-                } else if may_ask {
+                } else if may_send {
                     moves.push(Move::AskAgain);
                 }
                 moves.push(Move::DropFuture);
@@ -64,13 +64,14 @@ impl Client {
             Phase::Holding(holding) => {
                 if holding.renewing.is_some() {
                     moves.push(Move::HearNothing);
-                } else if may_ask && holding.term.clone().due(now) == Due::Renew {
+                } else if may_send && holding.term.clone().due(now) == Due::Renew {
                     moves.extend(bounds.renewals().map(|ttl| Move::Renew { ttl }));
                 }
                 if holding.body == Body::Running && self.believes(now) {
                     moves.push(Move::Write);
                 }
-                // A guard is given back once its body has ended; one that is lost may drop it anywhere.
+                // A guard is released only after its body has ended, unless the lock is lost, which may cancel the body
+                // anywhere.
                 if holding.body != Body::Writing {
                     moves.push(Move::Release);
                 }
@@ -79,24 +80,24 @@ impl Client {
         }
     }
 
-    /// Does one of [`Client::moves`].
-    pub(super) fn go(&mut self, bounds: Bounds, now: Moment, network: &mut Network, todo: Move) {
-        match todo {
+    /// Performs one of [`Client::enabled_moves`].
+    pub(super) fn go(&mut self, bounds: Bounds, now: Moment, network: &mut Network, action: Move) {
+        match action {
             Move::Acquire => {
                 self.owners += 1;
-                let terms = Terms { ttl: bounds.ttl(), renews: true, max_hold: None };
-                let retry = Retry::new(terms, Wait::AtMost(bounds.wait()), now);
+                let policy = Terms { ttl: bounds.ttl(), renews: true, max_hold: None };
+                let retry = Retry::new(policy, Wait::AtMost(bounds.wait()), now);
                 self.ask(bounds, retry, Cleanup::default(), now, network);
             }
             Move::AskAgain => {
-                if let Phase::Acquiring { retry, state, .. } = self.stop() {
-                    self.ask(bounds, retry, state, now, network);
+                if let Phase::Acquiring { retry, state: outstanding, .. } = self.stop() {
+                    self.ask(bounds, retry, outstanding, now, network);
                 }
             }
             Move::HearNothing => self.hear_nothing(now, network),
             Move::DropFuture => {
-                if let Phase::Acquiring { state, .. } = self.stop() {
-                    self.give_up(state, network);
+                if let Phase::Acquiring { state: outstanding, .. } = self.stop() {
+                    self.give_up(outstanding, network);
                 }
             }
             Move::Renew { ttl } => {
@@ -112,9 +113,9 @@ impl Client {
                 }
             }
             Move::Release => {
-                // A renewal on its way is stopped before the release is sent; the store may still see it.
+                // A renewal in flight is dropped before the release is sent, but may still reach the store.
                 network.forget(self.me);
-                let mut state = match self.stop() {
+                let mut outstanding = match self.stop() {
                     Phase::Holding(mut holding) => {
                         holding.term.close(now);
                         assert!(
@@ -123,11 +124,11 @@ impl Client {
                         );
                         holding.state
                     }
-                    Phase::Lost(state) => state,
+                    Phase::Lost(outstanding) => outstanding,
                     phase => unreachable!("nothing is held in {phase:?}"),
                 };
-                state.given_up(far());
-                self.leave(self.name(), state);
+                outstanding.given_up(far());
+                self.leave(self.name(), outstanding);
             }
         }
     }
@@ -136,10 +137,10 @@ impl Client {
         std::mem::replace(&mut self.phase, Phase::Idle)
     }
 
-    fn ask(&mut self, bounds: Bounds, retry: Retry, mut state: Cleanup, now: Moment, network: &mut Network) {
-        state.asked(far());
+    fn ask(&mut self, bounds: Bounds, retry: Retry, mut outstanding: Cleanup, now: Moment, network: &mut Network) {
+        outstanding.asked(far());
         let asked = if bounds.queue { now } else { Moment::default() };
         network.send(Message::Acquire { owner: self.name(), awaited: true, asked });
-        self.phase = Phase::Acquiring { retry, state, sent: Some(now) };
+        self.phase = Phase::Acquiring { retry, state: outstanding, sent: Some(now) };
     }
 }

@@ -1,14 +1,14 @@
-//! Messages between clients, store and register: unordered, late, lost, doubled.
+//! Messages between the clients, the store and the register, which may be reordered, delayed, lost or duplicated.
 //!
-//! A lost message is one that is never delivered. An answer that no client waits for is taken out, since its
-//! delivery would do nothing: requests are answered on the connection that they came from.
+//! A lost message is one that is never delivered. A response that no client awaits is removed, since it would arrive on
+//! an abandoned connection and have no effect.
 
 use std::time::Duration;
 
 use super::client::Name;
 use crate::time::Moment;
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Message {
     Acquire {
@@ -31,7 +31,7 @@ pub(super) enum Message {
         to: u8,
         answer: Answer,
     },
-    /// The store's queue has granted the key, as an answer to a request that was sent at `asked`.
+    /// A grant from the store's queue, in response to the request sent at `sent`.
     Turn {
         owner: Name,
         token: u64,
@@ -40,10 +40,9 @@ pub(super) enum Message {
     },
 }
 
-/// An answer of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Answer {
-    /// `grant` is the number of the store's grant; `again` if the client was told of it before.
+    /// `grant` is the grant's sequence number. `is_repeat` is set if the store has returned this grant before.
     Granted {
         token: u64,
         remaining: Duration,
@@ -60,7 +59,7 @@ pub(super) enum Answer {
     Lost,
 }
 
-/// All messages on their way, in no order but that of their values.
+/// All messages in flight, sorted so that equal sets compare equal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Network(Vec<Message>);
 
@@ -70,14 +69,14 @@ impl Network {
         self.0.insert(at, message);
     }
 
-    /// Takes out one copy.
+    /// Removes one copy of `message`.
     pub(super) fn take(&mut self, message: Message) {
         if let Ok(at) = self.0.binary_search(&message) {
             self.0.remove(at);
         }
     }
 
-    /// `client` does not wait for an answer any more. Its request may still arrive.
+    /// Records that `client` no longer awaits a response. Its request may still arrive.
     pub(super) fn forget(&mut self, client: u8) {
         for message in std::mem::take(&mut self.0) {
             match message {
@@ -93,12 +92,12 @@ impl Network {
         }
     }
 
-    /// Whether a client is being told that the store's queue has granted the key to `owner`.
+    /// Whether a queue grant for `next` is in flight.
     pub(super) fn hands_over(&self, next: Name) -> bool {
         self.0.iter().any(|message| matches!(message, Message::Turn { owner, .. } if *owner == next))
     }
 
-    /// Whether the attempt whose answer `sender` awaits has yet to reach the store.
+    /// Whether the attempt that `sender` is awaiting has yet to reach the store.
     pub(super) fn carries_attempt(&self, sender: Name) -> bool {
         self.0.iter().any(
             |message| matches!(message, Message::Acquire { owner, awaited: true, .. } if *owner == sender),

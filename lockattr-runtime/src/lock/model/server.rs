@@ -1,8 +1,8 @@
-//! The store and the register, and a witness that remembers what the store has promised.
+//! The store, the register, and a history of the store's grants.
 //!
-//! The store is one record and the real rules of `rules::ops` on it. The register is the resource behind the
-//! lock. The witness believes answers, not the record, so it notices a store that forgets a lease or cuts it
-//! short.
+//! The store is one record under the real rules of `rules::ops`. The register is the resource that the lock protects.
+//! The history is built from responses rather than from the record, so it detects a store that forgets or shortens a
+//! lease.
 
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::store::rules::entry::Entry;
 use crate::store::rules::ops::{Acquire, Join, News, step};
 use crate::time::Moment;
 
-/// How long a place in the queue is kept, which is longer than the model goes.
+/// Longer than any run of the model, so queue entries never expire.
 const STAYS: Duration = Duration::from_secs(3600);
-/// Some stores answer with so much less than is left of a lease.
+/// Some stores under-report a lease's remaining time by this much.
 const ROUNDED: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -30,13 +30,13 @@ pub(super) struct Server {
     pub(super) broken: Broken,
 }
 
-/// The last grant, according to the answers about it.
+/// The last grant, according to the store's responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Grant {
     owner: Name,
     token: u64,
     end: End,
-    /// Whether the grant before it had run out, and was not given back.
+    /// Whether the previous grant expired without being released.
     took_over: bool,
 }
 
@@ -54,7 +54,7 @@ struct Register {
     grant: u8,
 }
 
-/// The promises that were ever broken.
+/// Which guarantees have been violated so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Broken {
     pub(super) grants_overlapped: bool,
@@ -63,26 +63,26 @@ pub(super) struct Broken {
 }
 
 impl Server {
-    /// Whether the current grant began when the one before it had run out.
+    /// Whether the current grant took over an expired one.
     pub(super) fn took_over(&self) -> bool {
         self.last.is_some_and(|grant| grant.took_over && matches!(grant.end, End::At(_)))
     }
 
-    /// Handles a request that was sent at `asked`, if the store has a queue.
+    /// Handles an acquire request. `sent` is its send time if the store has a queue, and `None` otherwise.
     pub(super) fn acquire(
         &mut self,
         rules: Rules,
         lease: &Lease,
         owner: Name,
-        asked: Option<Moment>,
+        sent: Option<Moment>,
         now: Moment,
     ) -> Answer {
         let (record, at) = (&mut self.record.0, reading(rules, now));
-        let answer = match asked {
-            Some(asked) => step(record, Join(lease, Waiting::new(1, asked, STAYS)), at),
+        let response = match sent {
+            Some(sent) => step(record, Join(lease, Waiting::new(1, sent, STAYS)), at),
             None => step(record, Acquire(lease), at),
         };
-        match answer.expect("a token below the largest").0 {
+        match response.expect("a token below the largest").0 {
             Acquired::Granted { token, remaining } => {
                 let again = self.granted(owner, token.get(), now, now + remaining);
                 let remaining = remaining.saturating_sub(ROUNDED);
@@ -94,7 +94,7 @@ impl Server {
         }
     }
 
-    /// Notes a grant. Returns whether it repeats the last one.
+    /// Records a grant, and returns whether it repeats the last one.
     fn granted(&mut self, owner: Name, token: u64, now: Moment, until: Moment) -> bool {
         let mut took_over = false;
         if let Some(last) = self.last {
@@ -124,7 +124,7 @@ impl Server {
         }
     }
 
-    /// Returns the answer, and the grant to the next in the queue, if there is one.
+    /// Returns the response, and the grant to the next waiter in the queue, if any.
     pub(super) fn release(
         &mut self,
         rules: Rules,
@@ -132,16 +132,16 @@ impl Server {
         owner: Name,
         now: Moment,
     ) -> (Released, Option<Turn>) {
-        let (answer, news) = rules.release(&mut self.record.0, lease, reading(rules, now));
+        let (response, event) = rules.release(&mut self.record.0, lease, reading(rules, now));
         if let Some(last) = &mut self.last
-            && (last.owner, answer) == (owner, Released::Released)
+            && (last.owner, response) == (owner, Released::Released)
         {
             last.end = End::Released;
         }
-        let Some(News::Granted(_, turn)) = news else { return (answer, None) };
+        let Some(News::Granted(_, turn)) = event else { return (response, None) };
         let (owner, token) = (Name::of(turn.owner), turn.token.get());
         self.granted(owner, token, now, now + lease.ttl);
-        (answer, Some(Turn { owner, token, grant: self.grants, asked: turn.asked }))
+        (response, Some(Turn { owner, token, grant: self.grants, asked: turn.asked }))
     }
 
     pub(super) fn write(&mut self, rules: Rules, token: u64, grant: u8) {

@@ -23,7 +23,7 @@ pub(super) const TOKENS: &str = "tokens grow in the order of grants";
 pub(super) const WRITES: &str = "a stale write is never applied";
 pub(super) const LEFT_OVER: &str = "a lease that no client knows of is being given back";
 
-/// How far the model goes.
+/// The limits of the state space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     /// How long a lease lasts, in ticks.
@@ -32,15 +32,15 @@ pub(super) struct Bounds {
     pub(super) wait: u8,
     /// When the clock stops.
     pub(super) ticks: u8,
-    /// How many owners the clients draw, together. Owners that the core draws by itself may be added to that.
+    /// How many owners the clients create in total, not counting replacements that `Retry` requires.
     pub(super) owners: u8,
-    /// How many requests to take or to renew they send, together.
+    /// How many acquire and renew requests they send in total.
     pub(super) requests: u8,
     /// How many of all messages arrive twice.
     pub(super) doubles: u8,
-    /// Whether a renewal may also ask for one tick instead of the ttl.
+    /// Whether a renewal may also request one tick instead of the TTL.
     pub(super) short_renewals: bool,
-    /// Whether the store keeps a queue, and hands the key on with a release.
+    /// Whether the store keeps a queue, and grants the key to the next waiter on release.
     pub(super) queue: bool,
 }
 
@@ -53,7 +53,7 @@ impl Bounds {
         TICK * u32::from(self.wait)
     }
 
-    /// The ttls that a renewal may ask for.
+    /// The TTLs that a renewal may request.
     pub(super) fn renewals(self) -> impl Iterator<Item = Duration> {
         [Some(self.ttl()), self.short_renewals.then_some(TICK)].into_iter().flatten()
     }
@@ -64,7 +64,7 @@ pub(super) fn moment(ticks: u8) -> Moment {
     Moment::from_nanos(1_000_000_000_000) + TICK * u32::from(ticks)
 }
 
-/// When a lease has run out that a request without an answer may get. Requests take any time in this model.
+/// The expiry assumed for a lease that a request without a response may get. Requests can take any time in this model.
 pub(super) fn far() -> Moment {
     moment(u8::MAX)
 }
@@ -99,7 +99,7 @@ impl State {
         self.clients.iter().filter(|client| client.believes(self.now())).count()
     }
 
-    /// Whether a client knows of the lease that the store holds, gives it back, or is being told of it.
+    /// Whether the lease that the store holds is known to its client, or its queue grant is in flight.
     fn is_looked_after(&self) -> bool {
         self.server.holder(self.now()).is_none_or(|owner| {
             self.clients[usize::from(owner.client)].knows_of(owner) || self.network.hands_over(owner)
@@ -114,7 +114,7 @@ pub(super) enum Action {
     Deliver(Message),
     /// The message arrives, and will arrive once more.
     Double(Message),
-    /// A release arrives of what an owner may have left that is not used any more.
+    /// The release of an abandoned owner reaches the store.
     Release(Name),
     /// The store restarts without its record, which takes a tick.
     Forget,
@@ -128,15 +128,15 @@ impl System {
             Message::Acquire { owner, awaited, asked } => {
                 let asked = self.bounds.queue.then_some(asked);
                 let lease = lease(owner, self.bounds.ttl());
-                let answer = state.server.acquire(rules, &lease, owner, asked, now);
+                let response = state.server.acquire(rules, &lease, owner, asked, now);
                 if awaited {
-                    state.network.send(Message::Answer { to: owner.client, answer });
+                    state.network.send(Message::Answer { to: owner.client, answer: response });
                 }
             }
             Message::Renew { owner, ttl, awaited } => {
-                let answer = state.server.renew(rules, &lease(owner, ttl), owner, now);
+                let response = state.server.renew(rules, &lease(owner, ttl), owner, now);
                 if awaited {
-                    state.network.send(Message::Answer { to: owner.client, answer });
+                    state.network.send(Message::Answer { to: owner.client, answer: response });
                 }
             }
             Message::Turn { owner, token, grant, asked } => {
@@ -150,9 +150,9 @@ impl System {
                     client.has_written(grant);
                 }
             }
-            Message::Answer { to, answer } => {
+            Message::Answer { to, answer: response } => {
                 let client = &mut state.clients[usize::from(to)];
-                client.hear(rules, self.bounds, now, &mut state.network, answer);
+                client.hear(rules, self.bounds, now, &mut state.network, response);
             }
         }
     }
@@ -180,23 +180,23 @@ impl Model for System {
                 actions.push(Action::Forget);
             }
         }
-        let drawn = state.clients.iter().map(|client| client.owners).sum();
+        let owners_used = state.clients.iter().map(|client| client.owners).sum();
         let left = Left {
-            owners: self.bounds.owners.saturating_sub(drawn),
+            owners: self.bounds.owners.saturating_sub(owners_used),
             requests: self.bounds.requests - state.requests,
         };
-        // The clients are alike: the first to begin is called 0.
-        let begun = if drawn > 0 { 2 } else { 1 };
+        // The clients are symmetric, so client 0 always starts first.
+        let begun = if owners_used > 0 { 2 } else { 1 };
         let mut moves = Vec::new();
         for (index, client) in (0..).zip(&state.clients[..begun]) {
             client.moves(self.bounds, left, state.now(), &mut moves);
-            actions.extend(moves.drain(..).map(|todo| Action::Client(index, todo)));
+            actions.extend(moves.drain(..).map(|action| Action::Client(index, action)));
         }
         let left = state.clients.iter().flat_map(|client| &client.left);
         actions.extend(left.map(|(owner, _)| Action::Release(*owner)));
         for message in state.network.distinct() {
             actions.push(Action::Deliver(message));
-            // No client waits for a second copy of an answer.
+            // A duplicate response would be ignored.
             let once = matches!(message, Message::Answer { .. } | Message::Turn { .. });
             if !once && state.doubled < self.bounds.doubles {
                 actions.push(Action::Double(message));
@@ -225,11 +225,11 @@ impl Model for System {
             }
             Action::Release(owner) => {
                 let (now, lease) = (state.now(), Lease::new(key(), owner.owner(), self.bounds.ttl()));
-                let (answer, next) = state.server.release(self.rules, &lease, owner, now);
+                let (response, next) = state.server.release(self.rules, &lease, owner, now);
                 if let Some(Turn { owner, token, grant, asked }) = next {
                     state.network.send(Message::Turn { owner, token, grant, asked });
                 }
-                state.clients[usize::from(owner.client)].hear_release(owner, answer);
+                state.clients[usize::from(owner.client)].hear_release(owner, response);
             }
             Action::Deliver(message) => {
                 state.network.take(message);
@@ -249,8 +249,8 @@ impl Model for System {
             Property::always(GRANTS, |_, state: &State| !state.server.broken.grants_overlapped),
             Property::always(TOKENS, |_, state: &State| !state.server.broken.token_did_not_grow),
             Property::always(WRITES, |_, state: &State| !state.server.broken.stale_write_applied),
-            // A request that arrives again after all answers may leave something behind, since a store
-            // remembers only one owner.
+            // A duplicate request that arrives after all responses may leak a lease, since a store remembers only one
+            // previous owner.
             Property::always(LEFT_OVER, |model: &Self, state: &State| {
                 model.bounds.doubles > 0 || state.is_looked_after()
             }),

@@ -1,7 +1,6 @@
-//! The rules, and versions of them that are broken in one place each. The checker must find every broken one.
+//! The correct protocol, and variants with one injected bug each. The checker must find every bug.
 //!
-//! The broken rules are in the code between or around the real parts. None of these switches is in the real
-//! parts.
+//! The bugs are injected in the model's own code, never in the real state machines.
 
 use std::time::Duration;
 
@@ -15,17 +14,17 @@ use crate::time::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rules {
-    /// The rules as they are.
+    /// No injected bug.
     Sound,
-    /// A lease counts from when its answer came, not from before its request was sent.
+    /// A lease counts from when its response arrived, instead of from when its request was sent.
     ValidityFromReceipt,
     /// A renewal sets the expiry, even to an earlier time.
     RenewalShortens,
-    /// The store frees the key for any owner that asks.
+    /// The store accepts a release from any owner.
     ReleaseByAnyone,
-    /// "Taken" in answer to one attempt is taken for an answer to all.
+    /// A `Held` response to one attempt is assumed to settle all earlier attempts.
     OneAnswerEndsAllDoubt,
-    /// A grant is taken for an answer to all attempts.
+    /// A grant is assumed to settle all earlier attempts.
     OneGrantEndsAllDoubt,
     /// The register applies every write.
     RegisterWithoutCheck,
@@ -36,15 +35,14 @@ pub(super) enum Rules {
 }
 
 impl Rules {
-    /// The moment from which a lease counts that was asked for at `sent`, and whose answer came at
-    /// `received`.
+    /// When the validity of a lease starts, given the times of its request and response.
     pub(super) fn counted_from(self, sent: Moment, received: Moment) -> Moment {
         if self == Self::ValidityFromReceipt { received } else { sent }
     }
 
-    /// Whether this answer is understood to mean that an earlier attempt without one can get nothing any more.
-    pub(super) fn ends_all_doubt(self, answer: Answer) -> bool {
-        match answer {
+    /// Whether this variant assumes that, after `response`, no earlier attempt can still be granted.
+    pub(super) fn ends_all_doubt(self, response: Answer) -> bool {
+        match response {
             Answer::Granted { .. } => self == Self::OneGrantEndsAllDoubt,
             _ => self == Self::OneAnswerEndsAllDoubt,
         }
@@ -64,7 +62,7 @@ impl Rules {
         step(record, Release(&Lease { owner, ..lease.clone() }, None), at).expect("a release does not fail")
     }
 
-    /// Whether the register refuses a write with `token` after one with `highest`.
+    /// Whether the register rejects a write with `token` after one with `highest`.
     pub(super) fn refuses(self, token: u64, highest: u64) -> bool {
         self != Self::RegisterWithoutCheck && token < highest
     }
