@@ -1,4 +1,4 @@
-//! A body that enters again under the lock it holds.
+//! Reentry: a body acquires a lock that it already holds.
 
 use super::*;
 use crate::current;
@@ -14,17 +14,17 @@ async fn it_enters_without_asking_the_store_and_with_the_same_token() {
     let (locker, store) = counted();
     let request = locker.lock_many(["a", "b"]).reentrant(true);
     let ran = request.clone().run(async |held| {
-        let asked = store.faults().calls(Verb::Acquire);
-        assert!(asked > 0);
+        let acquires = store.faults().calls(Verb::Acquire);
+        assert!(acquires > 0);
         for keys in [&["a"][..], &["b", "a"], &["a", "b", "a"]] {
-            let inner = locker.lock_many(keys).reentrant(true).run(async |again| {
-                assert_eq!(again.token(), held.token());
+            let inner = locker.lock_many(keys).reentrant(true).run(async |reentered| {
+                assert_eq!(reentered.token(), held.token());
                 assert_eq!(current().map(|held| held.token()), Some(held.token()));
             });
             inner.await.expect("it is held");
             assert!(held.is_held() && is_taken(&locker, "a").await);
         }
-        assert_eq!((store.faults().calls(Verb::Acquire), store.faults().calls(Verb::Release)), (asked, 0));
+        assert_eq!((store.faults().calls(Verb::Acquire), store.faults().calls(Verb::Release)), (acquires, 0));
     });
     ran.await.expect("they are free");
     assert!(!is_taken(&locker, "a").await && !is_taken(&locker, "b").await);
@@ -78,16 +78,16 @@ async fn a_holder_of_some_of_the_keys_takes_the_others() {
     let outer = locker.lock("b").run(async |held| {
         for keys in [["b", "c"], ["b", "a"]] {
             let both = locker.lock_many(keys).reentrant(true).wait(Wait::Forever);
-            let inner = both.run(async |again| {
+            let inner = both.run(async |reentered| {
                 assert!(keys.iter().all(|key| crate::holds(key)) && is_taken(&locker, keys[1]).await);
-                assert_eq!(again.token_of("b"), Some(held.token()));
-                assert!(again.token() >= held.token() && again.remaining() <= held.remaining());
+                assert_eq!(reentered.token_of("b"), Some(held.token()));
+                assert!(reentered.token() >= held.token() && reentered.remaining() <= held.remaining());
                 let mut sorted = keys;
                 sorted.sort_unstable();
-                assert_eq!((again.keys().collect::<Vec<_>>(), again.key()), (sorted.to_vec(), sorted[0]));
-                let scope = again.scope();
+                assert_eq!((reentered.keys().collect::<Vec<_>>(), reentered.key()), (sorted.to_vec(), sorted[0]));
+                let scope = reentered.scope();
                 let handed = tokio::spawn(scope.run(locker.lock_many(keys).reentrant(true).acquire()));
-                assert_eq!(handed.await.expect("no panic").expect("it has all").token(), again.token());
+                assert_eq!(handed.await.expect("no panic").expect("it has all").token(), reentered.token());
             });
             inner.await.expect("it is free");
             assert!(held.is_held() && !is_taken(&locker, keys[1]).await);
@@ -171,19 +171,19 @@ async fn the_scope_is_the_body_and_tasks_that_were_handed_it() {
         let spawned = tokio::spawn(request.clone().acquire()).await.expect("no panic");
         assert!(spawned.expect_err("a task is not the body").is_busy());
         let handed = tokio::spawn(held.scope().run(request.clone().acquire())).await.expect("no panic");
-        let again = handed.expect("it was handed the scope");
-        assert_eq!(again.token(), held.token());
+        let reentered = handed.expect("it was handed the scope");
+        assert_eq!(reentered.token(), held.token());
         let same = locker.lock("k").wait(Wait::Forever);
-        let refused = tokio::spawn(held.scope().run(same.acquire())).await.expect("no panic");
-        assert!(matches!(refused, Err(LockError::WouldDeadlock { .. })), "{refused:?}");
+        let rejected = tokio::spawn(held.scope().run(same.acquire())).await.expect("no panic");
+        assert!(matches!(rejected, Err(LockError::WouldDeadlock { .. })), "{rejected:?}");
         held.scope()
     });
     let scope = outer.await.expect("it is free");
-    // The scope outlives the lock, and a request in it takes the lock anew.
-    let anew = scope.clone().run(request.clone().acquire()).await.expect("it is free");
+    // The scope outlives the lock, so a request in it acquires from the store again.
+    let reacquired = scope.clone().run(request.clone().acquire()).await.expect("it is free");
     let other = scope.run(locker.lock("k").acquire()).await.expect_err("a guard has no body");
     assert!(matches!(other, LockError::Busy { .. }), "{other}");
-    anew.release().await.expect("it is ours");
+    reacquired.release().await.expect("it is ours");
 }
 
 #[tokio::test(start_paused = true)]
@@ -228,8 +228,8 @@ async fn a_loss_stops_every_body_also_in_another_task() {
     let inside = Arc::new(AtomicU32::new(0));
     let task = std::sync::Mutex::new(None);
     let outer = request.clone().run(async |held| {
-        let (again, counter) = (request.clone(), Arc::clone(&inside));
-        let work = held.scope().run(again.run(async move |_| {
+        let (reentered, counter) = (request.clone(), Arc::clone(&inside));
+        let work = held.scope().run(reentered.run(async move |_| {
             counter.fetch_add(1, Ordering::SeqCst);
             std::future::pending::<()>().await;
         }));

@@ -1,4 +1,4 @@
-//! Locks for code that is not async. These tests use the real clock, since threads have no other.
+//! The blocking API. These tests use the real clock, because threads cannot use the paused one.
 
 use std::sync::mpsc;
 
@@ -48,8 +48,8 @@ fn a_body_cannot_wait_for_itself_and_may_enter_again() {
         let error = locks.acquire(locker.lock("k").wait(Wait::Forever)).expect_err("it holds it");
         assert!(matches!(error, LockError::WouldDeadlock { .. }), "{error}");
         assert!(crate::holds("k") && crate::current().is_some());
-        let again = locks.acquire(locker.lock("k").reentrant(true)).expect("it is held");
-        assert_eq!(again.token(), held.token());
+        let reentered = locks.acquire(locker.lock("k").reentrant(true)).expect("it is held");
+        assert_eq!(reentered.token(), held.token());
     });
     ran.expect("it is free");
     assert!(!crate::holds("k"));
@@ -63,13 +63,13 @@ fn a_body_cannot_wait_for_itself_and_may_enter_again() {
 #[test]
 fn the_keepers_own_thread_is_refused() {
     let locker = Locker::new(MemoryStore::new());
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let inside = locker.clone();
     locker.shared.env.spawn(Box::pin(async move {
-        let _ = tell.send(inside.blocking().acquire(inside.lock("k")).map(drop));
+        let _ = sender.send(inside.blocking().acquire(inside.lock("k")).map(drop));
     }));
-    let answer = told.recv_timeout(10 * SECOND).expect("it does not block for ever");
-    assert!(matches!(answer, Err(LockError::Setup { .. })), "{answer:?}");
+    let result = receiver.recv_timeout(10 * SECOND).expect("it does not block for ever");
+    assert!(matches!(result, Err(LockError::Setup { .. })), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]

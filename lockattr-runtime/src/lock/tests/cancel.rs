@@ -1,9 +1,9 @@
-//! Futures that are dropped at any await, and answers that are late or lost, leave nothing behind.
+//! Cancellation at any await point, and late or lost responses, never leak a lease.
 
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 
-/// The fault that hits the first requests of a kind.
+/// The faults to inject into the first requests of an operation.
 const TROUBLE: [Option<Fault>; 6] = [
     None,
     Some(Fault::LoseAnswer),
@@ -34,7 +34,7 @@ async fn polled<F: Future>(future: F, times: usize) -> bool {
     false
 }
 
-/// Checks that after this time nothing is left of a lease of ten seconds, whatever was on its way.
+/// Asserts that a ten-second lease is gone well before it would expire, whatever was still in flight.
 async fn nothing_stays(locker: &Locker, case: &str) {
     tokio::time::sleep(Duration::from_millis(3_500)).await;
     assert!(!is_taken(locker, "k").await, "{case}");
@@ -109,7 +109,7 @@ async fn a_lost_answer_is_asked_for_again_by_the_same_owner_and_is_not_busy() {
             store.faults().once(Verb::Acquire, fault);
             let guard = locker.lock("k").expires(30 * SECOND).wait(wait).acquire().await;
             let guard = guard.unwrap_or_else(|error| panic!("{wait:?} {fault:?}: {error}"));
-            // The request that is late finds the same owner, and changes nothing.
+            // The delayed request finds its own owner, and changes nothing.
             tokio::time::sleep(10 * SECOND).await;
             assert!(guard.is_held());
             guard.release().await.expect("it was ours");
@@ -157,7 +157,7 @@ async fn a_failed_release_never_replaces_the_bodys_result() {
     settled(&locker, "k").await;
 }
 
-/// An attempt without an answer arrives when its owner has long released a later one, and others had the key since.
+/// A timed-out attempt arrives long after its owner has released the key and others have held it.
 #[tokio::test(start_paused = true)]
 async fn a_request_that_arrives_after_its_owner_has_left_keeps_the_key_for_a_second_at_most() {
     let store = store();

@@ -10,7 +10,7 @@ async fn a_locker_collects_at_most_once_an_hour() {
     for minute in 0..180_u32 {
         drop(locker.lock("k").acquire().await.expect("it is free"));
         tokio::time::sleep(60 * SECOND).await;
-        // A process that ends soon seldom does.
+        // A short-lived process rarely collects at all.
         assert_eq!(store.faults().calls(Verb::Collect), usize::try_from(minute / 60).expect("small"));
     }
 }
@@ -37,8 +37,8 @@ async fn records_stay_for_as_long_as_the_locker_says() {
         }
     }
     for (locker, retention) in [(new(), HOUR / 2), (new().lock_delay(3 * HOUR), 2 * HOUR)] {
-        let refused = locker.retention(retention).expect_err("it is too short").to_string();
-        assert!(refused.contains("at least"), "{refused}");
+        let rejected = locker.retention(retention).expect_err("it is too short").to_string();
+        assert!(rejected.contains("at least"), "{rejected}");
     }
 }
 

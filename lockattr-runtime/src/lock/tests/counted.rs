@@ -18,7 +18,7 @@ struct Sums {
     templates: Mutex<BTreeSet<(String, String)>>,
 }
 
-/// Counts how often something was measured.
+/// A histogram that only counts its samples.
 struct Count(Arc<AtomicU64>);
 
 impl HistogramFn for Count {
@@ -99,7 +99,7 @@ fn counters_carry_the_template_and_say_how_it_went() {
         assert!(sums.count("lockattr_hold_seconds", "") >= 1);
         let templates = sums.templates.lock().expect("no panic").clone();
         assert!(templates.iter().all(|(_, template)| template == TEMPLATE), "{templates:?}");
-        // A task that waits may want several keys, and the held locks are counted for a store.
+        // These two gauges have no template: a waiter may want several keys, and held locks are counted per store.
         let without =
             |(name, _): &&(String, String)| !templates.contains(&(name.clone(), TEMPLATE.to_owned()));
         let without: Vec<_> = sums.sums.lock().expect("no panic").keys().filter(without).cloned().collect();

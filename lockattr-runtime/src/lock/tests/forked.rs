@@ -10,7 +10,7 @@ use crate::rt::future::Boxed;
 use crate::store::contract::erased::erase;
 use crate::{LockError, Locker, Moment, SimMachine};
 
-/// An environment whose threads stay behind in a parent process once it is a fork.
+/// An environment that can simulate a fork, after which its background threads are gone.
 #[derive(Debug)]
 struct Forking(SimMachine, AtomicBool);
 

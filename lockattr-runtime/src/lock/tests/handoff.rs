@@ -1,4 +1,4 @@
-//! A lease that passes from task to task: which requests this saves, and what it must never do.
+//! Handoff between local tasks: the requests that it saves, and its limits.
 
 use super::*;
 use crate::store::{FaultStore, Verb};
@@ -6,14 +6,14 @@ use crate::{Guard, Held, LockBuilder};
 
 type Waiter = tokio::task::JoinHandle<Result<Guard, LockError>>;
 
-/// A locker on a store that does not tell whether others wait.
+/// A locker on a store that does not report remote waiters.
 fn counted() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     store.faults().hide(Feature::Queue);
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
 
-/// How many requests for a lease and how many releases the store has had.
+/// How many acquire and release requests the store has received.
 fn calls(store: &FaultStore<MemoryStore>) -> (usize, usize) {
     (store.faults().calls(Verb::Acquire), store.faults().calls(Verb::Release))
 }
@@ -22,14 +22,13 @@ fn waiting(locker: &Locker) -> LockBuilder {
     locker.lock("k").wait(Wait::Forever)
 }
 
-/// A guard whose lease has a block of tokens, since the requests `behind` it wait when the lease is
-/// requested.
+/// Returns a guard whose lease has a block of tokens, because the requests `behind` were queued when it was acquired.
 async fn with_block(locker: &Locker, behind: Vec<LockBuilder>) -> (Guard, Vec<Waiter>) {
     let first = locker.lock("k").acquire().await.expect("it is free");
     let head = tokio::spawn(waiting(locker).acquire());
     tokio::task::yield_now().await;
     let behind: Vec<Waiter> = behind.into_iter().map(|lock| tokio::spawn(lock.acquire())).collect();
-    // The head asks again, and by then sees the waiters behind it.
+    // The front waiter retries, and by then sees the waiters behind it.
     tokio::time::sleep(SECOND).await;
     first.release().await.expect("it was ours");
     let guard = head.await.expect("no panic").expect("it waits");

@@ -1,4 +1,4 @@
-//! A log that tests read.
+//! A tracing subscriber that captures the log for assertions.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -7,11 +7,12 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record as Values};
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
-/// Writes every span and event down, with the names of the spans around it.
+/// Records every span and event as text, with the name of the enclosing span.
 #[derive(Clone)]
 pub(super) struct Log(Arc<Mutex<Written>>);
 
-/// With only one subscriber in the program, an event that a thread without it is the first to meet is off for all.
+/// If only one subscriber exists, tracing disables a callsite globally when a thread without a subscriber hits it
+/// first. This second one prevents that.
 static ANOTHER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Log(Arc::default())));
 
 impl Default for Log {
@@ -35,17 +36,17 @@ impl Visit for Written {
 }
 
 impl Log {
-    /// For a test with a subscriber of its own.
+    /// Call this in a test that installs a different subscriber.
     pub(super) fn keep_events_on() {
         LazyLock::force(&ANOTHER);
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut Written) -> T) -> T {
-        look(&mut self.0.lock().expect("no panic"))
+    fn with<T>(&self, f: impl FnOnce(&mut Written) -> T) -> T {
+        f(&mut self.0.lock().expect("no panic"))
     }
 
     pub(super) fn text(&self) -> String {
-        self.with(|written| written.text.clone())
+        self.with(|state| state.text.clone())
     }
 }
 
@@ -55,37 +56,37 @@ impl Subscriber for Log {
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
-        self.with(|written| {
+        self.with(|state| {
             let name = span.metadata().name();
-            let _ = write!(written.text, "\nspan {name}");
-            span.record(written);
-            written.names.push(name);
-            Id::from_u64(u64::try_from(written.names.len()).expect("few spans"))
+            let _ = write!(state.text, "\nspan {name}");
+            span.record(state);
+            state.names.push(name);
+            Id::from_u64(u64::try_from(state.names.len()).expect("few spans"))
         })
     }
 
     fn record(&self, _: &Id, values: &Values<'_>) {
-        self.with(|written| values.record(written));
+        self.with(|state| values.record(state));
     }
 
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        self.with(|written| {
-            let around = written
+        self.with(|state| {
+            let around = state
                 .entered
                 .last()
-                .map_or("", |id| written.names[usize::try_from(*id).expect("few spans") - 1]);
-            let _ = write!(written.text, "\nevent {} in [{around}]", event.metadata().level());
-            event.record(written);
+                .map_or("", |id| state.names[usize::try_from(*id).expect("few spans") - 1]);
+            let _ = write!(state.text, "\nevent {} in [{around}]", event.metadata().level());
+            event.record(state);
         });
     }
 
     fn enter(&self, span: &Id) {
-        self.with(|written| written.entered.push(span.into_u64()));
+        self.with(|state| state.entered.push(span.into_u64()));
     }
 
     fn exit(&self, _: &Id) {
-        self.with(|written| written.entered.pop());
+        self.with(|state| state.entered.pop());
     }
 }

@@ -28,7 +28,7 @@ async fn failed_renewals_are_no_loss_until_the_deadline() {
         let (locker, store) = faulty();
         let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
         store.faults().always(Verb::Renew, fault);
-        // An attempt that hangs may take two and a half seconds with the pause after it, and one more has to be in time.
+        // A hanging attempt and its backoff may take 2.5 seconds, and one more attempt must fit before the deadline.
         tokio::time::sleep(Duration::from_millis(6_300)).await;
         assert!(guard.is_held(), "{fault:?}");
         assert!(store.faults().calls(Verb::Renew) > 1, "{fault:?}: it is tried again");
@@ -38,7 +38,7 @@ async fn failed_renewals_are_no_loss_until_the_deadline() {
         store.faults().cut();
         guard.lost().await;
         assert_eq!(guard.check().err().as_ref().and_then(cause), Some(LossCause::Expired), "{fault:?}");
-        // A loss is final, even if the store comes back before the lease has run out there.
+        // A loss is final, even if the store recovers before the lease expires there.
         store.faults().heal();
         assert!(is_taken(&locker, "k").await, "{fault:?}");
         tokio::time::sleep(30 * SECOND).await;
@@ -89,7 +89,7 @@ async fn an_expired_holder_does_not_free_the_next_one() {
     assert!(next.is_held() && is_taken(&other, "k").await);
 }
 
-/// The store then renews the lease of the late request, and never says "lost".
+/// The store renews the lease that the delayed request acquired, and never reports a loss.
 #[tokio::test(start_paused = true)]
 async fn a_late_request_does_not_hide_that_others_have_had_the_key() {
     let (locker, store) = faulty();
@@ -165,7 +165,7 @@ async fn a_renewal_that_panics_is_a_loss_and_is_reported_as_one() {
     settled(&locker, "k").await;
 }
 
-/// A body that notes when it is polled and dropped, and whether the lock was held at that moment.
+/// A body that records each poll and its drop, and whether the lock was held at that moment.
 struct Noting {
     locker: Locker,
     held: Held,
@@ -191,9 +191,9 @@ impl Future for Noting {
 
 impl Drop for Noting {
     fn drop(&mut self) {
-        // The memory store answers at the first poll.
-        let mut asking = Box::pin(is_taken(&self.locker, "k"));
-        let taken = asking.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        // The memory store responds on the first poll.
+        let mut inspect = Box::pin(is_taken(&self.locker, "k"));
+        let taken = inspect.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         assert_eq!(taken, std::task::Poll::Ready(true), "the lock was given back under its body");
         self.note("dropped");
     }
@@ -261,7 +261,7 @@ async fn losing_one_of_several_keys_is_losing_all_and_the_rest_is_given_back() {
     settled(&locker, "c").await;
 }
 
-/// A log that panics at each event of this level.
+/// A subscriber that panics on each event of this level.
 struct Broken(Level);
 
 impl Subscriber for Broken {

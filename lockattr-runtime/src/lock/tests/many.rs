@@ -1,4 +1,4 @@
-//! Requests for several keys, in a store that takes them one by one.
+//! Multi-key requests, on a store that acquires the keys one by one.
 
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};
@@ -13,7 +13,7 @@ fn one_by_one() -> (Locker, FaultStore<MemoryStore>) {
 async fn a_late_undo_of_an_earlier_attempt_does_not_free_what_a_later_one_got() {
     let (locker, store) = one_by_one();
     let other = locker.lock("b").acquire().await.expect("it is free");
-    // `a` is granted and `b` is not. Giving `a` back takes longer than the locker waits for it.
+    // `a` is granted and `b` is not. The rollback of `a` arrives after its timeout.
     store.faults().once(Verb::Release, Fault::LateRequest(20 * SECOND));
     let waiting = tokio::spawn(locker.lock_many(["a", "b"]).wait(Wait::Forever).acquire());
     tokio::time::sleep(SECOND).await;

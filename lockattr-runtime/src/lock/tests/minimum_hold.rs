@@ -1,4 +1,4 @@
-//! A minimum hold with a store that cannot keep a released key: the keeper renews the lease until then.
+//! Minimum holds on a store that does not support them: the keeper renews the lease until the minimum hold ends.
 
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};

@@ -23,8 +23,8 @@ pub(super) fn options(expires: Duration, wait: Duration) -> LockOptions {
     LockOptions { expires, wait: Wait::AtMost(wait), ..LockOptions::default() }
 }
 
-/// Makes everything happen that is reported: a lock acquired, busy, given up, renewed with errors, lost,
-/// released with errors, and forced.
+/// Triggers every reported event: acquired, busy, cancelled, failed renewal, lost and failed release. Returns the first
+/// owner.
 pub(super) async fn all_that_happens(locker: &Locker, store: &FaultStore<MemoryStore>) -> String {
     let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
     let owner = guard.hold().leases[0].owner.as_uuid().to_string();
@@ -112,7 +112,7 @@ async fn an_outage_of_the_store_is_told_in_two_lines_and_each_lost_lock_in_one()
     assert!(loud[4].contains("store recovered") && loud[4].contains("lost=3"), "{}", loud[4]);
 }
 
-/// A renewal is given up sooner the shorter the lease is.
+/// A shorter lease has a shorter renewal timeout.
 #[tokio::test(start_paused = true)]
 async fn a_store_that_is_silent_fails_however_short_the_lease_is() {
     for seconds in [1, 5, 30] {
@@ -132,8 +132,8 @@ async fn a_store_that_is_silent_fails_however_short_the_lease_is() {
         store.faults().heal();
         locker.lock("other").acquire().await.expect("it is free").release().await.expect("it was ours");
         let text = log.text();
-        let is_told = |failures| text.contains(&format!("failures={failures} lost=1"));
-        assert!(seconds == 1 || is_told(renewals) || is_told(renewals - 1), "{renewals}: {text}");
+        let is_logged = |failures| text.contains(&format!("failures={failures} lost=1"));
+        assert!(seconds == 1 || is_logged(renewals) || is_logged(renewals - 1), "{renewals}: {text}");
     }
 }
 
@@ -177,13 +177,13 @@ async fn a_lock_that_the_store_no_longer_has_is_explained() {
         } else {
             store.inner().forget_all();
         }
-        // The body stops however long the store takes to say why.
+        // The body stops without waiting for the diagnosis of the loss.
         store.faults().once(Verb::Inspect, Fault::LateAnswer(SECOND / 2));
         guard.lost().await;
         assert!(log.text().contains("lock lost") && !log.text().contains(why), "{}", log.text());
         tokio::time::sleep(SECOND).await;
         assert!(log.text().contains(why), "{}", log.text());
-        // Without an answer the loss is told all the same.
+        // The loss is logged even if the diagnosis gets no response.
         store.faults().always(Verb::Inspect, Fault::Hang);
         let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
         store.inner().forget_all();
@@ -304,19 +304,19 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
     taken.expect("the lease is over").release().await.expect("it is held");
     let text = log.text();
     let lines = text.lines().filter(|line| line.ends_with("before=process 7 on web-1 (user:{email})"));
-    let told = |words| lines.clone().any(|line| line.contains(words));
-    assert!(told("lock taken over") && told("more than half of the wait"), "{text}");
+    let is_logged = |words| lines.clone().any(|line| line.contains(words));
+    assert!(is_logged("lock taken over") && is_logged("more than half of the wait"), "{text}");
 
     let last = hold(600).await;
     let waits = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
     let waiting = locker.enter(user(), waits, here());
     tokio::time::timeout(90 * SECOND, waiting).await.expect_err("it is held");
     store.release(&last, None).await.expect("it is held");
-    let told = log.text().matches("still waiting for a held lock").count();
-    assert_eq!(told, 1, "{}", log.text());
+    let warnings = log.text().matches("still waiting for a held lock").count();
+    assert_eq!(warnings, 1, "{}", log.text());
 }
 
-/// A subscriber with a fault: it panics at the span of a lock that is held.
+/// A subscriber that panics when the `lock.hold` span is created.
 struct Panics;
 
 impl Subscriber for Panics {

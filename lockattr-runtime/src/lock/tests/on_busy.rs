@@ -1,4 +1,4 @@
-//! Calls that go on without the lock when it is in use.
+//! Calls that are skipped when the lock is busy.
 
 use super::log::Log;
 use super::*;
@@ -37,9 +37,9 @@ async fn a_call_that_its_own_body_keeps_out_is_told_about_once_for_each_place() 
     assert!(locker.lock("k").try_acquire().await.expect("it is no error").is_none());
     drop(guard);
     let text = log.text();
-    let told: Vec<_> = text.lines().filter(|line| line.contains("event WARN")).collect();
-    assert_eq!(told.len(), 2, "{text}");
-    assert!(told.iter().all(|line| line.contains("skipped because the caller already holds")), "{told:?}");
+    let warnings: Vec<_> = text.lines().filter(|line| line.contains("event WARN")).collect();
+    assert_eq!(warnings.len(), 2, "{text}");
+    assert!(warnings.iter().all(|line| line.contains("skipped because the caller already holds")), "{warnings:?}");
 }
 
 #[tokio::test(start_paused = true)]

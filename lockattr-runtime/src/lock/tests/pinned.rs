@@ -1,11 +1,11 @@
-//! Bodies whose lock is lost while a transaction of the application keeps it from everybody else.
+//! Bodies whose lease is lost while their transaction still pins the lock.
 
 use std::sync::Mutex;
 
 use super::*;
 use crate::held::Held;
 
-/// What the store says when it is asked for the transaction.
+/// The store's response to a check of the transaction.
 #[derive(Clone, Copy)]
 enum Says {
     Open,
@@ -20,15 +20,15 @@ enum Says {
 struct Transaction(Arc<Mutex<Says>>);
 
 impl Transaction {
-    /// Pins `held`, or gives out a statement that may.
+    /// Pins `held`. Without `has_pinned`, it only hands out a pin statement that may never run.
     fn of(held: &Held, has_pinned: bool) -> Self {
         let this = Self(Arc::new(Mutex::new(Says::Open)));
         for hold in held.holds() {
             let this = this.clone();
-            let asked = move |_| -> crate::rt::future::Boxed<'static, _> {
-                let says = *this.0.lock().expect("no panic");
+            let pin_check = move |_| -> crate::rt::future::Boxed<'static, _> {
+                let status = *this.0.lock().expect("no panic");
                 Box::pin(async move {
-                    match says {
+                    match status {
                         Says::Open => Ok(true),
                         Says::Ended => Ok(false),
                         Says::Fails => Err(StoreError::refused("out of reach")),
@@ -37,25 +37,25 @@ impl Transaction {
                     }
                 })
             };
-            hold.pin(Arc::new(asked), has_pinned);
+            hold.pin(Arc::new(pin_check), has_pinned);
         }
         this
     }
 
-    fn says(&self, says: Says) {
-        *self.0.lock().expect("no panic") = says;
+    fn says(&self, status: Says) {
+        *self.0.lock().expect("no panic") = status;
     }
 }
 
-/// Runs a body that pins its lock of ten seconds and never ends. The store says `says` after `after`. Returns when the
-/// body is stopped.
-async fn stopped_after(has_pinned: bool, after: Duration, says: Says) -> Duration {
+/// Runs an endless body that pins its ten-second lock, and switches the transaction to `status` after `after`. Returns
+/// how long the body ran.
+async fn stopped_after(has_pinned: bool, after: Duration, status: Says) -> Duration {
     let (locker, machine) = locker();
     let started = machine.now();
     let ended = locker.lock("k").expires(10 * SECOND).renew(false).run(async |held| {
         let transaction = Transaction::of(&held, has_pinned);
         tokio::time::sleep(after).await;
-        transaction.says(says);
+        transaction.says(status);
         std::future::pending::<()>().await;
     });
     assert!(ended.await.expect_err("it is stopped").is_lost());
@@ -97,8 +97,8 @@ async fn a_statement_that_was_never_run_gives_no_time_after_the_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_says_nothing_more_ends_the_body() {
-    for says in [Says::Fails, Says::Nothing] {
-        is_between(64_700, stopped_after(true, 60 * SECOND, says).await, 65_000);
+    for status in [Says::Fails, Says::Nothing] {
+        is_between(64_700, stopped_after(true, 60 * SECOND, status).await, 65_000);
     }
     is_between(60_000, stopped_after(true, 60 * SECOND, Says::Panics).await, 60_300);
 }
@@ -108,7 +108,7 @@ async fn renewal_shows_that_the_transaction_has_ended() {
     let (locker, machine) = locker();
     let started = machine.now();
     let ended = locker.lock("k").expires(10 * SECOND).run(async |held| {
-        // It says that it is open, but the renewals succeed.
+        // The check reports an open transaction, but the renewals succeed, so it must have ended.
         Transaction::of(&held, true);
         tokio::time::sleep(20 * SECOND).await;
         assert!(held.is_held());
@@ -188,8 +188,8 @@ async fn a_process_that_was_paused_asks_before_it_stops_its_body() {
     body.await.expect("no panic").expect("it runs on");
 }
 
-/// The clock of the server may be set forward while the transaction is committed. The store then says that the lease is over,
-/// and nobody else can have it.
+/// The server's clock may jump forward during the commit. The store then reports the lease as lost, although the pin
+/// still excludes other holders.
 #[tokio::test(start_paused = true)]
 async fn a_loss_that_the_store_tells_waits_for_the_transaction() {
     let (locker, _) = locker();

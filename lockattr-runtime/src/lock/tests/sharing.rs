@@ -1,4 +1,4 @@
-//! Keys that several holders have at once.
+//! Read locks and semaphores.
 
 use std::num::NonZeroU32;
 
@@ -79,7 +79,7 @@ async fn a_writer_of_several_keys_gets_its_turn_however_long_each_is_read() {
         tokio::spawn(async move {
             tokio::time::sleep(number * Duration::from_millis(700)).await;
             loop {
-                // This is longer than the store believes in a writer that has not asked again.
+                // This outlasts the reservation of a writer that stops polling.
                 let reading = locker.lock(key).read(true).wait(Wait::Forever);
                 reading
                     .run(async |_| tokio::time::sleep(8 * SECOND).await)
@@ -146,7 +146,7 @@ async fn a_request_for_more_than_the_body_has_is_told_so() {
             assert!(matches!(error, LockError::WouldDeadlock { is_shared: true, .. }), "{error}");
             assert!(error.to_string().contains("a shared lock cannot be upgraded"), "{error}");
         }
-        // If a writer waited in between, it and the inner reader would wait for each other for ever.
+        // If a writer queued in between, it and the inner reader would deadlock.
         let twice = locker.lock("k").read(true).acquire().await;
         assert!(matches!(twice, Err(LockError::WouldDeadlock { is_shared: false, .. })), "{twice:?}");
     });
@@ -165,8 +165,8 @@ async fn another_number_of_permits_is_told_at_once() {
     let error = locker.lock("k").permits(5).wait(Wait::Forever).acquire().await.expect_err("they differ");
     let text = error.to_string();
     assert!(matches!(error, LockError::InvalidOptions { .. }) && !error.is_busy());
-    for said in ["permits = 5", "permits = 3", "crawler"] {
-        assert!(text.contains(said), "{text}");
+    for expected in ["permits = 5", "permits = 3", "crawler"] {
+        assert!(text.contains(expected), "{text}");
     }
     assert_eq!(locker.held().len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Orderly shutdown: a locker that ends gives no more locks, and leaves no request on its way.
+//! Graceful shutdown: the locker grants no more locks, and leaves no request in flight.
 
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};
@@ -23,12 +23,12 @@ async fn a_grant_that_arrives_after_it_is_given_back_before_shutdown_is_done() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
-    let asking = tokio::spawn(locker.lock("k").wait(Wait::Forever).acquire());
+    let acquiring = tokio::spawn(locker.lock("k").wait(Wait::Forever).acquire());
     tokio::time::sleep(SECOND / 2).await;
     assert!(is_taken(&locker, "k").await);
     assert!(locker.shutdown(Duration::ZERO).await.is_empty());
     assert!(!is_taken(&locker, "k").await, "the process may end now");
-    assert!(matches!(asking.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
+    assert!(matches!(acquiring.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -36,10 +36,10 @@ async fn a_grant_that_arrives_after_it_has_no_minimum_hold() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
-    let asking = tokio::spawn(locker.lock("k").min_hold(3_600 * SECOND).acquire());
+    let acquiring = tokio::spawn(locker.lock("k").min_hold(3_600 * SECOND).acquire());
     tokio::time::sleep(SECOND / 2).await;
     assert!(locker.shutdown(Duration::ZERO).await.is_empty());
-    assert!(matches!(asking.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
+    assert!(matches!(acquiring.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
     assert!(!is_taken(&locker, "k").await);
 }
 
@@ -136,7 +136,7 @@ async fn a_grant_that_comes_after_a_shutdown_is_given_back() {
     let waiting = tokio::spawn(locker.lock("k").wait(Wait::Forever).acquire());
     tokio::task::yield_now().await;
     assert!(locker.shutdown(Duration::ZERO).await.is_empty());
-    let refused = waiting.await.expect("no panic");
-    assert!(matches!(refused, Err(LockError::ShuttingDown { .. })), "{refused:?}");
+    let rejected = waiting.await.expect("no panic");
+    assert!(matches!(rejected, Err(LockError::ShuttingDown { .. })), "{rejected:?}");
     settled(&locker, "k").await;
 }

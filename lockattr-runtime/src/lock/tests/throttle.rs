@@ -15,6 +15,6 @@ async fn the_window_grows_on_a_distant_store() {
     for task in tasks {
         guards.push(task.await.expect("no panic").expect("the key is free"));
     }
-    // At the smallest window this takes 7.5 simulated seconds.
+    // At the minimum limit, this would take 7.5 simulated seconds.
     assert!(locker.shared.env.now().since(start) < 3 * SECOND);
 }

@@ -1,4 +1,4 @@
-//! The queue of a store: lockers of several processes get a key in order, without asking again.
+//! The store's queue: several processes get a key in order, without polling for it.
 
 use super::*;
 use crate::lease::{Owner, Waiting};
@@ -8,7 +8,7 @@ use crate::{Guard, LockBuilder};
 type Store = FaultStore<MemoryStore>;
 type Waiter = tokio::task::JoinHandle<Result<Guard, LockError>>;
 
-/// Lockers that stand for separate processes, each with a store that counts this locker's requests.
+/// Lockers that simulate separate processes, each with a store wrapper that counts its requests.
 fn processes<const N: usize>() -> [(Locker, Store); N] {
     let store = store();
     std::array::from_fn(|number| {
@@ -21,7 +21,7 @@ fn waiting(locker: &Locker) -> LockBuilder {
     locker.lock("k").wait(Wait::Forever)
 }
 
-/// Starts a waiter, which has a place in the queue when this returns.
+/// Spawns a waiter, and returns once it is in the store's queue.
 async fn in_line(locker: &Locker) -> Waiter {
     let waiter = tokio::spawn(waiting(locker).acquire());
     tokio::time::sleep(SECOND / 1_000).await;
@@ -147,7 +147,7 @@ async fn a_turn_for_a_waiter_that_has_gone_goes_back_at_once() {
         }
     };
     poll().await;
-    // The waiter is told that it has no place in the queue, but its old place still exists.
+    // The next response says that the waiter is not queued, but its old entry still exists.
     store.faults().hide(Feature::Queue);
     tokio::time::sleep(SECOND).await;
     poll().await;
@@ -205,7 +205,7 @@ async fn while_nobody_else_waits_a_lease_stays_in_its_process() {
     assert!(longest < SECOND / 50, "{longest:?}");
 }
 
-/// Such a waiter asks without a place in the queue, and may not hear that other processes wait.
+/// Such a waiter polls without joining the queue, so it may not be notified of remote waiters.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_has_missed_its_turn_does_not_pass_its_lease_on() {
     let [(holder, _), (locker, _)] = processes();
@@ -223,7 +223,7 @@ async fn a_waiter_that_has_missed_its_turn_does_not_pass_its_lease_on() {
     drop(entered(behind).await);
 }
 
-/// Its next attempt, if there is one, comes when it likes. So it needs no moment in which the key is free.
+/// Such a call may never retry, so the queue need not be suspended to give it a chance at the key.
 #[tokio::test(start_paused = true)]
 async fn an_attempt_at_several_keys_that_does_not_wait_leaves_the_queue_as_it_is() {
     let store = store();

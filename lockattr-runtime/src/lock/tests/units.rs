@@ -1,4 +1,4 @@
-//! Units of work: locks that hooks take inside them are held until they end.
+//! Units of work: locks that hooks acquire inside a unit are held until it ends.
 
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};
@@ -209,7 +209,7 @@ async fn a_body_around_it_or_inside_it_shares_its_locks() {
             hook(&locker, "k").await?;
             assert_eq!(locker.held().len(), 1);
             assert!(current().is_some_and(|inner| inner.token() == held.token()));
-            // Inside a unit, this is refused as it is in a body.
+            // As in a body, a non-reentrant request for a held key is rejected.
             let again = locker.lock("k").acquire().await.map(drop);
             assert!(matches!(again, Err(LockError::WouldDeadlock { .. })), "{again:?}");
             Ok::<_, LockError>(())
@@ -235,9 +235,9 @@ async fn a_body_around_it_or_inside_it_shares_its_locks() {
 #[tokio::test(start_paused = true)]
 async fn outside_of_a_unit_nothing_is_locked() {
     let (locker, _) = locker();
-    let refused = hook(&locker, "k").await.expect_err("nobody would keep it");
-    assert!(matches!(refused, LockError::InvalidOptions { .. }), "{refused}");
-    assert!(refused.to_string().contains("lockattr::unit"), "{refused}");
+    let rejected = hook(&locker, "k").await.expect_err("nobody would keep it");
+    assert!(matches!(rejected, LockError::InvalidOptions { .. }), "{rejected}");
+    assert!(rejected.to_string().contains("lockattr::unit"), "{rejected}");
 
     // A body that holds the key keeps it. A body that holds another key, or has lost this one, does not.
     let inside =
@@ -250,7 +250,7 @@ async fn outside_of_a_unit_nothing_is_locked() {
     });
     assert!(lost.await.expect("it is free").is_err_and(|error| error.is_lost()));
 
-    // It is refused in a task that is spawned inside the unit, and after the unit, too.
+    // It is also rejected in a task spawned inside the unit, and after the unit has ended.
     let inside = locker.clone();
     let spawned = unit(async { tokio::spawn(async move { hook(&inside, "k").await }).await });
     assert!(spawned.await.expect("nothing is lost").expect("it does not panic").is_err());

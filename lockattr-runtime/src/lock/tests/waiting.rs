@@ -1,4 +1,4 @@
-//! Lines of waiters: which of them asks the store, how often, and what ends a wait.
+//! Local wait queues: which waiter polls the store, how often, and what ends a wait.
 
 use super::*;
 use crate::store::{Fault, FaultStore, Store as _, Verb};
@@ -12,7 +12,7 @@ fn spawn_waiter(locker: &Locker, key: &str) -> tokio::task::JoinHandle<Result<cr
     tokio::spawn(locker.lock(key).wait(Wait::Forever).acquire())
 }
 
-/// How many requests for locks the store gets in a minute.
+/// How many acquire requests the store receives in the next minute.
 async fn asked_in_a_minute(store: &FaultStore<MemoryStore>) -> usize {
     let before = store.faults().calls(Verb::Acquire);
     tokio::time::sleep(60 * SECOND).await;
@@ -34,19 +34,19 @@ async fn a_thousand_waiters_ask_no_more_than_one() {
     }
 }
 
-/// The waiter asks a few times more at first, in case the key is soon free.
+/// The waiter polls more often at first, in case the key is released soon.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_hears_of_free_keys_asks_once_a_second() {
     let (locker, store) = counted();
     store.faults().hide(Feature::Queue);
     let _guard = locker.lock("k").acquire().await.expect("it is free");
     let waiter = spawn_waiter(&locker, "k");
-    let asked = asked_in_a_minute(&store).await;
-    assert!((55..=70).contains(&asked), "{asked}");
+    let requests = asked_in_a_minute(&store).await;
+    assert!((55..=70).contains(&requests), "{requests}");
     waiter.abort();
 }
 
-/// If the store tells waiters nothing, a process that gives a key back takes it again before others ask.
+/// Without wakeups, a process that releases a key tends to reacquire it before others poll.
 #[tokio::test(start_paused = true)]
 async fn a_busy_process_keeps_no_other_waiting_for_long() {
     let store = FaultStore::new(store());
@@ -98,9 +98,9 @@ async fn what_it_gives_back_itself_does_not_wake_a_waiter_for_several_keys() {
     let _guard = locker.lock("b").acquire().await.expect("it is free");
     let both = tokio::spawn(locker.lock_many(["a", "b"]).wait(Wait::Forever).acquire());
     tokio::time::sleep(10 * SECOND).await;
-    // Each attempt asks for two keys, and there is one every half second on average.
-    let asked = asked_in_a_minute(&store).await;
-    assert!(asked > 60 && asked < 500, "{asked}");
+    // Each attempt requests two keys, and there is one every half second on average.
+    let requests = asked_in_a_minute(&store).await;
+    assert!(requests > 60 && requests < 500, "{requests}");
     both.abort();
 }
 
@@ -111,8 +111,8 @@ async fn answers_that_come_too_late_do_not_wake_their_own_waiter() {
     let waiter =
         tokio::spawn(locker.lock("k").expires(Duration::from_millis(100)).wait(Wait::Forever).acquire());
     tokio::time::sleep(10 * SECOND).await;
-    let asked = asked_in_a_minute(&store).await;
-    assert!(asked > 60 && asked < 300, "{asked}");
+    let requests = asked_in_a_minute(&store).await;
+    assert!(requests > 60 && requests < 300, "{requests}");
     waiter.abort();
 }
 
@@ -159,11 +159,11 @@ async fn the_store_is_asked_once_without_a_wait_and_store_failures_are_never_bus
 async fn a_silent_store_is_told_with_all_of_the_silence() {
     let (locker, store) = counted();
     store.faults().cut_with(Fault::Hang);
-    // Each request is given up after a second, and the last one may start at the deadline.
+    // Each request times out after a second, and the last one may start at the deadline.
     for (wait, expected) in [(Duration::ZERO, 2..=2), (9 * SECOND, 9..=10)] {
         let started = tokio::time::Instant::now();
-        let asked = locker.lock("k").expires(3 * SECOND).wait(wait).acquire().await;
-        let text = asked.expect_err("the store does not answer").to_string();
+        let result = locker.lock("k").expires(3 * SECOND).wait(wait).acquire().await;
+        let text = result.expect_err("the store does not answer").to_string();
         let seconds = started.elapsed().as_secs();
         assert!(expected.contains(&seconds), "{seconds}");
         assert!(text.contains(&format!("no response within {seconds}")), "{text}");
@@ -210,21 +210,21 @@ async fn waiters_leave_nothing_behind() {
     tokio::time::sleep(60 * SECOND).await;
     assert_eq!((locker.shared.queue.waiting(), tasks()), (0, before));
     assert!(!locker.shared.watching.load(Ordering::Relaxed));
-    // A waiter that comes later is told all the same.
+    // A later waiter still gets wakeups.
     let guard = locker.lock("k").acquire().await.expect("it is free");
-    let (waiter, asked) = (spawn_waiter(&locker, "k"), store.faults().calls(Verb::Acquire));
+    let (waiter, requests) = (spawn_waiter(&locker, "k"), store.faults().calls(Verb::Acquire));
     tokio::time::sleep(Duration::from_millis(1)).await;
     store.inner().force_release("k", guard.token()).await.expect("it is held");
     drop(waiter.await.expect("no panic").expect("it waits"));
-    assert!(store.faults().calls(Verb::Acquire) <= asked + 2, "it was woken at once");
+    assert!(store.faults().calls(Verb::Acquire) <= requests + 2, "it was woken at once");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_is_not_polled_holds_up_few_short_waits() {
     let (locker, machine) = locker();
     let holder = locker.lock("k").acquire().await.expect("it is free");
-    let mut left = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
-    assert!(!futures_poll(left.as_mut()).await);
+    let mut unpolled = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
+    assert!(!futures_poll(unpolled.as_mut()).await);
     holder.release().await.expect("it was ours");
     let mut took = Vec::new();
     for _ in 0..5 {
@@ -243,8 +243,8 @@ async fn a_waiter_that_is_not_polled_keeps_no_other_from_a_free_key_for_long() {
         let elsewhere = Locker::simulated(store.clone(), &SimMachine::new(2));
         let locker = Locker::simulated(store, &machine);
         let holder = elsewhere.lock("k").acquire().await.expect("it is free");
-        let mut left = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
-        assert!(!futures_poll(left.as_mut()).await);
+        let mut unpolled = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
+        assert!(!futures_poll(unpolled.as_mut()).await);
         let next = tokio::spawn(locker.lock("k").wait(wait).acquire());
         tokio::time::sleep(SECOND).await;
         holder.release().await.expect("it was ours");
@@ -260,7 +260,7 @@ async fn a_waiter_that_is_not_polled_keeps_no_other_from_a_free_key_for_long() {
             again.release().await.expect("it was ours");
             assert!(machine.now().since(started) < SECOND);
         }
-        left.await.expect("it is free").release().await.expect("it was ours");
+        unpolled.await.expect("it is free").release().await.expect("it was ours");
     }
 }
 

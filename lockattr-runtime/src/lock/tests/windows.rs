@@ -75,12 +75,12 @@ async fn a_window_that_a_lost_grant_has_used_up_is_not_busy() {
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     store.faults().always(Verb::Acquire, Fault::Refuse);
-    let asking = locker.lock("k").once_per(HOUR).expires(10 * SECOND).wait(60 * SECOND).acquire();
-    let asking = tokio::spawn(asking);
+    let acquiring = locker.lock("k").once_per(HOUR).expires(10 * SECOND).wait(60 * SECOND).acquire();
+    let acquiring = tokio::spawn(acquiring);
     tokio::time::sleep(15 * SECOND).await;
     store.faults().heal();
     store.faults().always(Verb::Release, Fault::Refuse);
-    let error = asking.await.expect("no panic").expect_err("nobody knows whether the job ran");
+    let error = acquiring.await.expect("no panic").expect_err("nobody knows whether the job ran");
     assert!(matches!(error, LockError::Store { .. }), "{error}");
 }
 
@@ -90,12 +90,12 @@ async fn after_a_lost_grant_a_waiter_still_gets_the_next_window() {
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     store.faults().always(Verb::Acquire, Fault::Refuse);
-    let asking = locker.lock("k").once_per(HOUR).expires(10 * SECOND).wait(Wait::Forever).acquire();
-    let asking = tokio::spawn(asking);
+    let acquiring = locker.lock("k").once_per(HOUR).expires(10 * SECOND).wait(Wait::Forever).acquire();
+    let acquiring = tokio::spawn(acquiring);
     tokio::time::sleep(15 * SECOND).await;
     store.faults().heal();
     store.faults().always(Verb::Release, Fault::Refuse);
-    drop(asking.await.expect("no panic").expect("it gets the next window"));
+    drop(acquiring.await.expect("no panic").expect("it gets the next window"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,10 +125,10 @@ async fn a_waiter_that_is_not_polled_keeps_no_other_from_the_next_window_for_lon
         let (locker, machine) = locker();
         let hourly = || locker.lock("k").once_per(HOUR);
         hourly().run(async |_| ()).await.expect("it is free");
-        let mut left = Box::pin(hourly().wait(Wait::Forever).acquire());
-        assert!(!futures_poll(left.as_mut()).await);
+        let mut unpolled = Box::pin(hourly().wait(Wait::Forever).acquire());
+        assert!(!futures_poll(unpolled.as_mut()).await);
         tokio::task::yield_now().await;
-        assert!(!futures_poll(left.as_mut()).await);
+        assert!(!futures_poll(unpolled.as_mut()).await);
         let started = machine.now();
         let next = hourly().wait(wait).acquire();
         let next = tokio::time::timeout(TO_THE_NEXT_HOUR + 30 * SECOND, next).await;
