@@ -1,4 +1,4 @@
-//! Looking at a store, ending other holders' leases, and reopening windows.
+//! Operator commands: inspecting records, force-releasing leases and reopening windows.
 
 use std::sync::Arc;
 
@@ -160,8 +160,8 @@ impl Locker {
         }
     }
 
-    /// The keys under which the store may have the record: `key` as a caller locks it, then, if it is a shortened form,
-    /// the record that `list` shows by this name.
+    /// The store keys to try for `key`: first as a caller would lock it, then verbatim if it is a shortened key from
+    /// `list`.
     fn stored_as(&self, key: &str) -> impl Iterator<Item = Arc<str>> {
         let listed = key::is_short_form(key).then(|| Arc::from([&*self.prefix, key].concat()));
         std::iter::once(self.store_key(key)).chain(listed)
@@ -212,7 +212,7 @@ mod tests {
         let listed = locker.list("", None, 10).await.unwrap().remove(0);
         assert_eq!(locker.inspect(&listed.key).await.unwrap().map(|record| record.token), Some(listed.token));
 
-        // The same text is a key of its own, which comes first where somebody holds it.
+        // The shortened form is also a valid key, and its own record takes precedence.
         let own = locker.lock(&listed.key).acquire().await.unwrap();
         assert_eq!(locker.inspect(&listed.key).await.unwrap().map(|record| record.token), Some(own.token()));
 
@@ -230,7 +230,7 @@ mod tests {
         assert!(error.to_string().contains("omit the prefix"), "{error}");
         assert!(guard.is_held() && locker.inspect("app:k").await.unwrap().is_none());
 
-        // A key may begin like that.
+        // A key may legitimately start with the prefix.
         let own = locker.lock("app:k").acquire().await.unwrap();
         assert_eq!(locker.inspect("app:k").await.unwrap().map(|record| record.token), Some(own.token()));
     }

@@ -1,4 +1,4 @@
-//! Removal of old records. Without it, one-off keys and crashed holders would leave records for ever.
+//! Garbage collection of old records. Without it, one-off keys and crashed holders would leave records forever.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use super::locker::Locker;
 use crate::error::LockError;
 use crate::time::Moment;
 
-/// How often a locker looks for old records, at most. Records stay for no less.
+/// The minimum time between a locker's collections, and also the minimum retention.
 const EVERY: Duration = Duration::from_secs(3600);
-/// Most records of one step, and how many steps follow each other without a pause.
+/// The maximum number of records removed by one request.
 const BATCH: usize = 1_000;
 const IN_A_ROW: usize = 100;
-/// The pause between further steps.
+/// The delay between batches after the first `BATCHES_WITHOUT_DELAY`.
 const PAUSE: Duration = Duration::from_secs(1);
-/// One of so many lockers looks for old records at its first grant. Programs that end soon would otherwise each read through
-/// all records.
+/// Only one in this many lockers collects at its first grant. Otherwise every short-lived process would scan all
+/// records.
 const FIRST: u64 = 100;
 
 impl Locker {
@@ -65,7 +65,7 @@ impl Locker {
         if last == 0 && !shared.env.random().is_multiple_of(FIRST) {
             return;
         }
-        // The delay may have been set last.
+        // `lock_delay` may have been set after `retention` was validated.
         let retention = self.retention.unwrap_or_else(|| shared.store.retention()).max(self.lock_delay);
         let (weak, env, end) = (Arc::downgrade(shared), Arc::clone(&shared.env), now + EVERY);
         shared.env.spawn(Box::pin(async move {
@@ -73,7 +73,7 @@ impl Locker {
                 if batch >= IN_A_ROW {
                     env.sleep_until(env.now() + PAUSE).await;
                 }
-                // A locker that is not used any more can go.
+                // Do not keep an unused locker alive between batches.
                 let in_use = weak.upgrade().filter(|shared| !shared.is_closing() && env.now() < end);
                 let Some(shared) = in_use else { return };
                 match shared.store.collect(retention, BATCH).await {

@@ -1,7 +1,7 @@
-//! Calls that go on without the lock when it is in use.
+//! Support for calls that are skipped when the lock is busy.
 //!
-//! Invariant: a call that is left out because the body around it holds the lock is told about in the log. It is left
-//! out each time it is made there, and its caller sees no error.
+//! Invariant: a call that is skipped because an enclosing body holds the lock is logged, since it will always be
+//! skipped there and its caller sees no error.
 
 use std::collections::BTreeSet;
 use std::panic::Location;
@@ -11,20 +11,20 @@ use crate::observe;
 use crate::rt::fork::OfProcess;
 use crate::rt::sync::Mutex;
 
-/// The places in the source code that were told about.
+/// The call sites that have already been warned about.
 static TOLD: OfProcess<Mutex<BTreeSet<&'static Location<'static>>>> = OfProcess::new();
 
-/// Whether `error` says that the lock is in use, for a caller that then goes on without it.
+/// Whether `error` means that the lock is busy, so that the call is skipped. Logs a self-deadlock once per call site.
 pub(crate) fn is_taken(error: &LockError) -> bool {
-    if let LockError::WouldDeadlock { place, .. } = error
-        && TOLD.get().lock().insert(place)
+    if let LockError::WouldDeadlock { place: call_site, .. } = error
+        && TOLD.get().lock().insert(call_site)
     {
         observe::left_out(error);
     }
     error.is_busy()
 }
 
-/// `None` in place of an error that says that the lock is in use.
+/// Converts a busy error to `None`.
 pub(crate) fn unless_taken<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
     match result {
         Ok(value) => Ok(Some(value)),

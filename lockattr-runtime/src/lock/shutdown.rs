@@ -1,5 +1,5 @@
-//! Orderly shutdown. No new locks are taken, running bodies get time to end, their leases are not deleted,
-//! and pending releases are sent.
+//! Graceful shutdown: new requests are rejected, running bodies get time to finish and keep their leases, and pending
+//! releases are sent.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Locker {
     #[doc(alias = "close")]
     pub async fn shutdown(&self, grace: Duration) -> Vec<Held> {
         if self.shared.env.is_forked() {
-            // The locks belong to the parent process, and no thread is left here that would end the wait.
+            // The locks belong to the parent process, and the child has no keeper to end the wait.
             return Vec::new();
         }
         close(&self.shared);
@@ -87,12 +87,12 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
         lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::of).collect();
     let not_released = still_held.len();
     for held in &still_held {
-        held.holds().for_each(|hold| hold.step(|term| term.stop_renewing(LossCause::ShutDown)));
+        held.holds().for_each(|hold| hold.step(|validity| validity.stop_renewing(LossCause::ShutDown)));
     }
-    // A request that nobody polls does not notice the end, and is not waited for as long as a release.
+    // An acquisition that is not being polled never notices the shutdown, so it gets less time than a release.
     settle(&releases, |leases| leases.count().1 == 0).await;
     settle(&latest, |leases| !leases.are_going_back()).await;
-    // A place left behind would delay the next waiter.
+    // A leftover waitlist entry would delay the next waiter.
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
         shared.within(limit, pin!(shared.store_queue.drained())).await;
@@ -114,7 +114,7 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
     still_held
 }
 
-/// Waits until `done` is true for the leases of each locker, or its moment has come.
+/// Waits until `done` is true for each locker's lease table, or that locker's deadline passes.
 async fn settle(lockers: &[(&Arc<Shared>, Moment)], done: impl Fn(&LeaseTable) -> bool) {
     for (shared, end) in lockers {
         loop {

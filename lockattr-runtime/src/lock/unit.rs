@@ -1,7 +1,6 @@
-//! Units of work: a lock that is taken inside one, by code that cannot keep a guard, is held until the unit
-//! ends.
+//! Units of work: a lock acquired inside one, by code that cannot keep a guard, is held until the unit ends.
 //!
-//! Invariant: the locks of a unit are given back after its work is gone, however the work ends.
+//! Invariant: a unit's locks are released after its work is dropped, however the work ends.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -29,7 +28,7 @@ thread_local! {
 #[derive(Debug, Default)]
 pub(crate) struct Unit {
     guards: Mutex<Guards>,
-    /// Notified when the unit, or one around it or inside it, has got another lock.
+    /// Notified when this unit, or an enclosing or nested one, acquires another lock.
     kept: Arc<Notify>,
 }
 
@@ -40,11 +39,11 @@ struct Guards {
 }
 
 impl Unit {
-    /// Waits until `has_come` is true, which may be so when the unit has got another lock.
-    async fn until(&self, has_come: impl Fn() -> bool) {
+    /// Waits until `condition` is true, rechecking it whenever a lock is added.
+    async fn until(&self, condition: impl Fn() -> bool) {
         loop {
             let kept = self.kept.notified();
-            if has_come() {
+            if condition() {
                 return;
             }
             kept.await;
@@ -57,7 +56,7 @@ impl Unit {
         if guards.has_ended {
             return Err(guard);
         }
-        // A lock that was entered again has a guard in the list already, and one is enough.
+        // A reentered lock already has a guard in the list, and one is enough.
         let is_new = guards.list.iter().all(|kept| !kept.covers(&guard));
         let surplus = if is_new {
             guards.list.push(guard);
@@ -93,11 +92,11 @@ fn within<T>(unit: &Arc<Unit>, poll: impl FnOnce() -> T) -> T {
         }
     }
     let before = CURRENT.with_borrow_mut(|current| current.replace(Arc::clone(unit)));
-    let _put_back = PutBack(before);
+    let _restore = PutBack(before);
     poll()
 }
 
-/// Ends the unit, also if its future is dropped or its work panics.
+/// Ends the unit, even if its future is dropped or its work panics.
 struct Ending(Arc<Unit>);
 
 impl Drop for Ending {
@@ -152,35 +151,35 @@ impl Drop for Ending {
 /// Dropping the future drops `work`, then releases the locks in the background. Partial work is not undone.
 pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
     let outer = CURRENT.with_borrow(|outer| outer.as_ref().map(|outer| Arc::clone(&outer.kept)));
-    let ending = Ending(Arc::new(Unit { kept: outer.unwrap_or_default(), ..Unit::default() }));
-    let taken = &ending.0;
-    let done = {
+    let end_on_drop = Ending(Arc::new(Unit { kept: outer.unwrap_or_default(), ..Unit::default() }));
+    let unit = &end_on_drop.0;
+    let result = {
         let mut work = pin!(work);
         let mut frame = None;
         std::future::poll_fn(|cx| {
             // The first poll decides which body or unit this one is inside of.
-            let frame = frame.get_or_insert_with(|| Frame::of_unit(Arc::clone(taken) as _));
-            let look = |cx: &_| taken.guards.lock().list.iter().try_for_each(|guard| guard.look(cx));
-            if let Err(lost) = look(cx) {
+            let frame = frame.get_or_insert_with(|| Frame::of_unit(Arc::clone(unit) as _));
+            let check = |cx: &_| unit.guards.lock().list.iter().try_for_each(|guard| guard.look(cx));
+            if let Err(lost) = check(cx) {
                 return Poll::Ready(Err(lost));
             }
-            let polled = within(taken, || frame.scoped(|| work.as_mut().poll(cx))).map(Ok);
-            // Locks that were taken during this poll must be able to wake the unit, too.
+            let polled = within(unit, || frame.scoped(|| work.as_mut().poll(cx))).map(Ok);
+            // Check again, so that the loss of a lock acquired during this poll also wakes the unit.
             match polled {
-                Poll::Pending => look(cx).map_or_else(|lost| Poll::Ready(Err(lost)), |()| Poll::Pending),
+                Poll::Pending => check(cx).map_or_else(|lost| Poll::Ready(Err(lost)), |()| Poll::Pending),
                 ready @ Poll::Ready(_) => ready,
             }
         })
         .await
     };
-    for guard in taken.end().into_iter().rev() {
-        // A failure is logged where it happens. The next release would probably fail as slowly, so the others go back in the
-        // background.
+    for guard in unit.end().into_iter().rev() {
+        // `release` logs its own failure. The next one would probably fail just as slowly, so the rest are released in
+        // the background.
         if let Err(LockError::Store { .. }) = guard.release().await {
             break;
         }
     }
-    done
+    result
 }
 
 impl LockBuilder {
@@ -217,17 +216,18 @@ impl LockBuilder {
         let store = request.locker().shared.store_id();
         let is_held = |key: &Arc<str>| scope::holder_of(store, key).is_some();
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
-        // Another part of the unit may get one of the locks first. The unit keeps it, and this part enters it again.
+        // A concurrent branch of the unit may acquire one of the keys first. This request then restarts and reenters
+        // it.
         let (env, wait) = (Arc::clone(&request.locker().shared.env), request.chosen().wait);
         let started = env.now();
         let guard = loop {
             let missing: Vec<_> = keys.iter().filter(|key| !is_held(key)).collect();
             let has_more = || missing.iter().any(|key| is_held(key));
-            let left = match wait {
-                Wait::AtMost(most) => Wait::AtMost(most.saturating_sub(env.now().since(started))),
+            let remaining = match wait {
+                Wait::AtMost(limit) => Wait::AtMost(limit.saturating_sub(env.now().since(started))),
                 Wait::Forever => Wait::Forever,
             };
-            match until(pin!(unit.until(has_more)), Box::pin(request.clone().wait(left).acquire())).await {
+            match until(pin!(unit.until(has_more)), Box::pin(request.clone().wait(remaining).acquire())).await {
                 Some(Ok(guard)) => break guard,
                 Some(Err(error)) if !error.is_busy() || !has_more() => return Err(error),
                 _ => {}
@@ -238,7 +238,7 @@ impl LockBuilder {
         Ok(held)
     }
 
-    /// The lock of a body around the call, if that holds all the keys.
+    /// The lock of an enclosing body that holds all the requested keys, if any.
     fn held_around(&self) -> Option<Held> {
         let keys: Vec<_> = self.keys().map(|key| self.locker().store_key(key)).collect();
         let mode = request::mode(self.locker(), &self.locked(), self.chosen()).ok()?;

@@ -1,7 +1,7 @@
 //! Keeps a blocked executor thread from waiting for its own async tasks.
 //!
-//! The blocking request bypasses a queued task (see `Lane::is_blocking`), withdraws an acquisition in flight, and repeats a
-//! release in flight. If the task holds the key, an endless wait fails; a finite one times out as usual.
+//! The blocking request bypasses a queued task (see `QueueClass::is_blocking`), withdraws an acquisition in flight, and
+//! repeats a release in flight. If the task holds the key, an unlimited wait fails; a finite one times out as usual.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// For each thread that waits forever, the threads of the stalled holders that it waits for.
 static WAITS_FOR: OfProcess<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = OfProcess::new();
 
-/// Runs on the keeper beside `request`, and completes only on a deadlock. `runtime` is the caller's.
+/// Runs on the keeper alongside `request`, and completes only on a deadlock. `runtime` is the caller's.
 pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> LockError {
     let (locker, wait) = (request.locker(), request.chosen().wait);
     let (shared, env) = (&locker.shared, &locker.shared.env);
@@ -66,7 +66,7 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
             hold.guards.wake_bodies();
         }
         env.sleep_until(woken + PATIENCE).await;
-        // A guard has no body to wake, so the probe stands in for its task.
+        // A bare guard has no body to wake, so the probe task shows whether its runtime is stalled.
         let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
         holders.retain(|hold| {
             hold.standing_for_body() == Standing::Held

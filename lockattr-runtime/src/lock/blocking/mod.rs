@@ -1,7 +1,6 @@
-//! Locks for code that is not async: the keeper thread takes them, and the caller's thread waits for it.
+//! Locks for synchronous code: the keeper acquires them while the calling thread blocks.
 //!
-//! Invariant: the keeper's work for a caller runs in the caller's scope, so that the caller cannot wait for
-//! itself.
+//! Invariant: the keeper does a caller's work in that caller's scope, so that a self-deadlock is detected.
 
 mod deadlock;
 
@@ -169,11 +168,12 @@ impl Blocking {
 }
 
 impl Guard {
-    /// Calls `body` under the lock, and then waits for the release. A panic waits too, because it may end the process.
+    /// Calls `body` under the lock, then blocks on the release. It also does so after a panic, which may end the
+    /// process.
     pub(crate) fn run_blocking<T>(self, body: impl FnOnce(&Self) -> T) -> T {
         let outcome = catch_unwind(AssertUnwindSafe(|| body(&self)));
         let env = Arc::clone(&self.hold().env);
-        // A failure is logged where it happens.
+        // `release` logs its own failure.
         let _ = wait_for(&env, self.locked().clone(), self.release());
         outcome.unwrap_or_else(|panic| resume_unwind(panic))
     }
@@ -197,13 +197,13 @@ fn on_keeper<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, LockError> {
     env.may_block().map_err(|reason| LockError::Setup { reason: reason.to_owned() })?;
-    let (done, answer) = mpsc::sync_channel(1);
+    let (sender, receiver) = mpsc::sync_channel(1);
     let work = Box::pin(work.in_current_span());
     env.spawn(Box::pin(async move {
         // The receiver waits below for as long as this runs.
-        let _ = done.send(work.await);
+        let _ = sender.send(work.await);
     }));
-    answer.recv().map_err(|_| LockError::Setup {
+    receiver.recv().map_err(|_| LockError::Setup {
         reason: "the keeper thread failed to start, or the store panicked on it; check the log".to_owned(),
     })
 }

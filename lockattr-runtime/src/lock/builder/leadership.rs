@@ -21,7 +21,7 @@ use crate::rt::future::until;
 #[must_use = "dropping the handle ends the campaign"]
 pub struct Leadership {
     state: watch::Receiver<State>,
-    /// What `changed` returned last.
+    /// The last value that `changed` returned.
     seen: Option<FencingToken>,
 }
 
@@ -150,7 +150,7 @@ impl LockBuilder {
     }
 }
 
-/// Announces the end of a term when its body is cancelled, which is before the lock is released.
+/// Publishes the end of a leadership term when its body is cancelled, which is before the lock is released.
 struct Term(watch::Sender<State>);
 
 impl Drop for Term {

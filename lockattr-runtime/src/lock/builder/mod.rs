@@ -1,4 +1,4 @@
-//! The request for a lock that callers build.
+//! The lock request builder and its options.
 
 mod leader;
 mod leadership;
@@ -23,7 +23,6 @@ pub struct LockBuilder {
     locker: Locker,
     keys: Vec<Locked>,
     options: LockOptions,
-    /// Where the caller made the request.
     place: &'static Location<'static>,
 }
 

@@ -1,6 +1,6 @@
-//! The ends of a request: how the caller takes the lock.
+//! The builder's terminal methods: `acquire`, `run` and their variants.
 //!
-//! Invariant: a result of the caller's own body is never taken for an answer about the lock.
+//! Invariant: an error that the caller's body returns is never mistaken for an error of this lock.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -49,8 +49,8 @@ impl LockBuilder {
     /// Dropping the future never leaks the lock: if the store has granted it, it is released in the
     /// background. You do lose your position in the wait queue.
     pub async fn acquire(self) -> Result<Guard, LockError> {
-        let Self { locker, keys, options, place } = self;
-        locker.enter(keys, options, place).await
+        let Self { locker, keys, options, place: call_site } = self;
+        locker.enter(keys, options, call_site).await
     }
 
     /// Attempts to acquire the lock once, ignoring `wait`. Returns `None` if it is busy.
@@ -134,16 +134,16 @@ impl LockBuilder {
         is_success: fn(&T) -> bool,
     ) -> Result<T, LockError> {
         let mut guard = self.acquire().await?;
-        let done = {
+        let result = {
             let mut body = std::pin::pin!(body(guard.held()));
             std::future::poll_fn(|cx| guard.poll_body(body.as_mut(), cx)).await
         };
-        if done.as_ref().is_ok_and(is_success) {
+        if result.as_ref().is_ok_and(is_success) {
             guard.mark_success();
         }
-        // A failure is logged where it happens.
+        // `release` logs its own failure.
         let _ = guard.release().await;
-        done
+        result
     }
 
     /// Like [`run`](Self::run), but makes a single attempt, ignoring `wait`. Returns `None` without calling

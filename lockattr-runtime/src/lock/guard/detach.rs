@@ -72,7 +72,8 @@ impl Guard {
         }
         self.ignore_late_grants();
         shared.leases.settle(hold.owner());
-        // Any process may release the ticket, so local waiters must not count on this one.
+        // Any process may release the ticket, so local waiters must now contact the store instead of awaiting a
+        // handoff.
         shared.queue.wake(&hold.leases[0].key);
         tracing::debug!(template = locked.template(), store = shared.store.name(), "lock detached");
         Ok(ticket)
@@ -83,7 +84,7 @@ impl Guard {
             REENTERED.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()
-        } else if self.hold.min_hold().is_some() || self.hold.step(|term| term.has_max_hold()) {
+        } else if self.hold.min_hold().is_some() || self.hold.step(|validity| validity.has_max_hold()) {
             "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
         } else if self.hold.has_failed() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()

@@ -1,4 +1,4 @@
-//! A guard holds locks, polls the body under them, and gives them back.
+//! A guard holds locks, polls the body under them, and releases them.
 //!
 //! Invariants: dropping a guard only queues the release. The body's own result is never replaced.
 
@@ -67,9 +67,9 @@ pub struct Guard {
     shared: Arc<Shared>,
     hold: Arc<HeldState>,
     frame: Arc<Frame>,
-    /// Its number among the guards of the lock.
+    /// Identifies this guard among those of its hold. The first is 0; the others come from reentry.
     number: u32,
-    /// Guards that have entered other locks again, which have the rest of its keys.
+    /// Guards that have reentered enclosing locks, which cover the rest of the requested keys.
     around: Vec<Self>,
     on_lost: OnLost,
     span: Span,
@@ -84,39 +84,39 @@ impl Guard {
         Self::of(shared, hold, 0, options)
     }
 
-    /// One more guard of `hold`; `None` if the lock is being given back.
+    /// Creates another guard for `hold`, or returns `None` if the lock is being released.
     pub(crate) fn again(shared: &Arc<Shared>, hold: &Arc<HeldState>, options: &LockOptions) -> Option<Self> {
-        let number = hold.guards.join()?;
-        let guard = Self::of(shared, Arc::clone(hold), number, options);
+        let id = hold.guards.join()?;
+        let guard = Self::of(shared, Arc::clone(hold), id, options);
         observe::entered_again(hold.locked(), shared.store.name());
         Some(guard)
     }
 
-    fn of(shared: &Arc<Shared>, hold: Arc<HeldState>, number: u32, options: &LockOptions) -> Self {
+    fn of(shared: &Arc<Shared>, hold: Arc<HeldState>, id: u32, options: &LockOptions) -> Self {
         let frame = Frame::new(Held::of(Arc::clone(&hold)));
-        let (shared, on_lost, around) = (Arc::clone(shared), options.on_lost, Vec::new());
+        let (shared, on_lost, outer) = (Arc::clone(shared), options.on_lost, Vec::new());
         let is_shortened = hold.leases[0].ttl < options.expires;
         let mut guard = Self {
             shared,
             hold,
             frame,
-            number,
-            around,
+            number: id,
+            around: outer,
             on_lost,
             span: Span::none(),
             done: false,
             is_shortened,
         };
-        // The guard is there first: if the application's subscriber panics, it gives the lock back.
+        // Create the span after the guard, so that the lock is released if the application's subscriber panics.
         let (hold, store) = (&guard.hold, guard.shared.store.name());
         guard.span = observe::holding(hold.locked(), store, hold.tokens.first());
         guard
     }
 
-    /// The same guard, which also keeps those `around` it.
-    pub(super) fn with_those_around(mut self, around: Vec<Self>) -> Self {
-        if !around.is_empty() {
-            self.around = around;
+    /// Attaches the guards of reentered enclosing locks.
+    pub(super) fn with_those_around(mut self, outer: Vec<Self>) -> Self {
+        if !outer.is_empty() {
+            self.around = outer;
             self.frame = Frame::new(self.held());
         }
         self
@@ -147,8 +147,8 @@ impl Guard {
     /// Returns the name of the lock. See [`Held::locked`].
     #[must_use]
     pub fn locked(&self) -> &Locked {
-        let around = self.around.iter().map(|guard| &guard.hold);
-        first(around.chain([&self.hold])).unwrap_or_else(|| self.hold.locked())
+        let outer = self.around.iter().map(|guard| &guard.hold);
+        first(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.locked())
     }
 
     /// Returns how long the lease remains valid without renewal. See [`Held::remaining`].
@@ -212,7 +212,7 @@ impl Guard {
         self.frame.scoped(code)
     }
 
-    /// Checks whether a body may be polled now. If so, it is woken when the lock is lost.
+    /// Checks whether the body may be polled now, and registers its waker for a loss of the lock.
     pub(crate) fn look(&self, cx: &Context<'_>) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.locked().clone() });
@@ -231,7 +231,7 @@ impl Guard {
     /// Whether this guard holds all leases that `other` holds.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.held(), other.held());
-        theirs.holds().all(|lease| ours.holds().any(|our| Arc::ptr_eq(our, lease)))
+        theirs.holds().all(|hold| ours.holds().any(|our| Arc::ptr_eq(our, hold)))
     }
 
     /// Releases the lock and waits up to 5 seconds for the store's confirmation.
@@ -254,39 +254,40 @@ impl Guard {
         let span = observe::releasing(self.hold.locked(), self.shared.store.name());
         self.done = true;
         let mut last = Box::pin(self.give_back()).instrument(span).await;
-        let mut given_back = Ok(());
+        let mut result = Ok(());
         for mut guard in std::mem::take(&mut self.around) {
-            // The next release would probably fail as slowly. Dropped, the locks go back in the background.
+            // The next release would probably fail just as slowly, so drop the rest, which releases them in the
+            // background.
             if let Err(LockError::Store { .. }) = last {
                 break;
             }
             guard.done = true;
-            given_back = given_back.and(last);
+            result = result.and(last);
             last = Box::pin(guard.give_back()).await;
         }
-        given_back.and(last)
+        result.and(last)
     }
 
     async fn give_back(&self) -> Result<(), LockError> {
-        let lease = self.end();
-        let mut lease = match (self.hold.standing(), lease) {
-            (Standing::Lost(cause), lease) => {
-                // The store still has this lease for a while, and the process may be about to end.
-                if let Some(mut lease) = lease.filter(|_| cause == LossCause::MaxHold) {
-                    // If this fails, it is tried again in the background.
-                    let _ = lease.release().await;
+        let claim = self.end();
+        let mut claim = match (self.hold.standing(), claim) {
+            (Standing::Lost(cause), claim) => {
+                // The store still holds this lease, and the process may be about to exit, so release it now.
+                if let Some(mut claim) = claim.filter(|_| cause == LossCause::MaxHold) {
+                    // A failure is retried in the background.
+                    let _ = claim.release().await;
                 }
                 return Err(self.hold.lost_error(cause));
             }
-            (Standing::Closed, Some(lease)) => lease,
+            (Standing::Closed, Some(claim)) => claim,
             // Other guards share the lock, the next task has it, or the keeper has it for the rest of its minimum hold.
             _ => return Ok(()),
         };
-        match lease.release().await {
-            // If the lease has run out while it was on its way back, others may have the key.
-            Ok(answer) if answer == Released::Released || !self.hold.lasts() => Ok(()),
+        match claim.release().await {
+            // A lease that expired while its release was in flight was not lost, even if others now have the key.
+            Ok(response) if response == Released::Released || !self.hold.lasts() => Ok(()),
             Ok(_) => {
-                // This guard had not given the lock back before, so somebody else has ended it.
+                // This was our first release, so someone else ended the lease.
                 Err(self.hold.lost_error(LossCause::NotOurs))
             }
             Err(failure) => Err(LockError::Store {
@@ -299,7 +300,7 @@ impl Guard {
         }
     }
 
-    /// Ends this guard. If it was the last, dropping what it returns gives the lock back.
+    /// Removes this guard from its hold. If it was the last, dropping the returned claim releases the lock.
     fn end(&self) -> Option<Claim> {
         self.hold.guards.leave(self.number).then(|| handoff::end(&self.shared, &self.hold)).flatten()
     }

@@ -112,8 +112,8 @@ impl Locker {
             Ok(audit) => audit.findings,
             Err(error) => {
                 let error = self.store_error("the store's configuration", Step::Audit, error);
-                // For a store that connects lazily, the audit is the first request. A read tells an outage
-                // from a forbidden diagnostic command.
+                // For a store that connects lazily, the audit is the first request. A read distinguishes an outage from
+                // a forbidden diagnostic command.
                 let key = self.store_key("lockattr-connect");
                 if self.in_time(self.shared.store.inspect(&key)).await.is_err() {
                     return Err(error);

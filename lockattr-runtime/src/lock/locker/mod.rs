@@ -1,4 +1,4 @@
-//! A locker: one store, and how this process takes locks there.
+//! The `Locker` type: one store and its settings.
 
 mod connect;
 
@@ -14,9 +14,8 @@ use crate::rt::env::{Env, Machine};
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::contract::{Audit, Finding, Level, Store};
 
-/// Longest prefix, in bytes.
 const LONGEST_PREFIX: usize = 128;
-/// Most tasks of one process that may wait in one locker.
+/// The default limit on tasks waiting in one locker.
 const MOST_WAITERS: usize = 1_000_000;
 
 /// A client for acquiring locks in one store.
@@ -52,7 +51,7 @@ pub struct Locker {
     pub(crate) shared: Arc<Shared>,
     pub(super) prefix: Arc<str>,
     pub(super) lock_delay: Duration,
-    /// How long the record of a free key stays, if the caller has said so.
+    /// How long the record of a free key is kept, if that overrides the store's default.
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
     /// The urgent findings of `connect`. A thin pointer, since every lock request clones the locker.
@@ -209,7 +208,7 @@ impl Locker {
         })
     }
 
-    /// The key as the store keeps it.
+    /// Returns `key` as it is stored: prefixed, and shortened if it is long.
     pub(super) fn store_key(&self, key: &str) -> Arc<str> {
         let canonical = key::canonical(key);
         if self.prefix.is_empty() {

@@ -22,9 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EXPIRY_SLACK: Duration = Duration::from_secs(2);
 
 /// Repetitions expose intermittent faults. A distant server gets fewer, to keep the test short.
-fn rounds(probe: &Probe<'_>, most: usize) -> impl Iterator<Item = usize> {
+fn rounds(probe: &Probe<'_>, max: usize) -> impl Iterator<Item = usize> {
     let deadline = probe.now() + probe.short_ttl;
-    (0..most).take_while(move |&round| round < 2 || probe.now() < deadline)
+    (0..max).take_while(move |&round| round < 2 || probe.now() < deadline)
 }
 
 async fn exclusion(probe: &Probe<'_>) -> Result<(), Stop> {
@@ -128,13 +128,13 @@ async fn expect_refusal(probe: &Probe<'_>, held: &Grant, otherwise: &str) -> Res
 /// Polls from the other connection until it takes the key over.
 async fn expect_expiry(probe: &Probe<'_>, held: &Grant, event: &str) -> Result<(), Stop> {
     let ttl = held.lease.ttl;
-    let (mut first_seen, mut last_refused) = (None, held.received);
+    let (mut first_seen, mut last_rejected) = (None, held.received);
     let successor = loop {
         let sent = probe.now();
         if let Some(successor) = probe.try_acquire(1 - held.side, probe.long_ttl).await? {
             break successor;
         }
-        last_refused = sent;
+        last_rejected = sent;
         let age = sent.since(*first_seen.get_or_insert(probe.now()));
         if age > ttl + EXPIRY_SLACK {
             return Err(Stop::violation(format!(
@@ -150,8 +150,8 @@ async fn expect_expiry(probe: &Probe<'_>, held: &Grant, event: &str) -> Result<(
         )));
     }
     expect_larger_token(held, &successor)?;
-    // Only a refusal late in the lease shows that it lasted.
-    if last_refused.since(held.received) < ttl * 2 / 3 { Err(Stop::Inconclusive) } else { Ok(()) }
+    // Only a rejection late in the lease proves that it lasted.
+    if last_rejected.since(held.received) < ttl * 2 / 3 { Err(Stop::Inconclusive) } else { Ok(()) }
 }
 
 fn expect_larger_token(before: &Grant, after: &Grant) -> Result<(), Stop> {

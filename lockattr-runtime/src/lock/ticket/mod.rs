@@ -82,7 +82,7 @@ impl Ticket {
         if let Some(ceiling) = self.ceiling {
             let record = self.send(shared, step, || shared.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
-                // Nobody uses this second lease. If the release fails, it expires.
+                // A delayed request has reacquired the key, and that lease is unused. If the release fails, it expires.
                 let _ = self.release(shared).await;
                 return Ok(None);
             }
