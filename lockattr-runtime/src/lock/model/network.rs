@@ -42,7 +42,7 @@ pub(super) enum Message {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Answer {
-    /// `grant` is the grant's sequence number. `is_repeat` is set if the store has returned this grant before.
+    /// `is_repeat` is set if the store has returned this grant before.
     Granted {
         token: u64,
         remaining: Duration,
