@@ -1,4 +1,4 @@
-//! Asks the servers and the collection about themselves, and judges what they guarantee.
+//! Queries the settings of the servers and the collection, and determines which guarantees they provide.
 
 use mongodb::Collection;
 use mongodb::bson::{Bson, Document, doc};
@@ -7,7 +7,7 @@ use mongodb::error::Error;
 use super::error;
 use crate::store::contract::{Audit, Finding, Level};
 
-/// The answers to the questions that the user may ask.
+/// The results of the audit's commands. `None` means that the command was denied or is unsupported.
 #[derive(Debug, Default)]
 pub(super) struct Server {
     pub(super) hello: Document,
@@ -18,11 +18,11 @@ pub(super) struct Server {
     pub(super) expiring: Option<Vec<String>>,
     /// The commands whose response had an unknown shape.
     pub(super) unreadable: Vec<&'static str>,
-    /// The names of the hosts. They give away some services that are not MongoDB.
+    /// The host names, which identify some services that are not MongoDB.
     pub(super) hosts: Vec<String>,
 }
 
-/// Services that claim to be MongoDB, and the ends of their hosts' names.
+/// Services that emulate MongoDB, by the suffix of their host names.
 const OTHERS: [(&str, &str); 4] = [
     (".docdb.amazonaws.com", "Amazon DocumentDB"),
     (".mongo.cosmos.azure.com", "Azure Cosmos DB"),
@@ -30,56 +30,56 @@ const OTHERS: [(&str, &str); 4] = [
     (".mongocluster.cosmos.azure.com", "Azure Cosmos DB"),
 ];
 
-/// Asks the server, and skips questions that the user has no right to ask.
+/// Queries the server's settings, and skips commands that the user may not run.
 pub(super) async fn ask(collection: &Collection<Document>, hosts: &[String]) -> Result<Server, Error> {
     let admin = collection.client().database("admin");
-    let own = collection.client().database(&collection.namespace().db);
+    let database = collection.client().database(&collection.namespace().db);
     let hello = match allowed(admin.run_command(doc! {"hello": 1}).await)? {
         Some(hello) => hello,
         None => allowed(admin.run_command(doc! {"isMaster": 1}).await)?.unwrap_or_default(),
     };
     let build = allowed(admin.run_command(doc! {"buildInfo": 1}).await)?;
     let name = collection.name();
-    let is_it = doc! {"name": name};
-    let found = allowed(own.run_command(doc! {"listCollections": 1, "filter": is_it}).await)?;
+    let filter = doc! {"name": name};
+    let found = allowed(database.run_command(doc! {"listCollections": 1, "filter": filter}).await)?;
     let mut server = Server { hello, build, hosts: hosts.to_vec(), ..Server::default() };
     server.options = found.map(|found| server.read("listCollections", options(&found)));
-    server.expiring = match own.run_command(doc! {"listIndexes": name}).await {
+    server.expiring = match database.run_command(doc! {"listIndexes": name}).await {
         Err(error) if error::is_absent(&error) => Some(Vec::new()),
-        answer => allowed(answer)?.map(|found| server.read("listIndexes", expiring(&found))),
+        response => allowed(response)?.map(|found| server.read("listIndexes", expiring(&found))),
     };
     Ok(server)
 }
 
-/// `None` if the user may not ask this, or the server does not know the command.
-fn allowed(answer: Result<Document, Error>) -> Result<Option<Document>, Error> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
+/// Returns `None` if the user may not run the command, or the server does not know it.
+fn allowed(response: Result<Document, Error>) -> Result<Option<Document>, Error> {
+    match response {
+        Ok(response) => Ok(Some(response)),
         Err(error) if error::is_forbidden(&error) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// One batch is enough: it holds more indexes than a collection can have.
-fn first_batch(answer: &Document) -> Option<Vec<&Document>> {
-    let batch = answer.get_document("cursor").and_then(|cursor| cursor.get_array("firstBatch"));
+fn first_batch(response: &Document) -> Option<Vec<&Document>> {
+    let batch = response.get_document("cursor").and_then(|cursor| cursor.get_array("firstBatch"));
     batch.ok()?.iter().map(Bson::as_document).collect()
 }
 
-fn options(answer: &Document) -> Option<Document> {
-    match first_batch(answer)?.first() {
+fn options(response: &Document) -> Option<Document> {
+    match first_batch(response)?.first() {
         Some(collection) => collection.get_document("options").ok().cloned(),
         None => Some(Document::new()),
     }
 }
 
-fn expiring(answer: &Document) -> Option<Vec<String>> {
-    let indexes = first_batch(answer)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
+fn expiring(response: &Document) -> Option<Vec<String>> {
+    let indexes = first_batch(response)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
     indexes.map(|index| index.get_document("key").ok()?.keys().next().cloned()).collect()
 }
 
 impl Server {
-    /// The decoded response to `command`. Records it if there is none.
+    /// Unwraps the decoded response to `command`, or records the command as unreadable.
     fn read<T: Default>(&mut self, command: &'static str, decoded: Option<T>) -> T {
         self.unreadable.extend(decoded.is_none().then_some(command));
         decoded.unwrap_or_default()
@@ -87,9 +87,9 @@ impl Server {
 
     pub(super) fn audit(&self) -> Audit {
         let mut findings = Vec::new();
-        let mut note = |level, text: String| findings.push(Finding::new(level, text));
+        let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
         if let Some(other) = self.other() {
-            note(
+            add_finding(
                 Level::None,
                 format!(
                     "this is {other}, not MongoDB, and is not known to keep locks across a crash or \
@@ -102,7 +102,7 @@ impl Server {
                 "the response to `{command}` has an unknown format, so the collection may remove held locks; check that it \
                  is not capped and has no TTL index"
             );
-            note(Level::None, text);
+            add_finding(Level::None, text);
         }
         // The documented minimum permissions do not include these commands, so they leave the level as it is.
         for (is_forbidden, command, question) in [
@@ -111,7 +111,7 @@ impl Server {
             (self.expiring.is_none(), "listIndexes", "the collection has a TTL index"),
         ] {
             if is_forbidden {
-                note(
+                add_finding(
                     Level::P2,
                     format!(
                         "not checked whether {question}: `{command}` is forbidden or unsupported; allow it"
@@ -120,7 +120,7 @@ impl Server {
             }
         }
         for field in self.expiring.iter().flatten() {
-            note(
+            add_finding(
                 Level::None,
                 format!(
                     "the TTL index on `{field}` can delete held locks and fencing tokens; drop it, since \
@@ -130,21 +130,21 @@ impl Server {
         }
         let options = self.options.clone().unwrap_or_default();
         if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
-            note(
+            add_finding(
                 Level::None,
                 "the collection is capped, so it deletes held locks when full; use a dedicated collection"
                     .to_owned(),
             );
         }
         if options.contains_key("collation") {
-            note(
+            add_finding(
                 Level::None,
                 "the collection has a collation, which merges distinct keys; use a dedicated collection"
                     .to_owned(),
             );
         }
-        if self.hello.get_str("msg").is_ok_and(|said| said == "isdbgrid") {
-            note(
+        if self.hello.get_str("msg").is_ok_and(|message| message == "isdbgrid") {
+            add_finding(
                 Level::P1,
                 "the cluster is sharded, so each router's clock decides expiry; set `lock_delay` above \
                  their clock skew, about one second. Shard the collection by `_id` or not at all, or two \
@@ -152,23 +152,23 @@ impl Server {
                     .to_owned(),
             );
         } else if self.hello.is_empty() {
-            note(Level::P1, "not checked whether the cluster is sharded; allow `hello`".to_owned());
+            add_finding(Level::P1, "not checked whether the cluster is sharded; allow `hello`".to_owned());
         } else if self.hello.get_array("arbiters").is_ok_and(|arbiters| !arbiters.is_empty()) {
-            note(
+            add_finding(
                 Level::P2,
                 "the replica set has an arbiter, which cannot acknowledge writes, so losing one data-bearing \
                  member can stop all locking; replace the arbiter with a secondary"
                     .to_owned(),
             );
         } else if !self.hello.contains_key("setName") {
-            note(
+            add_finding(
                 Level::P2,
                 "the server is standalone, so locking stops while it is down and all locks are lost with \
                  its disk; use a replica set"
                     .to_owned(),
             );
         }
-        note(
+        add_finding(
             Level::P2,
             "leases expire early if the primary's clock jumps forward or a new primary's clock is ahead; \
              set `lock_delay` above the clock skew"
@@ -180,8 +180,8 @@ impl Server {
 
     /// The name of the server if it is not MongoDB.
     fn other(&self) -> Option<String> {
-        for (end, name) in OTHERS {
-            if self.hosts.iter().any(|host| host.split(':').next().is_some_and(|host| host.ends_with(end))) {
+        for (suffix, name) in OTHERS {
+            if self.hosts.iter().any(|host| host.split(':').next().is_some_and(|host| host.ends_with(suffix))) {
                 return Some(name.to_owned());
             }
         }
@@ -196,10 +196,10 @@ impl Server {
         if build.get_str("gitVersion").is_ok_and(|text| is_commit(text) || text == "nogitversion") {
             return None;
         }
-        let own = build.keys().filter_map(|name| name.strip_suffix("Version")).find(|name| *name != "git");
+        let product = build.keys().filter_map(|name| name.strip_suffix("Version")).find(|name| *name != "git");
         let is_word = |name: &&str| name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
         Some(
-            own.filter(is_word)
+            product.filter(is_word)
                 .map_or_else(|| "a server that speaks its protocol".to_owned(), |name| format!("`{name}`")),
         )
     }
@@ -228,8 +228,8 @@ mod tests {
         assert_eq!((audit.level, audit.findings.len()), (Level::P2, 1), "{audit:?}");
         let packaged = Server { build: Some(doc! {"gitVersion": "nogitversion"}), ..server() };
         assert_eq!(packaged.audit().level, Level::P2, "conda-forge builds it so");
-        let alone = Server { hello: doc! {"isWritablePrimary": true}, ..server() };
-        assert_eq!((alone.audit().level, alone.audit().findings.len()), (Level::P2, 2));
+        let standalone = Server { hello: doc! {"isWritablePrimary": true}, ..server() };
+        assert_eq!((standalone.audit().level, standalone.audit().findings.len()), (Level::P2, 2));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads documents back into entries.
+//! Decodes documents into lock records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,16 @@ use crate::store::rules::entry::Entry;
 use crate::store::rules::queue::Queue;
 use crate::time::Moment;
 
-/// A document as a step left it.
+/// A decoded lock record, with the server's time.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) entry: Entry,
-    /// The time of the step that read the document. If the answer does not have it, the time of the last
-    /// change.
+    /// When the server read the document. If the response lacks that time, the time of the last change.
     pub(crate) at: Reading,
 }
 
 impl Found {
-    /// Reads a document that was found under `key`.
+    /// Decodes the document that a query for `key` returned.
     pub(crate) fn read(key: &str, document: &Document) -> Result<Self, StoreError> {
         match document.get("_id") {
             Some(Bson::String(found)) if found == key => {}
@@ -42,11 +41,11 @@ impl Found {
         })
     }
 
-    /// How long the owner's lease still lasts after this step. The server's clock counts whole milliseconds,
-    /// so up to one more may have passed.
+    /// The time remaining on the lease. The server's clock counts whole milliseconds, so up to one more may have
+    /// passed.
     pub(super) fn left(&self) -> Option<Duration> {
-        let left = self.at.now.until(self.entry.expires?).min(self.entry.ttl);
-        (!left.is_zero()).then(|| left.saturating_sub(Duration::from_millis(1)))
+        let remaining = self.at.now.until(self.entry.expires?).min(self.entry.ttl);
+        (!remaining.is_zero()).then(|| remaining.saturating_sub(Duration::from_millis(1)))
     }
 }
 
@@ -55,7 +54,8 @@ fn found(document: &Document) -> Option<Found> {
     let now = match document.get("now") {
         Some(now) => {
             let now = time(now)??;
-            // As in `queries::step`: a change further ahead was written before the clock went back.
+            // As in `queries::update_pipeline`: a change further in the future was written before the clock jumped
+            // back.
             if changed <= now + Duration::from_millis(LATE.unsigned_abs()) { now.max(changed) } else { now }
         }
         None => changed,
@@ -83,7 +83,7 @@ fn found(document: &Document) -> Option<Found> {
     Some(Found { entry, at: Reading { now: moment(now), wall: now } })
 }
 
-/// The time since 1970. The inner `None` stands for null.
+/// Decodes a date as the time since 1970. The inner `None` represents null.
 #[allow(clippy::option_option, reason = "a wrong type is not a missing time")]
 fn time(value: &Bson) -> Option<Option<Duration>> {
     match value {

@@ -1,7 +1,7 @@
-//! Turns failures into messages that say what to do, and decides whether the request may have had an effect.
+//! Turns driver errors into actionable messages, and decides whether the request may have had an effect.
 //!
-//! Invariant: no message shows a password, an owner or a key. The server's messages repeat whole requests, so
-//! only its error codes and their names are passed on.
+//! Invariant: no message shows a password, an owner or a key. The server's messages quote whole requests, so only its
+//! error codes and their names are passed on.
 
 use mongodb::bson::{Bson, Document};
 use mongodb::error::{Error, ErrorKind, WriteFailure};
@@ -22,10 +22,9 @@ const ON_A_VIEW: i32 = 166;
 const ON_A_TIME_SERIES: i32 = 7_314_600;
 const NOT_VALID: i32 = 121;
 const AUTHENTICATION_FAILED: i32 = 18;
-/// The server is not the primary, or stops being it while it works on the request.
+/// The server is not the primary, or stepped down while processing the request.
 const NOT_PRIMARY: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
-/// The server finds these errors before it writes: wrong values, unknown commands and options, failed
-/// conversions.
+/// Errors that the server raises before it writes: invalid values, unknown commands and options, failed conversions.
 const NOTHING_DONE: [i32; 19] =
     [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 168, 238, 241, 303, 323, 17276, 40324, 40415];
 
@@ -34,13 +33,13 @@ const NOTHING_DONE: [i32; 19] =
 #[error("{0}")]
 struct NoPrimary(String);
 
-/// Why the server does not let the user in.
+/// Why authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadLogin {
-    /// It has refused user and password.
+    /// The server rejected the user name and password.
     #[error("{PASSWORD}")]
     Refused,
-    /// It has forgotten the connection's login, because the user was removed or made anew. Another connection may log in.
+    /// The connection is no longer authenticated, because the user was dropped or recreated. A new connection may work.
     #[error(
         "MongoDB requires authentication, but the URL has no user or the user was dropped; check the \
          credentials"
@@ -56,12 +55,12 @@ pub(super) fn is_of_an_election(error: &StoreError) -> bool {
     std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<NoPrimary>)
 }
 
-/// Whether other callers were faster, so that this request did nothing.
+/// Whether a concurrent write won, so that this request had no effect.
 pub(super) fn is_conflict(error: &Error) -> bool {
     matches!(code(error), Some((DUPLICATE_KEY | WRITE_CONFLICT, _)))
 }
 
-/// Whether the name service does not name the servers of a `mongodb+srv:` URL.
+/// Whether the DNS lookup for a `mongodb+srv:` URL failed.
 pub(super) fn is_of_lookup(error: &Error) -> bool {
     matches!(*error.kind, ErrorKind::DnsResolve { .. })
 }
@@ -76,7 +75,7 @@ pub(super) fn is_absent(error: &Error) -> bool {
     matches!(code(error), Some((NAMESPACE_NOT_FOUND, _)))
 }
 
-/// Whether the user may not ask this, or the server does not know the command.
+/// Whether the user may not run the command, or the server does not know it.
 pub(super) fn is_forbidden(error: &Error) -> bool {
     code(error)
         .is_some_and(|(code, _)| matches!(code, UNAUTHORIZED | ATLAS_ERROR) || NOTHING_DONE.contains(&code))
@@ -100,7 +99,7 @@ pub(super) fn of_request(error: &Error) -> StoreError {
     match &*error.kind {
         ErrorKind::Authentication { .. } => StoreError::refused(BadLogin::Refused).not_retryable(),
         ErrorKind::ServerSelection { message, .. } => of_selection(message),
-        // The driver also reports this for a request on its way, when it gives the server up.
+        // The driver also reports this for a request in flight, when it marks the server as unreachable.
         ErrorKind::ConnectionPoolCleared { .. } => {
             StoreError::unknown("the connections to MongoDB broke; reconnecting")
         }
@@ -135,7 +134,7 @@ fn unconfirmed(code: i32, code_name: &str) -> StoreError {
     ))
 }
 
-/// Fails if the outcome of an `update` command is unknown. A rejected document is not an error of the others.
+/// Fails if the outcome of an `update` command is unknown. One rejected document does not fail the others.
 pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
     fn code(error: &Document) -> (i32, &str) {
         (error.get_i32("code").unwrap_or_default(), error.get_str("codeName").unwrap_or_default())
@@ -155,7 +154,7 @@ pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
         .map_or(Ok(()), Err)
 }
 
-/// A copy that is still recognised as an election, if `error` is one.
+/// If `error` was caused by an election, returns a copy that `is_election` still recognizes.
 pub(super) fn copy_of_election(error: &StoreError) -> Option<StoreError> {
     let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0.clone());
     Some(if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) })
@@ -174,8 +173,7 @@ const PASSWORD: &str = "MongoDB rejected the user name and password; check them,
 
 fn of_server(code: i32, code_name: &str) -> StoreError {
     if NOT_PRIMARY.contains(&code) {
-        // The driver may have sent the request before, to a server that was the primary then and whose answer
-        // was lost.
+        // The driver may already have sent the request to the previous primary, and lost the response.
         return StoreError::unknown(NoPrimary(
             "the MongoDB server is not the primary; unless an election is in progress, list all members \
              in the URL and remove `directConnection`"
@@ -208,10 +206,10 @@ fn of_server(code: i32, code_name: &str) -> StoreError {
     }
 }
 
-/// The driver has found no server that can be written to. Its text says what it knows of each.
+/// The driver found no writable server. Its message describes the state of each server.
 fn of_selection(message: &str) -> StoreError {
-    // The driver takes a server that has refused a login for one that is out of reach, until it looks again. So a replica set
-    // seems to have no primary then.
+    // The driver treats a server that rejected a login as unreachable until its next check, so a replica set then
+    // appears to have no primary.
     let text = message.to_ascii_lowercase();
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(BadLogin::Refused).not_retryable()
@@ -241,35 +239,36 @@ fn is_misconfigured(message: &str) -> bool {
     servers.split("Address:").all(|server| tls::explain(server).is_some() || server.contains("wire protocol"))
 }
 
-/// Whether a member that could become the primary answers. The driver may still believe that there is one.
+/// Whether a member that could become the primary responds. The driver may not have noticed yet that the primary is
+/// gone.
 fn is_electing(message: &str) -> bool {
     message.contains("Type: ReplicaSet") && message.contains("Type: RsSecondary")
 }
 
-/// The driver's text contains only addresses and names, but it is long. This picks the reason.
+/// Extracts the cause from the driver's message, which contains only addresses and names but is long.
 fn out_of_reach(message: &str) -> String {
-    let says = |words: &str| message.contains(words);
-    let why = if says("Connection refused") || says("ConnectionRefused") {
+    let mentions = |words: &str| message.contains(words);
+    let why = if mentions("Connection refused") || mentions("ConnectionRefused") {
         "connection refused"
-    } else if says("failed to lookup address") || says("Name or service") {
+    } else if mentions("failed to lookup address") || mentions("Name or service") {
         "a host name cannot be resolved"
-    } else if says(" wire version ") {
+    } else if mentions(" wire version ") {
         "the server is too old or too new for the driver, which needs MongoDB 4.4 or later"
     } else if let Some(why) = tls::explain(message) {
         &why.replace("`cert=` and `key=`", "`tlsCertificateKeyFile=`")
-    } else if says("tls handshake eof") {
+    } else if mentions("tls handshake eof") {
         "the server closed the connection during the TLS handshake; check that this is its TLS port"
-    } else if says("wire protocol") {
+    } else if mentions("wire protocol") {
         "the response is not in MongoDB's protocol; check the host and port"
-    } else if says("ReplicaSetNoPrimary") && !says("Servers:") {
+    } else if mentions("ReplicaSetNoPrimary") && !mentions("Servers:") {
         "no host belongs to the requested replica set; check `replicaSet=`"
-    } else if says("ReplicaSetNoPrimary") {
+    } else if mentions("ReplicaSetNoPrimary") {
         "the replica set has no primary at the moment"
     } else {
         "no writable server responded; check the address, and whether the server requires `tls=true` or a \
          client certificate in `tlsCertificateKeyFile=`"
     };
-    if says("Type: ReplicaSet") && says("Address: ") && !says("Type: Rs") {
+    if mentions("Type: ReplicaSet") && mentions("Address: ") && !mentions("Type: Rs") {
         let members: Vec<_> = servers(message).filter_map(|server| server.split(',').next()).collect();
         return format!(
             "no MongoDB server is available at the replica set's addresses ({}): {why}; to reach a single \
@@ -290,7 +289,7 @@ fn code(error: &Error) -> Option<(i32, &str)> {
     }
 }
 
-/// The name of a code is a single word. Anything else is not passed on.
+/// Formats an error code. Its name is included only if it is a single word, since anything else may quote the request.
 fn name(code_name: &str, code: i32) -> String {
     if !code_name.is_empty()
         && code_name.len() < 64
@@ -301,7 +300,7 @@ fn name(code_name: &str, code: i32) -> String {
     format!("code {code}")
 }
 
-/// The error of a request that was tried before, perhaps with an effect.
+/// Marks the outcome as unknown, because an earlier attempt may have had an effect.
 pub(super) fn after_unknown(error: StoreError) -> StoreError {
     match std::error::Error::source(&error) {
         Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()).retried_like(&error),
@@ -309,7 +308,7 @@ pub(super) fn after_unknown(error: StoreError) -> StoreError {
     }
 }
 
-/// Explains the failure of a request that only reads, and so has changed nothing.
+/// Converts the error of a read-only request, which cannot have had an effect.
 pub(super) fn of_read(error: &Error) -> StoreError {
     let failed = of_request(error);
     match std::error::Error::source(&failed) {
@@ -327,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_primary_that_refuses_a_login_is_not_taken_for_an_election() {
-        let of = |primary: &str| {
+        let error_for = |primary: &str| {
             of_selection(&format!(
                 "Server selection timeout: None of the available servers suitable for criteria ReadPreference(Primary). \
                  Topology: {{ Type: ReplicaSetNoPrimary, Set Name: rs0, Servers: [ {{ Address: a:27017, Type: Unknown, \
@@ -337,8 +336,8 @@ mod tests {
         for refusal in
             ["SCRAM failure: Authentication failed.", "SCRAM failure: bad auth : authentication failed"]
         {
-            assert_eq!(of_login(&of(refusal)), Some(BadLogin::Refused), "{refusal}");
+            assert_eq!(of_login(&error_for(refusal)), Some(BadLogin::Refused), "{refusal}");
         }
-        assert!(is_of_an_election(&of("I/O error: connection refused")));
+        assert!(is_of_an_election(&error_for("I/O error: connection refused")));
     }
 }

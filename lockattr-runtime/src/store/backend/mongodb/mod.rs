@@ -1,8 +1,7 @@
-//! The MongoDB store: one document per key, in a collection of its own.
+//! The MongoDB store: one document per key, in a dedicated collection.
 //!
-//! Invariant: a document changes by one `findAndModify` or a batched update.
-//! Either its pipeline decides on the server's clock, or its filter
-//! has the fields on which `rules::ops` has decided.
+//! Invariant: a document is changed by one `findAndModify` or a batched update. Either its pipeline decides using the
+//! server's clock, or its filter checks the fields on which `rules::ops` based its decision.
 
 mod audit;
 pub(crate) mod codec;
@@ -37,12 +36,12 @@ use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::support::listener::Listener;
 use crate::store::support::tls;
 
-/// How long the server may work on a step, including the wait for a majority. It is more than the core's own five
-/// seconds.
+/// How long the server may work on a command, including the wait for a majority. Longer than the locker's own
+/// five-second timeout.
 const MAX_TIME: Duration = Duration::from_secs(6);
-/// How often a step is sent again if other callers changed the document first.
+/// Attempts per update if concurrent writes to the document conflict with it.
 const ROUNDS: usize = 8;
-/// How many records one request removes.
+/// How many records one request of `collect` deletes.
 const BATCH: usize = 1000;
 
 /// A store backed by a collection in MongoDB 4.4 or later.
@@ -99,28 +98,28 @@ impl MongoDbStore {
             .await
     }
 
-    /// Runs one `findAndModify`, and repeats it if other callers were faster. A pipeline is large, so it is not built
-    /// while the request is queued.
+    /// Runs one `findAndModify`, and retries it after a write conflict. A pipeline is large, so it is not built while
+    /// the request is queued.
     async fn step(
         &self,
         key: &str,
         pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
-        answer: ReturnDocument,
+        returned: ReturnDocument,
     ) -> Result<Option<Document>, StoreError> {
         let key = key.to_owned();
         let upsert = matches!(Priority::current(), Priority::Acquisition(_));
         self.connection
             .ask(move |collection| async move {
-                let mut round = 1;
+                let mut attempt = 1;
                 loop {
-                    let step = collection
+                    let update = collection
                         .find_one_and_update(doc! {"_id": &key}, pipeline())
                         .upsert(upsert)
-                        .return_document(answer.clone())
+                        .return_document(returned.clone())
                         .max_time(MAX_TIME);
-                    match step.await {
+                    match update.await {
                         Ok(document) => return Ok(document),
-                        Err(error) if error::is_conflict(&error) && round < ROUNDS => round += 1,
+                        Err(error) if error::is_conflict(&error) && attempt < ROUNDS => attempt += 1,
                         Err(error) => return Err(error::of_request(&error)),
                     }
                 }
@@ -128,15 +127,15 @@ impl MongoDbStore {
             .await
     }
 
-    /// Ends a lease by `step`, again if an election left that without an answer. Since the first time may have ended it,
-    /// `meaning` then says what the next answer shows; `None` if nothing.
-    async fn end<T, W>(&self, step: impl Fn() -> W, meaning: impl Fn(T) -> Option<T>) -> Result<T, StoreError>
+    /// Runs `release`, and retries it if its response was lost in an election. The first attempt may have ended the
+    /// lease, so `reinterpret` then maps the retry's response to the real outcome, or to `None` if that is unknown.
+    async fn end<T, W>(&self, release: impl Fn() -> W, reinterpret: impl Fn(T) -> Option<T>) -> Result<T, StoreError>
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        match connection::until_elected(step, StoreError::is_unknown).await? {
-            (answer, false) => Ok(answer),
-            (answer, true) => meaning(answer).ok_or_else(|| {
+        match connection::until_elected(release, StoreError::is_unknown).await? {
+            (response, false) => Ok(response),
+            (response, true) => reinterpret(response).ok_or_else(|| {
                 StoreError::unknown(
                     "the response was lost during a MongoDB election, and the lock has changed since",
                 )
@@ -144,7 +143,7 @@ impl MongoDbStore {
         }
     }
 
-    /// The record and the server's time.
+    /// Reads the record and the server's time.
     async fn look(&self, key: &str, concern: ReadConcern) -> Result<Option<Found>, StoreError> {
         let pipeline = vec![doc! {"$match": {"_id": key}}, queries::with_now()];
         let found = self.find(pipeline, 1, concern).await?;
@@ -188,15 +187,15 @@ impl MongoDbStore {
         let keys = [&*lease.key, &waitlist::key_of(&lease.key)];
         let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::with_now()];
         let documents = self.find(pipeline, keys.len(), ReadConcern::local()).await?;
-        let mut seen = Vec::new();
+        let mut snapshots = Vec::new();
         for key in keys {
             let document =
                 documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
             let found = document.map(|document| Found::read(key, document)).transpose()?;
             let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
-            seen.push(cas::Seen { record, version: (), at });
+            snapshots.push(cas::Seen { record, version: (), at });
         }
-        waitlist::update(self, lease, request, seen).await
+        waitlist::update(self, lease, request, snapshots).await
     }
 }
 
@@ -257,8 +256,8 @@ impl Store for MongoDbStore {
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let meaning = |answer| (answer != Released::NotHeld).then_some(Released::Released);
-        self.end(|| dispatched::release(self, lease, keep), meaning).await
+        let reinterpret = |response| (response != Released::NotHeld).then_some(Released::Released);
+        self.end(|| dispatched::release(self, lease, keep), reinterpret).await
     }
 
     async fn release_many(
@@ -299,8 +298,8 @@ impl Store for MongoDbStore {
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let meaning = |answer| (answer == Forced::Released).then_some(answer);
-        self.end(|| dispatched::force_release(self, key, token), meaning).await
+        let reinterpret = |response| (response == Forced::Released).then_some(response);
+        self.end(|| dispatched::force_release(self, key, token), reinterpret).await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
@@ -312,31 +311,31 @@ impl Store for MongoDbStore {
         let indexed = self.connection.ask(|collection| async move {
             collection.create_index(by_age).await.map_err(|error| error::of_read(&error))
         });
-        // Without it, which takes a right of its own, the server looks at each record.
+        // Creating the index needs an extra privilege. Without the index, the server scans every record.
         indexed.await.ok();
         let mut removed = 0;
         while removed < limit {
-            let most = BATCH.min(limit - removed);
+            let batch_size = BATCH.min(limit - removed);
             let pipeline = vec![
                 doc! {"$match": queries::is_idle(&"$$NOW".into(), retention)},
-                doc! {"$limit": i64::try_from(most).unwrap_or(i64::MAX)},
+                doc! {"$limit": i64::try_from(batch_size).unwrap_or(i64::MAX)},
                 doc! {"$project": {"now": "$$NOW"}},
             ];
-            let found = self.find(pipeline, most, ReadConcern::local()).await?;
+            let found = self.find(pipeline, batch_size, ReadConcern::local()).await?;
             let Some(now) = found.first().and_then(|found| found.get("now")).cloned() else { break };
             let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
-            // The removal checks each record again. MongoDB 4.4 has no clock there, so it uses the time of the
-            // search; an earlier time only leaves more records.
+            // The deletion checks each record again. MongoDB 4.4 has no clock there, so it uses the time of the search;
+            // an earlier time only deletes fewer records.
             let mut filter = queries::is_idle(&now, retention);
             filter.insert("_id", doc! {"$in": keys});
-            let gone = self.connection.ask(|collection| async move {
+            let deleted = self.connection.ask(|collection| async move {
                 collection.delete_many(filter).await.map_err(|error| error::of_request(&error))
             });
-            let gone = usize::try_from(gone.await?.deleted_count).unwrap_or(usize::MAX);
-            if gone == 0 {
+            let deleted = usize::try_from(deleted.await?.deleted_count).unwrap_or(usize::MAX);
+            if deleted == 0 {
                 break;
             }
-            removed += gone;
+            removed += deleted;
         }
         Ok(removed)
     }
@@ -344,18 +343,18 @@ impl Store for MongoDbStore {
     fn watch(&self) -> Option<Watch> {
         let listener = self.listener.as_ref().filter(|_| !self.connection.is_forked())?;
         let connection = Arc::clone(&self.connection);
-        listener.watch(move |hints| watch::listen(Arc::clone(&connection), hints))
+        listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let hosts = self.connection.hosts();
         let server = self.connection.ask(|collection| async move {
-            let asked = match audit::ask(&collection, &hosts).await {
-                // The driver does not repeat commands that are sent by name.
+            let result = match audit::ask(&collection, &hosts).await {
+                // The driver does not retry commands sent through `run_command`.
                 Err(error) if error::is_broken(&error) => audit::ask(&collection, &hosts).await,
-                asked => asked,
+                result => result,
             };
-            asked.map_err(|error| error::of_read(&error))
+            result.map_err(|error| error::of_read(&error))
         });
         let mut audit = server.await?.audit();
         audit.findings.extend(self.connection.is_unverified().then(|| tls::unverified(audit.level)));
@@ -364,23 +363,23 @@ impl Store for MongoDbStore {
 }
 
 async fn check(collection: &Collection<Document>) -> Result<(), Error> {
-    // A sharded collection needs one `_id`. An `ObjectId` cannot be a key, because keys are texts.
-    let nothing = doc! {"_id": ObjectId::new()};
-    collection.find_one(nothing.clone()).max_time(MAX_TIME).await?;
+    // A sharded collection needs a filter on one `_id`. An `ObjectId` matches no lock, because keys are strings.
+    let no_match = doc! {"_id": ObjectId::new()};
+    collection.find_one(no_match.clone()).max_time(MAX_TIME).await?;
     // A real pipeline, because some compatible services support only plain updates.
     let update = queries::for_one(&Lease::new("check", Owner::random(), MAX_TIME), queries::take);
     // Nothing is written, and locks should be listable while no majority is available.
     let primary = || WriteConcern::nodes(1);
     collection
-        .find_one_and_update(nothing.clone(), update)
+        .find_one_and_update(no_match.clone(), update)
         .write_concern(primary())
         .max_time(MAX_TIME)
         .await?;
-    collection.find_one_and_delete(nothing).write_concern(primary()).max_time(MAX_TIME).await?;
+    collection.find_one_and_delete(no_match).write_concern(primary()).max_time(MAX_TIME).await?;
     Ok(())
 }
 
-/// The first text after all texts that begin with `prefix`; `None` if there is none.
+/// The exclusive upper bound of the strings that begin with `prefix`, if there is one.
 fn after_all(prefix: &str) -> Option<String> {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {

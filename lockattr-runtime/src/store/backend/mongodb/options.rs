@@ -15,14 +15,13 @@ use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, Giver};
 use crate::store::support::tls;
 
-/// How long a request waits for a server that can be written to. It is less than every time-out of the core, which
-/// then tries again.
+/// How long a request waits for a writable server. Shorter than every timeout of the locker, which then retries.
 const SELECTION: Duration = Duration::from_millis(900);
 const CONNECT: Duration = Duration::from_secs(5);
-/// How many connections the driver makes at most, by default.
+/// The driver's default.
 const POOL: u32 = 10;
-/// How often a request is tried again, after a longer pause each time, if the server makes no new connection for it. One
-/// that the store has already is free by then.
+/// How often the driver retries a request, with backoff, if the server rejects a new connection for it. One of the
+/// store's existing connections is free by then.
 const RETRIES: u32 = 4;
 
 /// Options for opening a [`MongoDbStore`].
@@ -122,7 +121,7 @@ impl MongoDbOptions {
         settings.server_selection_timeout.get_or_insert(SELECTION);
         settings.connect_timeout.get_or_insert(CONNECT);
         settings.max_adaptive_retries.get_or_insert(RETRIES);
-        // The change stream has a connection to itself. Zero means no limit.
+        // The change stream occupies one connection. Zero means no limit.
         if self.notify && settings.max_pool_size != Some(0) {
             settings.max_pool_size = Some(settings.max_pool_size.unwrap_or(POOL).saturating_add(1));
         }
@@ -145,8 +144,8 @@ impl MongoDbOptions {
     fn with(self, settings: ClientOptions, client: Option<Client>) -> MongoDbStore {
         let database = self.database.or_else(|| settings.default_database.clone());
         let database = database.unwrap_or_else(|| "lockattr".to_owned());
-        let giver = self.giver.filter(|_| client.is_none());
-        let clients = ClientCache::new(settings, giver, client);
+        let provider = self.giver.filter(|_| client.is_none());
+        let clients = ClientCache::new(settings, provider, client);
         let connection = Arc::new(Connection::new(clients, database, self.collection));
         if connection.is_unverified() {
             tls::warn_unverified();

@@ -1,10 +1,10 @@
-//! The pipelines that the server runs. Each changes a document in one step, by the clock of that step.
+//! The update pipelines that the server runs. Each changes a document atomically, using the server's clock.
 //!
-//! A document always has all its fields, and `null` for those without a value; only
-//! [`LEFT_AT`](super::records::LEFT_AT) may be missing. Its times are dates of the server's clock.
+//! A document always has all its fields, with `null` for those without a value; only
+//! [`LEFT_AT`](super::records::LEFT_AT) may be missing. Its times are dates from the server's clock.
 //!
-//! Invariant: every pipeline leaves a document unchanged if it is not one of this store, or if the request only asks
-//! about it. Values from outside stand in a `$literal`, so that the server never reads them as an expression.
+//! Invariant: a pipeline never changes a document that this store did not write, or that the request only inspects.
+//! External values are wrapped in `$literal`, so that the server never evaluates them as expressions.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use mongodb::bson::{Binary, Bson, Document, bson, doc};
 use crate::lease::{Lease, Owner};
 
 /// How far a record's last change may lie after a request's own time. The server reads `$$NOW` when the request
-/// arrives, and the request may then wait for others until [`MAX_TIME`](super::MAX_TIME) stops it. A larger
-/// difference means that the clock went back.
+/// arrives, and the request may then wait for others until [`MAX_TIME`](super::MAX_TIME) stops it. A larger difference
+/// means that the clock jumped back.
 pub(super) const LATE: i64 = 8_000;
 const LARGEST_TOKEN: i64 = (1 << 53) - 1;
 pub(super) const WHOLE: &str = "$$ROOT";
@@ -25,7 +25,7 @@ pub(super) struct Args {
     key: Bson,
     owner: Bson,
     ttl: Bson,
-    /// How many tokens it takes after the first.
+    /// How many fencing tokens the request reserves after the first.
     block: Bson,
     holder: Bson,
 }
@@ -64,8 +64,8 @@ pub(super) fn for_each(leases: &[Lease], body: fn(Args) -> Bson) -> Vec<Document
     )
 }
 
-/// Grants a key that was given back or never used and whose last owner was another. An owner that has the key already
-/// finds the time of this step in the document.
+/// Grants a key that was released or never used, unless this owner was the last to hold it. If this owner already holds
+/// the key, stamps the document with the current time, so that the caller can compute the time remaining.
 pub(super) fn take(Args { key, owner: me, ttl, block, holder }: Args) -> Bson {
     let token = bson!({"$add": [
         {"$max": [{"$add": [number("token"), 1_i64]}, {"$multiply": ["$$now", 1000_i64]}]}, block,
@@ -82,7 +82,7 @@ pub(super) fn take(Args { key, owner: me, ttl, block, holder }: Args) -> Bson {
         "changed_at": date("$$now".into()),
         "holder": holder,
     });
-    let is_plain = bson!({"$and": [
+    let can_grant = bson!({"$and": [
         is_named(&key),
         {"$or": [{"$eq": [WHOLE, {"_id": "$_id"}]}, is_ours()]},
         {"$eq": ["$$stored", 0_i64]},
@@ -90,13 +90,13 @@ pub(super) fn take(Args { key, owner: me, ttl, block, holder }: Args) -> Bson {
         {"$lte": [token, LARGEST_TOKEN]},
     ]});
     bson!({"$switch": {"default": WHOLE, "branches": [
-        {"case": is_plain, "then": granted},
+        {"case": can_grant, "then": granted},
         {"case": is_own(me), "then": changed(doc! {"expires_at": date("$$end".into())})},
     ]}})
 }
 
-/// Moves the expiry of a live lease, but never back. The owner finds the time of this step in the document, and so whether
-/// its lease has run out.
+/// Extends a live lease, and never shortens it. Stamps the owner's document with the current time, from which the
+/// caller learns whether the lease has expired.
 pub(super) fn prolong(Args { owner, ttl, .. }: Args) -> Bson {
     let moved = bson!({"$add": ["$$now", ttl.clone()]});
     let is_longer = bson!({"$and": [{"$gt": ["$$end", "$$now"]}, {"$gt": [moved.clone(), "$$end"]}]});
@@ -107,7 +107,6 @@ pub(super) fn prolong(Args { owner, ttl, .. }: Args) -> Bson {
     ]}})
 }
 
-/// Ends a lease.
 pub(super) fn give_back(Args { owner, .. }: Args) -> Bson {
     let freed = changed(doc! {"owner": null, "last_owner": "$owner", "expires_at": null});
     bson!({"$cond": [is_own(owner), freed, WHOLE]})
@@ -136,8 +135,8 @@ pub(super) fn is_idle(now: &Bson, retention: Duration) -> Document {
     ]}}
 }
 
-/// One step. `body` can use `$$now`, `$$stored` (the stored end of the lease; 0 if there is none) and `$$end` (the
-/// end that counts: after the clock went back, at most one ttl from now).
+/// Wraps `body` in an update pipeline. `body` can use `$$now`, `$$stored` (the stored expiry, or 0 if there is none)
+/// and `$$end` (the effective expiry: at most one TTL from now, in case the clock jumped back).
 pub(super) fn step(body: Bson) -> Vec<Document> {
     let changed = bson!({"$and": [{"$gt": ["$$changed", "$$read"]}, {"$lte": ["$$changed", {"$add": ["$$read", LATE]}]}]});
     let now = bson!({"$let": {
@@ -152,14 +151,14 @@ pub(super) fn step(body: Bson) -> Vec<Document> {
     vec![doc! {"$replaceWith": outer}]
 }
 
-/// The document with these fields, and the time of this change.
+/// The document with `fields` merged in, and `changed_at` set to now.
 fn changed(mut fields: Document) -> Bson {
     fields.insert("changed_at", date("$$now".into()));
     bson!({"$mergeObjects": [WHOLE, fields]})
 }
 
-/// Whether this is the very key. The filter of a request, and `$eq`, take different keys for one if the collection has a
-/// collation.
+/// Whether `_id` equals `key` byte for byte. If the collection has a collation, filters and `$eq` treat some different
+/// keys as equal.
 fn is_named(key: &Bson) -> Bson {
     bson!({"$and": [
         {"$eq": [{"$strLenBytes": "$_id"}, {"$strLenBytes": key}]},
@@ -167,16 +166,16 @@ fn is_named(key: &Bson) -> Bson {
     ]})
 }
 
-/// Whether this owner has the key, though its lease may have run out.
+/// Whether the record belongs to `owner`, even if its lease has expired.
 fn is_own(owner: Bson) -> Bson {
     bson!({"$and": [is_ours(), {"$eq": ["$owner", owner]}]})
 }
 
 fn is_ours() -> Bson {
-    let (whole, time): (&[&str], &[&str]) = (&["long", "int"], &["date", "null"]);
+    let (integer_types, time): (&[&str], &[&str]) = (&["long", "int"], &["date", "null"]);
     bson!({"$and": [
-        is_type("token", whole),
-        is_type("ttl", whole),
+        is_type("token", integer_types),
+        is_type("ttl", integer_types),
         is_type("granted_at", &["date"]),
         is_type("changed_at", &["date"]),
         is_type("expires_at", time),
@@ -190,7 +189,7 @@ fn is_type(field: &str, types: &[&str]) -> Bson {
     bson!({"$in": [{"$type": format!("${field}")}, types.to_vec()]})
 }
 
-/// A date's milliseconds since 1970; zero if the field is no date.
+/// A date field as milliseconds since 1970, or zero if the field is not a date.
 fn time(field: &str) -> Bson {
     bson!({"$cond": [is_type(field, &["date"]), {"$toLong": format!("${field}")}, 0_i64]})
 }
@@ -199,7 +198,7 @@ fn number(field: &str) -> Bson {
     bson!({"$cond": [is_type(field, &["long", "int"]), format!("${field}"), 0_i64]})
 }
 
-// `$add` of a date and a number would do, but some servers that speak the protocol do not have it.
+// `$add` of a date and a number would work, but some MongoDB-compatible servers do not support it.
 pub(super) fn date(millis: Bson) -> Bson {
     bson!({"$toDate": millis})
 }

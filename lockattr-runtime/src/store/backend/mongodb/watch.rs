@@ -1,4 +1,4 @@
-//! Hears of releases by other processes, from a change stream on the collection.
+//! Learns of releases by other processes from a change stream on the collection.
 //!
 //! Invariant: the server sends only releases, and only their keys.
 
@@ -13,30 +13,30 @@ use super::records::LEFT_AT;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
-/// How long the server delays an answer when there is nothing to report.
+/// How long the server delays a response when there is nothing to report.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// Sends hints until the stream fails, and returns the reason. After a passing failure the driver resumes the
+/// Sends wakeups until the stream fails, and returns the reason. After a transient failure the driver resumes the
 /// stream by itself, and misses nothing.
-pub(super) async fn listen(connection: Arc<Connection>, hints: Broadcast) -> StoreError {
-    match receive(&connection, &hints).await {
+pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
+    match receive(&connection, &wakeups).await {
         Ok(()) => StoreError::refused("the change stream has ended"),
         Err(error) => error,
     }
 }
 
-async fn receive(connection: &Connection, hints: &Broadcast) -> Result<(), StoreError> {
+async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), StoreError> {
     let collection = connection.collection().await?;
     let stream = collection.watch().pipeline(releases()).max_await_time(SILENCE).await;
     let mut stream = stream.map_err(|error| error::of_read(&error))?.with_type::<Document>();
-    // The stream does not report earlier releases. This makes every waiter ask once.
-    hints.miss();
+    // The stream does not report earlier releases, so make every waiter poll once.
+    wakeups.miss();
     while stream.is_alive() {
         let change = stream.next_if_any().await.map_err(|error| error::of_read(&error))?;
         let key =
             change.as_ref().and_then(|change| change.get_document("documentKey").ok()?.get_str("_id").ok());
         if let Some(key) = key {
-            hints.send(&Arc::from(key));
+            wakeups.send(&Arc::from(key));
         }
     }
     Ok(())

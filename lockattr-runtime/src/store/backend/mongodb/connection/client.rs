@@ -1,7 +1,7 @@
-//! The driver's client, which keeps the password that it was made with.
+//! Caches the driver's client, whose credentials are fixed when it is created.
 //!
-//! Invariant: a client is replaced only after the server has refused its login and the application gives another one, or
-//! after the server has forgotten it, or by `recovery`. Requests on their way end on the client that they began with.
+//! Invariant: a client is replaced only if the server rejected its credentials and the provider returns different ones,
+//! if the server dropped its authentication, or by `recovery`. Requests in flight finish on their original client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::store::support::credentials::{Credentials, Giver};
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
-/// A client stays for so long at least. Otherwise a server that refuses everybody would get ever more connections from an
-/// application that gives another password each time.
+/// Without this limit, a provider that returns a new password each time would open ever more connections to a server
+/// that rejects them all.
 const STAYS: Duration = Duration::from_secs(1);
 
-/// When the application was asked for user and password, and what it answered.
+/// When the credentials provider was called, and what it returned.
 type Answer = (Moment, Result<Credentials, String>);
 
 pub(crate) struct ClientCache {
@@ -29,31 +29,31 @@ pub(crate) struct ClientCache {
     seeds: Seeds,
     giver: Option<Giver>,
     made: Mutex<Option<Arc<Made>>>,
-    /// Whether the client is the application's.
+    /// Whether the application supplied the client.
     is_borrowed: bool,
-    /// The last one. Only one request at a time asks, and makes a client.
+    /// The provider's latest result. The lock lets only one request at a time call the provider and create a client.
     answer: tokio::sync::Mutex<Option<Answer>>,
 }
 
 pub(crate) struct Made {
     pub(crate) client: Client,
     pub(crate) stalls: Arc<StallDetector>,
-    /// What the application gave for it.
+    /// The credentials that the provider returned for this client.
     login: Option<Credentials>,
     at: Moment,
 }
 
 impl ClientCache {
-    /// Makes none yet, unless the application has given its own.
-    pub(crate) fn new(settings: ClientOptions, giver: Option<Giver>, client: Option<Client>) -> Self {
-        let made = client
+    /// Does not create a client yet. `client` is the application's own, if it supplied one.
+    pub(crate) fn new(settings: ClientOptions, provider: Option<Giver>, client: Option<Client>) -> Self {
+        let cached = client
             .map(|client| Arc::new(Made { client, stalls: Arc::default(), login: None, at: Moment::now() }));
         Self {
             settings,
             seeds: Seeds::default(),
-            giver,
-            is_borrowed: made.is_some(),
-            made: Mutex::new(made),
+            giver: provider,
+            is_borrowed: cached.is_some(),
+            made: Mutex::new(cached),
             answer: tokio::sync::Mutex::default(),
         }
     }
@@ -66,7 +66,7 @@ impl ClientCache {
         matches!(&self.settings.tls, Some(Tls::Enabled(tls)) if tls.allow_invalid_certificates == Some(true))
     }
 
-    /// The most connections to one server. Ten is the driver's default.
+    /// The maximum number of connections to one server. Ten is the driver's default.
     pub(crate) fn pool_size(&self) -> usize {
         self.settings.max_pool_size.unwrap_or(10) as usize
     }
@@ -76,20 +76,20 @@ impl ClientCache {
     }
 
     pub(crate) async fn get(&self) -> Result<Arc<Made>, StoreError> {
-        if let Some(made) = self.found() {
-            return Ok(made);
+        if let Some(cached) = self.found() {
+            return Ok(cached);
         }
         let sent = Moment::now();
-        let mut answer = self.answer.lock().await;
+        let mut fetched = self.answer.lock().await;
         match self.found() {
-            Some(made) => Ok(made),
-            None => self.make(self.login(&mut answer, sent).await?),
+            Some(cached) => Ok(cached),
+            None => self.make(self.login(&mut fetched, sent).await?),
         }
     }
 
-    /// Whether `client` is the current one, and the store's own.
+    /// Whether `client` is the current one, and was created by the store.
     pub(super) fn is_replaceable(&self, client: &Arc<Made>) -> bool {
-        !self.is_borrowed && self.found().is_some_and(|made| Arc::ptr_eq(&made, client))
+        !self.is_borrowed && self.found().is_some_and(|cached| Arc::ptr_eq(&cached, client))
     }
 
     /// Creates a client with the same credentials, so that it does not depend on their provider.
@@ -97,75 +97,75 @@ impl ClientCache {
         self.build(client.login.clone())
     }
 
-    /// Creates a client with other credentials than those of `refused`, if the provider has any.
-    pub(super) async fn with_new_login(&self, refused: &Made) -> Option<Arc<Made>> {
+    /// Creates a client with new credentials, if the provider returns any that differ from those of `rejected`.
+    pub(super) async fn with_new_login(&self, rejected: &Made) -> Option<Arc<Made>> {
         let sent = Moment::now();
-        let login = self.login(&mut *self.answer.lock().await, sent).await.ok()?;
-        if login == refused.login { None } else { self.build(login).ok() }
+        let credentials = self.login(&mut *self.answer.lock().await, sent).await.ok()?;
+        if credentials == rejected.login { None } else { self.build(credentials).ok() }
     }
 
     /// Makes `new` the current client, unless `old` has been replaced already.
     pub(super) fn swap(&self, old: &Arc<Made>, new: Arc<Made>) {
-        if let Some(made) = self.made.lock().as_mut().filter(|made| Arc::ptr_eq(made, old)) {
-            *made = new;
+        if let Some(cached) = self.made.lock().as_mut().filter(|cached| Arc::ptr_eq(cached, old)) {
+            *cached = new;
         }
     }
 
-    /// Whether there is another client by now than the one with this bad login, as a request has found that was `sent` at
-    /// that moment.
+    /// Handles an authentication failure of a request that was `sent` at that time. Returns whether `rejected` has been
+    /// replaced, so that a retry may succeed.
     pub(crate) async fn replace(
         &self,
-        refused: &Arc<Made>,
+        rejected: &Arc<Made>,
         why: BadLogin,
         sent: Moment,
     ) -> Result<bool, StoreError> {
-        // The store does not know the login of a client that the application has made.
+        // The store does not know the credentials of a client that the application supplied.
         let may_log_in_again = why == BadLogin::Forgotten && self.settings.credential.is_some();
         if self.giver.is_none() && !may_log_in_again {
             return Ok(false);
         }
-        let mut answer = self.answer.lock().await;
-        if self.found().is_some_and(|made| !Arc::ptr_eq(&made, refused)) {
+        let mut fetched = self.answer.lock().await;
+        if self.found().is_some_and(|cached| !Arc::ptr_eq(&cached, rejected)) {
             return Ok(true);
         }
-        if Moment::now().since(refused.at) < STAYS {
+        if Moment::now().since(rejected.at) < STAYS {
             return Ok(false);
         }
-        let login = self.login(&mut answer, sent).await?;
-        if login == refused.login && why == BadLogin::Refused {
+        let credentials = self.login(&mut fetched, sent).await?;
+        if credentials == rejected.login && why == BadLogin::Refused {
             return Ok(false);
         }
-        self.make(login)?;
+        self.make(credentials)?;
         Ok(true)
     }
 
-    /// Asks the application, unless it was asked since the request was `sent`. So a request waits for two answers at most,
-    /// however many wait with it.
+    /// Calls the provider, unless it has been called since the request was `sent`. A request therefore waits for at
+    /// most two calls, however many requests are waiting.
     async fn login(
         &self,
         last: &mut Option<Answer>,
         sent: Moment,
     ) -> Result<Option<Credentials>, StoreError> {
-        let Some(giver) = &self.giver else { return Ok(None) };
-        let answer = match last.take() {
-            Some((asked, answer)) if asked > sent => (asked, answer),
-            _ => (Moment::now(), giver.ask().await),
+        let Some(provider) = &self.giver else { return Ok(None) };
+        let fetched = match last.take() {
+            Some((called_at, fetched)) if called_at > sent => (called_at, fetched),
+            _ => (Moment::now(), provider.ask().await),
         };
-        last.insert(answer).1.clone().map(Some).map_err(StoreError::refused)
+        last.insert(fetched).1.clone().map(Some).map_err(StoreError::refused)
     }
 
-    fn make(&self, login: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
-        let made = self.build(login)?;
-        *self.made.lock() = Some(Arc::clone(&made));
-        Ok(made)
+    fn make(&self, credentials: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
+        let cached = self.build(credentials)?;
+        *self.made.lock() = Some(Arc::clone(&cached));
+        Ok(cached)
     }
 
-    fn build(&self, login: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
+    fn build(&self, credentials: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
         let mut settings = self.settings.clone();
         self.seeds.apply(&mut settings);
-        if let Some(login) = &login {
+        if let Some(credentials) = &credentials {
             let credential = settings.credential.get_or_insert_with(Credential::default);
-            let (user, password) = login.parts();
+            let (user, password) = credentials.parts();
             credential.username = user.map(str::to_owned).or(credential.username.take());
             credential.password = Some(password.to_owned());
             if credential.username.is_none() {
@@ -177,11 +177,11 @@ impl ClientCache {
             }
         }
         let client = Client::with_options(settings).map_err(|error| error::of_request(&error))?;
-        Ok(Arc::new(Made { client, stalls: Arc::default(), login, at: Moment::now() }))
+        Ok(Arc::new(Made { client, stalls: Arc::default(), login: credentials, at: Moment::now() }))
     }
 
-    /// Never drops the client: its tasks stayed in the parent process, and their queues may be locked for ever here. So may
-    /// the client itself, which this does not lock.
+    /// Leaks the client after a fork. Its tasks stayed in the parent process, so their queues may be locked forever
+    /// here. The same goes for the mutex around the client, so this does not lock it.
     pub(crate) fn forget(&mut self) {
         std::mem::forget(self.made.get_mut().take());
     }
@@ -196,22 +196,22 @@ mod tests {
 
     #[tokio::test]
     async fn requests_that_wait_together_share_an_answer() {
-        let asked = Arc::new(AtomicU32::new(0));
-        let counted = Arc::clone(&asked);
-        let giver = Giver::new(move || {
+        let calls = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&calls);
+        let provider = Giver::new(move || {
             counted.fetch_add(1, Ordering::Relaxed);
             async {
                 tokio::task::yield_now().await;
                 Err::<Credentials, _>("the vault is sealed")
             }
         });
-        let clients = ClientCache::new(ClientOptions::default(), Some(giver), None);
+        let clients = ClientCache::new(ClientOptions::default(), Some(provider), None);
         let get = async || clients.get().await.is_err();
         assert_eq!(tokio::join!(get(), get(), get(), get()), (true, true, true, true));
-        // The first had asked before the others came.
-        assert_eq!(asked.load(Ordering::Relaxed), 2);
+        // The first request had called the provider before the others started.
+        assert_eq!(calls.load(Ordering::Relaxed), 2);
         assert!(get().await);
-        assert_eq!(asked.load(Ordering::Relaxed), 3);
+        assert_eq!(calls.load(Ordering::Relaxed), 3);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! The way of a request to the server. The first one makes the client, on the keeper.
+//! Sends requests to the server. The first request creates the client, on the keeper.
 //!
-//! Invariant: everything that the driver does for the store's own client runs on the keeper. A request that was sent
-//! goes on to its end even if its caller has stopped waiting.
+//! Invariant: all of the driver's work for the store's own client runs on the keeper. A request that was sent runs to
+//! completion even if its caller has stopped waiting.
 
 pub(crate) mod client;
 mod recovery;
@@ -25,14 +25,13 @@ use crate::store::dispatch::{Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
 
-/// How long an answer may take. It is more than the core's own five seconds and more than
-/// [`MAX_TIME`](super::MAX_TIME).
+/// Longer than the locker's own five-second timeout, and than [`MAX_TIME`](super::MAX_TIME).
 const ANSWER: Duration = Duration::from_secs(8);
-/// How many acquisitions, and other requests that can wait, are on their way at once. The driver makes ten
-/// connections by default. A renewal waits behind a few of them at most.
+/// The limit on concurrent acquisitions and other non-urgent requests. The driver opens up to ten connections by
+/// default, so a renewal waits behind a few of them at most.
 const SHARED: usize = 8;
-/// How often a request is tried while the replica set elects a primary. Each time the driver waits for one, so that this
-/// takes nearly the five seconds that the core gives to an attempt.
+/// Attempts per request while the replica set elects a primary. The driver waits for a primary each time, so together
+/// they take nearly the locker's five-second timeout.
 const TRIES: u32 = 5;
 
 pub(super) struct Connection {
@@ -47,7 +46,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects nothing yet. A client of the application may be connected already.
+    /// Does not connect yet, though a client supplied by the application may already be connected.
     pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
         // Renewals that hang on a former primary must leave room for those to the new one, which has its own pool.
         let renewals = clients.pool_size().saturating_mul(4).clamp(4 * SHARED, 4096);
@@ -78,17 +77,17 @@ impl Connection {
     pub(super) fn place(&self) -> String {
         let hosts = self.hosts();
         // The servers of the application's own client are unknown.
-        let of = if hosts.is_empty() { String::new() } else { format!("{}, ", hosts.join(",")) };
-        format!("{of}collection {}.{}", self.database, self.collection)
+        let prefix = if hosts.is_empty() { String::new() } else { format!("{}, ", hosts.join(",")) };
+        format!("{prefix}collection {}.{}", self.database, self.collection)
     }
 
     pub(super) fn is_forked(&self) -> bool {
         self.dispatcher.is_forked()
     }
 
-    /// Runs `work` on the keeper when it is its turn, and again if the replica set has no primary. What may have been
-    /// done is only repeated for acquisitions and renewals: a second release would find nothing to release. If the
-    /// caller drops this future, the request on its way still goes on.
+    /// Runs `work` on the keeper once the dispatcher admits it, and retries while the replica set has no primary. After
+    /// an unknown outcome only acquisitions and renewals are retried: a second release would find nothing to release.
+    /// Dropping this future does not cancel a request in flight.
     pub(super) async fn ask<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
@@ -100,8 +99,8 @@ impl Connection {
         let may_repeat = |error: &StoreError| {
             !error.is_unknown() || matches!(Priority::current(), Priority::Renewal | Priority::Acquisition(_))
         };
-        let (answer, _) = until_elected(move || self.ask_once(work.clone()), may_repeat).await?;
-        Ok(answer)
+        let (response, _) = until_elected(move || self.ask_once(work.clone()), may_repeat).await?;
+        Ok(response)
     }
 
     pub(super) async fn ask_once<T, W>(
@@ -123,20 +122,20 @@ impl Connection {
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        let in_time = async |work: W| {
+        let with_timeout = async |work: W| {
             tokio::time::timeout(ANSWER, work).await.unwrap_or_else(|_| {
                 Err(StoreError::unknown(format!("MongoDB did not respond within {ANSWER:?}")))
             })
         };
         let sent = Moment::now();
-        let made = self.clients.get().await?;
-        let request = in_time(work.clone()(self.collection_of(&made.client)));
-        let answer = made.stalls.watch(request, || self.recover(&made)).await;
-        match answer.as_ref().err().and_then(error::of_login) {
-            Some(why) if self.clients.replace(&made, why, sent).await? => {
-                in_time(work(self.collection().await?)).await
+        let cached = self.clients.get().await?;
+        let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
+        let response = cached.stalls.watch(request, || self.recover(&cached)).await;
+        match response.as_ref().err().and_then(error::of_login) {
+            Some(why) if self.clients.replace(&cached, why, sent).await? => {
+                with_timeout(work(self.collection().await?)).await
             }
-            _ => answer,
+            _ => response,
         }
     }
 
@@ -158,21 +157,21 @@ impl Connection {
     }
 }
 
-/// Asks again while the replica set elects a primary, after errors that `may_repeat` allows. The answer comes with whether
-/// an earlier try may have had an effect.
+/// Retries `send` while the replica set elects a primary, after errors that `may_repeat` allows. Also returns whether
+/// an earlier attempt may have had an effect.
 pub(super) async fn until_elected<T, W>(
-    ask: impl Fn() -> W,
+    send: impl Fn() -> W,
     may_repeat: impl Fn(&StoreError) -> bool,
 ) -> Result<(T, bool), StoreError>
 where
     W: Future<Output = Result<T, StoreError>>,
 {
-    let (mut tries, mut unknown) = (1, false);
+    let (mut attempts, mut unknown) = (1, false);
     loop {
-        match ask().await {
-            Ok(answer) => return Ok((answer, unknown)),
-            Err(error) if tries < TRIES && may_repeat(&error) && error::is_of_an_election(&error) => {
-                tries += 1;
+        match send().await {
+            Ok(response) => return Ok((response, unknown)),
+            Err(error) if attempts < TRIES && may_repeat(&error) && error::is_of_an_election(&error) => {
+                attempts += 1;
                 unknown |= error.is_unknown();
             }
             Err(error) => return Err(if unknown { error::after_unknown(error) } else { error }),

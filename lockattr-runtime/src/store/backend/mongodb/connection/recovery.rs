@@ -47,7 +47,7 @@ impl Silence {
 }
 
 impl Connection {
-    /// Starts to look for a replacement of `stalled`, unless that is under way. Must run on the keeper.
+    /// Starts trying to replace `stalled`, unless that is already in progress. Must run on the keeper.
     pub(super) fn recover(self: &Arc<Self>, stalled: &Arc<Made>) {
         if !self.clients.is_replaceable(stalled) {
             return;
@@ -100,8 +100,8 @@ impl Connection {
 }
 
 /// An error ends the silence too: the driver has then noticed the failure, and reconnects by itself.
-async fn ping(made: Arc<Made>) {
-    let admin = made.client.database("admin");
+async fn ping(cached: Arc<Made>) {
+    let admin = cached.client.database("admin");
     let ping = admin.run_command(doc! {"ping": 1}).selection_criteria(ReadPreference::Primary.into());
-    made.stalls.watch(timeout(ANSWER, ping), || {}).await.ok();
+    cached.stalls.watch(timeout(ANSWER, ping), || {}).await.ok();
 }

@@ -1,6 +1,6 @@
 //! Acquires, renews or releases many keys in one `update`, with the pipelines of the single requests.
 //!
-//! An `update` is atomic per document and returns only counts, so a read tells which requests it has applied.
+//! An `update` is atomic per document and returns only counts, so a read determines which requests were applied.
 
 use std::sync::Arc;
 
@@ -24,16 +24,16 @@ impl Backend for MongoDbStore {
     }
 
     async fn send(&self, batch: Arc<Batch>) -> Response {
-        let verb = batch.verb;
+        let kind = batch.verb;
         let work = move |records: Records| async move {
-            match (verb, batch.leases()) {
+            match (kind, batch.leases()) {
                 (_, []) => Ok(Vec::new()),
                 (Verb::Acquire, leases) => acquire(&records, leases).await,
                 (Verb::Renew, leases) => renew(&records, leases).await,
                 (Verb::Release, leases) => release(&records, leases).await,
             }
         };
-        match verb {
+        match kind {
             Verb::Release => self.connection.ask(work).await,
             // `route` retries these, unless their callers have gone.
             Verb::Acquire | Verb::Renew => self.connection.ask_once(work).await,
@@ -56,16 +56,16 @@ impl Backend for MongoDbStore {
 /// [`batch::route`], retried during an election. Also returns whether an earlier attempt may have had an effect.
 pub(super) async fn route<'a>(
     store: &'a MongoDbStore,
-    verb: Verb,
+    kind: Verb,
     lease: &Lease,
 ) -> Result<(Route<'a>, bool), StoreError> {
-    until_elected(|| batch::route(store, verb, lease), |_| true).await
+    until_elected(|| batch::route(store, kind, lease), |_| true).await
 }
 
 async fn acquire(records: &Records, leases: &[Lease]) -> Response {
-    let take = || statement(leases, queries::take);
-    if update(records, vec![take()], "n").await? < leases.len() {
-        let statements = leases.iter().map(create).chain([take()]).collect();
+    let acquire_statement = || statement(leases, queries::take);
+    if update(records, vec![acquire_statement()], "n").await? < leases.len() {
+        let statements = leases.iter().map(create).chain([acquire_statement()]).collect();
         update(records, statements, "n").await.map_err(error::after_write)?;
     }
     live(records, leases).await
@@ -79,9 +79,9 @@ async fn renew(records: &Records, leases: &[Lease]) -> Response {
     live(records, leases).await
 }
 
-/// Reads first: afterwards, the next holder may already have erased the evidence that a lease was its owner's.
+/// Reads before writing: afterwards, the next holder may already have overwritten the evidence of who held the lease.
 async fn release(records: &Records, leases: &[Lease]) -> Response {
-    // A grant that no majority has yet must be released too.
+    // A grant that has not yet reached a majority must be released too.
     let found = read(records, leases, ReadConcern::local()).await?;
     let (mut held, mut others): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|(index, found)| found.entry.owner == Some(leases[*index].owner));
@@ -90,8 +90,8 @@ async fn release(records: &Records, leases: &[Lease]) -> Response {
     if !held.is_empty()
         && update(records, vec![statement(&releases, queries::give_back)], "nModified").await? < held.len()
     {
-        let left = owned(records, leases).await.map_err(error::after_write)?;
-        held.retain(|(index, _)| left.iter().all(|(other, _)| other != index));
+        let still_held = owned(records, leases).await.map_err(error::after_write)?;
+        held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
     let not_held = others.into_iter().map(|(index, _)| (index, Applied::NOT_HELD));
     Ok(held.into_iter().map(|(index, _)| (index, Applied::default())).chain(not_held).collect())
@@ -146,7 +146,7 @@ fn create(lease: &Lease) -> Document {
 
 /// Returns the response's field `count`, or zero if a document was rejected.
 ///
-/// The driver's `update_many` lacks the time limit that `queries::LATE` relies on.
+/// The driver's `update_many` lacks the time limit that `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
 async fn update(records: &Records, statements: Vec<Document>, count: &str) -> Result<usize, StoreError> {
     let limit = queries::millis_up(MAX_TIME);
     let command = doc! {

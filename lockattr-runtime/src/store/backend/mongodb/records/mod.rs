@@ -1,4 +1,4 @@
-//! Reads and replaces documents, for the steps of `rules::ops`.
+//! Reads and conditionally replaces documents, so that the rules in `rules::ops` can be applied to them.
 
 mod batch;
 
@@ -20,12 +20,12 @@ use crate::store::rules::ops::News;
 use crate::store::support::batch::{Applied, Route, Verb, release};
 use crate::time::Moment;
 
-/// When a permit last came back while other holders kept theirs. The change stream notices the release by
-/// this field.
+/// The field with the time at which a permit was last released while other holders kept theirs. The change stream
+/// detects such a release by this field.
 pub(super) const LEFT_AT: &str = "left_at";
 
 impl Records for MongoDbStore {
-    /// The fields of a document tell one state from the next.
+    /// The document's own fields serve as its version.
     type Version = ();
 
     const WINDOW: Duration = Duration::from_millis(1);
@@ -35,7 +35,7 @@ impl Records for MongoDbStore {
     }
 
     async fn read(&self, key: &str) -> Result<Seen<()>, StoreError> {
-        // If the answer needs no write, it rests on this read, so a fail-over must not undo the record.
+        // A response that needs no write relies on this read alone, so a failover must not roll the record back.
         let mut found = self.look(key, ReadConcern::majority()).await?;
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // The server returns its time only with a document, so there must be one.
@@ -49,17 +49,17 @@ impl Records for MongoDbStore {
     async fn replace(
         &self,
         key: &str,
-        seen: &Seen<()>,
+        snapshot: &Seen<()>,
         after: &Entry,
-        news: Option<&News>,
+        event: Option<&News>,
     ) -> Result<Replaced, StoreError> {
         // Without a document the read had no server time, and a lease based on it would have expired in 1970.
-        if seen.at.wall.is_zero() {
+        if snapshot.at.wall.is_zero() {
             return Ok(Replaced::Overtaken);
         }
-        let (filter, mut update) = (still(key, &seen.record), replace(after, seen.at));
-        if after.expires.is_some() && matches!(news, Some(News::Freed(_))) {
-            update.insert(LEFT_AT, stored(Some(seen.at.now)));
+        let (filter, mut update) = (still(key, &snapshot.record), replace(after, snapshot.at));
+        if after.expires.is_some() && matches!(event, Some(News::Freed(_))) {
+            update.insert(LEFT_AT, stored(Some(snapshot.at.now)));
         }
         let update = doc! {"$set": update};
         self.connection
@@ -76,12 +76,12 @@ impl Records for MongoDbStore {
 
     async fn take(&self, lease: &Lease) -> Result<Taken<()>, StoreError> {
         let Some(applied) = own(self, Verb::Acquire, lease, queries::take).await? else {
-            // The reason for a refusal is only a hint, and may be newer than what a majority has.
+            // The reason for a rejection is only advisory, so it may come from data that has not reached a majority.
             let found = self.look(&lease.key, ReadConcern::local()).await?;
-            let others =
+            let is_held_by_other =
                 |found: &Found| found.entry.expires.is_some() && found.entry.owner != Some(lease.owner);
-            let seen = |found: Found| Seen { record: found.entry, version: (), at: found.at };
-            return Ok(Err(found.filter(others).map(seen)));
+            let to_snapshot = |found: Found| Seen { record: found.entry, version: (), at: found.at };
+            return Ok(Err(found.filter(is_held_by_other).map(to_snapshot)));
         };
         Ok(Ok(applied.grant(lease)))
     }
@@ -95,15 +95,15 @@ impl Records for MongoDbStore {
     }
 }
 
-/// Runs a pipeline that leaves the time of its step in the document if this owner has the key. Returns the last token, and
-/// how long the lease lasts.
+/// Runs a pipeline that stamps the document with the current time if this owner holds the key. Returns the last fencing
+/// token, and the time remaining on the lease.
 async fn own(
     store: &MongoDbStore,
-    verb: Verb,
+    kind: Verb,
     lease: &Lease,
     body: fn(Args) -> Bson,
 ) -> Result<Option<Applied>, StoreError> {
-    let (_in_progress, is_unknown) = match batch::route(store, verb, lease).await? {
+    let (_in_progress, is_unknown) = match batch::route(store, kind, lease).await? {
         (Route::Batched(applied), _) => return Ok(Some(applied)),
         (Route::Alone(in_progress), is_unknown) => (in_progress, is_unknown),
     };
@@ -112,12 +112,12 @@ async fn own(
     let document = store.step(&lease.key, pipeline, ReturnDocument::After).await;
     let document = document.map_err(|error| if is_unknown { error::after_unknown(error) } else { error })?;
     let found = document.map(|document| Found::read(&lease.key, &document)).transpose()?;
-    let own = found.filter(|found| found.entry.owner == Some(lease.owner));
-    Ok(own.and_then(|found| Some(Applied::new(found.entry.token, found.left()?))))
+    let held = found.filter(|found| found.entry.owner == Some(lease.owner));
+    Ok(held.and_then(|found| Some(Applied::new(found.entry.token, found.left()?))))
 }
 
-/// Creates a free record if there is none. The first version of the store takes a record that was granted in a window for one
-/// that has used it up.
+/// Creates a free record if there is none. `granted_at` is zero, because the store's first version treats a record that
+/// was granted within a window as having used that window.
 fn make() -> Vec<Document> {
     let free = bson!({
         "_id": "$_id", "owner": null, "last_owner": null, "token": {"$literal": 0_i64}, "expires_at": null,
@@ -127,23 +127,22 @@ fn make() -> Vec<Document> {
     step(bson!({"$cond": [{"$eq": [WHOLE, {"_id": "$_id"}]}, free, WHOLE]}))
 }
 
-/// Matches the record of `key` if it is still `entry`.
-fn still(key: &str, entry: &Entry) -> Document {
+/// Matches the record of `key` if it still equals `record`.
+fn still(key: &str, record: &Entry) -> Document {
     doc! {
-        "_id": key, "owner": optional(entry.owner), "token": integer(entry.token),
-        "expires_at": stored(entry.expires), "holder.label": &entry.holder.label,
+        "_id": key, "owner": optional(record.owner), "token": integer(record.token),
+        "expires_at": stored(record.expires), "holder.label": &record.holder.label,
     }
 }
 
-/// The fields of `entry`.
-fn replace(entry: &Entry, at: Reading) -> Document {
+fn replace(record: &Entry, at: Reading) -> Document {
     doc! {
-        "owner": optional(entry.owner), "last_owner": optional(entry.last_owner), "token": integer(entry.token),
-        "expires_at": stored(entry.expires), "ttl": millis_up(entry.ttl), "granted_at": stored(Some(entry.granted)),
-        "window_end": stored((!entry.window_end.is_zero()).then(|| Moment::default() + entry.window_end)),
+        "owner": optional(record.owner), "last_owner": optional(record.last_owner), "token": integer(record.token),
+        "expires_at": stored(record.expires), "ttl": millis_up(record.ttl), "granted_at": stored(Some(record.granted)),
+        "window_end": stored((!record.window_end.is_zero()).then(|| Moment::default() + record.window_end)),
         "changed_at": stored(Some(at.now)),
         "holder": {
-            "host": &entry.holder.host, "pid": i64::from(entry.holder.pid), "label": &entry.holder.label,
+            "host": &record.holder.host, "pid": i64::from(record.holder.pid), "label": &record.holder.label,
         },
     }
 }
@@ -152,7 +151,7 @@ fn optional(owner: Option<Owner>) -> Bson {
     owner.map_or(Bson::Null, binary)
 }
 
-/// A time of the server's clock since 1970.
+/// Encodes a time of the server's clock as a BSON date.
 fn stored(moment: Option<Moment>) -> Bson {
     let millis = |moment: Moment| millis_up(moment.since(Moment::default()));
     moment.map_or(Bson::Null, |moment| Bson::DateTime(DateTime::from_millis(millis(moment))))

@@ -44,13 +44,14 @@ impl MongoDbOptions {
         if self.giver.is_none() || names_user {
             return ConnectionString::parse(url).map_err(|_| WRONG.to_owned());
         }
-        // The driver reads `authSource=` only beside a user. The application's function names the right one.
+        // The driver reads `authSource=` only if the URL has a user, so add a placeholder. The provider supplies the
+        // real one.
         let url = url.replacen("://", "://user@", 1);
-        let mut read = ConnectionString::parse(url).map_err(|_| WRONG.to_owned())?;
-        if let Some(credential) = &mut read.credential {
+        let mut parsed = ConnectionString::parse(url).map_err(|_| WRONG.to_owned())?;
+        if let Some(credential) = &mut parsed.credential {
             credential.username = None;
         }
-        Ok(read)
+        Ok(parsed)
     }
 }
 
@@ -58,7 +59,7 @@ const WRONG: &str = "invalid MongoDB URL or parameters; expected \
                      `mongodb://user:password@host:27017/database?authSource=admin`, with each special \
                      character in the credentials percent-encoded";
 
-/// Asks the name service for the servers if the URL is of the short form. On the keeper, since that needs tokio.
+/// Looks up the hosts of a `mongodb+srv:` URL in DNS. Runs on the keeper, since that needs tokio.
 pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, LockError> {
     let failed = |source| LockError::of_store("mongodb+srv:", Step::Connect, "mongodb", source);
     let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
@@ -113,16 +114,16 @@ mod tests {
         assert!(MongoDbOptions::new().open(settings).connection.place().ends_with("lockattr.lockattr_lock"));
     }
 
-    /// What follows, the question to the name service, is the driver's.
+    /// The DNS lookup itself is the driver's job, and is not tested.
     #[cfg(feature = "mongodb-srv")]
     #[test]
     fn the_short_form_names_one_host_to_ask_for() {
         use mongodb::options::HostInfo;
 
         let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
-        let read = MongoDbOptions::new().read(url).unwrap();
-        assert_eq!(read.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
-        assert!(matches!(read.tls, Some(Tls::Enabled(_))) && read.default_database.as_deref() == Some("app"));
+        let parsed = MongoDbOptions::new().read(url).unwrap();
+        assert_eq!(parsed.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
+        assert!(matches!(parsed.tls, Some(Tls::Enabled(_))) && parsed.default_database.as_deref() == Some("app"));
         for wrong in
             ["mongodb+srv://a.example.net,b.example.net/app", "mongodb+srv://a.example.net:27017/app"]
         {
@@ -134,8 +135,8 @@ mod tests {
     fn the_source_of_users_is_read_without_a_user() {
         let mut options =
             MongoDbOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "x")) });
-        let read = options.read("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
-        assert_eq!((read.username, read.source.as_deref()), (None, Some("people")));
+        let parsed = options.read("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
+        assert_eq!((parsed.username, parsed.source.as_deref()), (None, Some("people")));
     }
 
     #[test]

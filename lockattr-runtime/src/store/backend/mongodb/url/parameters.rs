@@ -40,7 +40,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
             _ if !UNIMPLEMENTED.contains(&&*key) && accepts(&key, value) => {
                 kept.push(format!("{key}={value}"));
             }
-            // This may be the end of a password. Without it, its start would be taken for a port.
+            // This may be the end of a password. If it were dropped, the password's start would be parsed as a port.
             _ if value.contains('@') => return Err(unsupported()),
             "connect" if lowercase == "direct" => kept.push("directconnection=true".to_owned()),
             key if IGNORED.contains(&key) || UNIMPLEMENTED.contains(&key) || key.starts_with("3t.") => {
@@ -78,9 +78,9 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
     Ok(if kept.is_empty() { base.to_owned() } else { format!("{base}?{}", kept.join("&")) })
 }
 
-/// Asks the driver, since the answer depends on its version and features. Parsing does not connect.
+/// Lets the driver decide, since the result depends on its version and features. Parsing does not connect.
 fn accepts(key: &str, value: &str) -> bool {
-    // What some parameters need beside them.
+    // Some parameters are only valid together with others.
     let context = match key {
         "authmechanism" => return value.parse::<mongodb::options::AuthMechanism>().is_ok(),
         "proxyport" => "&proxyhost=h",
