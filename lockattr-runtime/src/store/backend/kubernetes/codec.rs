@@ -57,7 +57,7 @@ impl Codec {
         }
     }
 
-    /// The condition of a deletion, a new Lease, or a merge patch in which `null` removes a field.
+    /// The request body: the precondition of a deletion, a new Lease, or a merge patch in which `null` removes a field.
     pub(super) fn body(&self, key: &str, seen: Option<&str>, change: Change<'_>) -> Value {
         if change.bytes().is_empty() {
             return json!({ "preconditions": { "resourceVersion": seen } });
@@ -80,7 +80,8 @@ impl Codec {
     }
 }
 
-/// A patch that notes when `record` was seen. A later record has another hash, whichever version writes it.
+/// A patch that stores when `record` was first seen. Any later record has a different hash, whichever version of
+/// lockattr writes it, so the time never applies to that one.
 pub(super) fn sighting(version: Option<&str>, record: &[u8], now: Duration) -> Value {
     let seen = format!("{} {}", hash(record), now.as_secs());
     json!({ "metadata": { "resourceVersion": version, "annotations": { SEEN: seen } } })
@@ -108,7 +109,7 @@ pub(super) fn cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<Version
     let cell = Cell::new(bytes, Some(version(lease)?));
     let Some(now) = now else { return Ok(cell) };
     let written = last_write(meta, |entry| entry["manager"] == MANAGER).or_else(|| {
-        // A minimum hold would restart, and ends by the wall clock instead.
+        // Only a lease is timed from the restore. A minimum hold would restart, so it ends by the wall clock instead.
         format::lease_span(bytes)?;
         restored_at(meta, bytes)
     });

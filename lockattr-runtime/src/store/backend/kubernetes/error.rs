@@ -12,7 +12,7 @@ use crate::error::StoreError;
 /// For a response without `Retry-After`.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How errors name the selected entries of the configuration.
+/// How error messages refer to the selected cluster and user.
 pub(super) struct Entries {
     pub(super) cluster: String,
     pub(super) user: String,
@@ -129,7 +129,7 @@ pub(super) fn of_driver(error: &Error, entries: &Entries) -> StoreError {
             format!("{cluster}: `proxy-url` is not supported; use an `http:` proxy")
         }
         Error::Service(_) | Error::HyperError(_) if !cause.contains("invalid peer certificate") => {
-            // The driver exposes only as text that a request was never sent.
+            // Only the text of the driver's error shows that a request was never sent.
             let is_unsent = error.to_string().contains("(Connect)");
             return if is_unsent { StoreError::refused(cause) } else { StoreError::unknown(cause) };
         }

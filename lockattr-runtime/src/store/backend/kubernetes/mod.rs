@@ -154,7 +154,7 @@ impl Cells for Kubernetes {
             return None;
         }
         let (connection, codec) = (Arc::clone(&self.connection), self.codec.clone());
-        self.listener.watch(move |hints| watch::listen(Arc::clone(&connection), codec.clone(), hints))
+        self.listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), codec.clone(), wakeups))
     }
 
     fn has_watch(&self) -> bool {

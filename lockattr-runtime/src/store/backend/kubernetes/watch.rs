@@ -15,14 +15,14 @@ use crate::store::support::broadcast::Broadcast;
 const LIFETIME: Duration = Duration::from_secs(120);
 
 /// Sends notifications until the watch ends, and returns the reason.
-pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, hints: Broadcast) -> StoreError {
-    match tokio::time::timeout(LIFETIME, receive(&connection, &codec, &hints)).await {
+pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: Broadcast) -> StoreError {
+    match tokio::time::timeout(LIFETIME, receive(&connection, &codec, &wakeups)).await {
         Ok(Err(error)) => error,
         _ => StoreError::refused("the watch has ended"),
     }
 }
 
-async fn receive(connection: &Arc<Connection>, codec: &Codec, hints: &Broadcast) -> Result<(), StoreError> {
+async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcast) -> Result<(), StoreError> {
     // Without a version to start from, the server would first send every free Lease.
     let version = codec::version(connection.get(format!("{}?limit=1", codec.leases)).await?.ok()?)?;
     let path = format!("{},{FREED}%3Dtrue&watch=1&resourceVersion={version}", codec.all());
@@ -30,7 +30,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, hints: &Broadcast)
     if !response.status().is_success() {
         return Err(super::error::of_status(response.status().as_u16(), "cannot watch"));
     }
-    hints.miss();
+    wakeups.miss();
     let mut buffer = Vec::new();
     while let Some(frame) = response.frame().await {
         buffer.extend(frame.map_err(StoreError::refused)?.into_data().unwrap_or_default());
@@ -38,7 +38,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, hints: &Broadcast)
             let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
             // A Lease that is acquired again leaves the selection, which is reported as a deletion.
             if let Some(key) = codec::key(&event["object"]).filter(|_| event["type"] != "DELETED") {
-                hints.send(&key.into());
+                wakeups.send(&key.into());
             }
         }
     }
