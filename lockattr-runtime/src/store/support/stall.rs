@@ -21,7 +21,7 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Awaits `request`. Calls `on_stall` meanwhile if this client, which has worked, gets no response at all.
+    /// Awaits `request`. Calls `on_stall` meanwhile if this client has worked before but now gets no responses at all.
     pub(crate) async fn watch<T, E>(
         &self,
         request: impl Future<Output = Result<T, E>>,

@@ -1,4 +1,4 @@
-//! The open connections of a store, and the requests that wait for one because the server makes no new ones.
+//! The open connections of a store, and the requests that wait for one because the server rejects new ones.
 //!
 //! Invariant: while a request waits, no connection is idle and at least one is in use.
 
@@ -12,42 +12,42 @@ use tokio::sync::oneshot;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// An idle connection is used again within this time. Load balancers drop idle connections after some minutes, Azure's
-/// after four, and say nothing: the next request would wait in vain for its answer.
+/// A connection that has been idle for this long is not reused. Load balancers silently drop idle connections after a
+/// few minutes, Azure's after four, and the next request would never get a response.
 const LONGEST_IDLE: Duration = Duration::from_secs(120);
 
 pub(crate) struct IdleList<C>(Arc<Mutex<State<C>>>);
 
 struct State<C> {
-    /// Each with the time of its last use, the latest at the end.
+    /// Each with the time of its last use, the most recent last.
     idle: Vec<(C, Moment)>,
     /// Idle connections that may be dead. The next new connection replaces them.
     suspects: Vec<(C, Moment)>,
     in_use: usize,
-    /// Those that a held lock depends on. They go first.
+    /// Requests that a held lock depends on. They are served first.
     urgent: Waiting<C>,
     others: Waiting<C>,
 }
 
 type Waiting<C> = VecDeque<oneshot::Sender<InUse<C>>>;
 
-/// A connection that a request uses. Dropping this closes the connection.
+/// A connection that is checked out of the pool. Dropping it closes the connection.
 pub(crate) struct InUse<C> {
     list: IdleList<C>,
     connection: Option<C>,
 }
 
-/// Why a request gets no connection of the store.
+/// Why waiting for a connection failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NotOpen {
-    /// None is in use, so none will be given back.
+    /// No connection is in use, so none will be returned.
     None,
-    /// One was closed, so the server may have room for a new one.
+    /// A connection was closed, so the server may have room for a new one.
     Closed,
 }
 
 impl<C> IdleList<C> {
-    /// An idle connection, if there is one.
+    /// Checks out an idle connection, if there is one.
     pub(crate) fn idle(&self) -> Option<InUse<C>> {
         let (old, connection) = {
             let mut state = self.state();
@@ -59,7 +59,7 @@ impl<C> IdleList<C> {
         Some(self.using(connection?))
     }
 
-    /// Adds a new connection, for the request that has made it, and closes the suspects.
+    /// Adds a new connection, checked out to the request that opened it, and closes the suspects.
     pub(crate) fn add(&self, connection: C) -> InUse<C> {
         let suspects = {
             let mut state = self.state();
@@ -70,9 +70,9 @@ impl<C> IdleList<C> {
         self.using(connection)
     }
 
-    /// Waits for a connection that another request gives back.
+    /// Waits for a connection that another request returns.
     pub(crate) async fn next(&self, is_urgent: bool) -> Result<InUse<C>, NotOpen> {
-        let given = {
+        let receiver = {
             let mut state = self.state();
             if let Some(connection) = state.take_idle() {
                 drop(state);
@@ -81,12 +81,12 @@ impl<C> IdleList<C> {
             if state.in_use == 0 {
                 return Err(NotOpen::None);
             }
-            let (give, given) = oneshot::channel();
-            let line = if is_urgent { &mut state.urgent } else { &mut state.others };
-            line.push_back(give);
-            given
+            let (sender, receiver) = oneshot::channel();
+            let waiters = if is_urgent { &mut state.urgent } else { &mut state.others };
+            waiters.push_back(sender);
+            receiver
         };
-        given.await.map_err(|_| NotOpen::Closed)
+        receiver.await.map_err(|_| NotOpen::Closed)
     }
 
     /// The number of connections, idle or in use.
@@ -114,8 +114,8 @@ impl<C> IdleList<C> {
         drop(suspects);
     }
 
-    /// Never closes the connections, for a process that was forked and does not own them. The mutex may be locked for
-    /// ever there.
+    /// Leaks the connections, which a forked child does not own and must not close. The mutex may be locked forever
+    /// there.
     pub(crate) fn forget(&self) {
         std::mem::forget(self.clone());
     }
@@ -136,7 +136,7 @@ impl<C> State<C> {
         Some(connection)
     }
 
-    /// The next request that still waits.
+    /// Removes the next request that is still waiting.
     fn next(&mut self) -> Option<oneshot::Sender<InUse<C>>> {
         let Self { urgent, others, .. } = self;
         std::iter::from_fn(|| urgent.pop_front().or_else(|| others.pop_front()))
@@ -145,7 +145,7 @@ impl<C> State<C> {
 }
 
 impl<C> InUse<C> {
-    /// Gives the connection to the next request that waits, or leaves it idle.
+    /// Passes the connection to the next waiting request, or makes it idle.
     pub(crate) fn give_back(mut self) {
         let list = self.list.clone();
         loop {
@@ -156,9 +156,9 @@ impl<C> InUse<C> {
                 return;
             };
             drop(state);
-            // It comes back if the request has gone in the meantime.
-            let Err(back) = next.send(self) else { return };
-            self = back;
+            // Sending fails if the request has been cancelled in the meantime.
+            let Err(unsent) = next.send(self) else { return };
+            self = unsent;
         }
     }
 }
@@ -183,11 +183,11 @@ impl<C> Drop for InUse<C> {
         drop(connection);
         let mut state = self.list.state();
         state.in_use -= 1;
-        // One request can try to connect in its place. If no connection is left in use, nobody can wait for one.
-        let most = if state.in_use == 0 { usize::MAX } else { 1 };
-        let told: Vec<_> = std::iter::from_fn(|| state.next()).take(most).collect();
+        // Wake one waiter, which can open a replacement. If no connection is left in use, wake them all.
+        let limit = if state.in_use == 0 { usize::MAX } else { 1 };
+        let woken: Vec<_> = std::iter::from_fn(|| state.next()).take(limit).collect();
         drop(state);
-        drop(told);
+        drop(woken);
     }
 }
 
@@ -232,16 +232,16 @@ mod tests {
         let (mut other, mut urgent) = (pin!(list.next(false)), pin!(list.next(true)));
         assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
         {
-            let mut gone = Box::pin(list.next(true));
-            assert!(poll(gone.as_mut()).is_none());
+            let mut cancelled = Box::pin(list.next(true));
+            assert!(poll(cancelled.as_mut()).is_none());
         }
         first.give_back();
         assert!(list.idle().is_none() && poll(other.as_mut()).is_none());
-        let Some(Ok(given)) = poll(urgent.as_mut()) else { panic!("it is its turn") };
-        assert_eq!(*given, 7);
-        given.give_back();
-        let Some(Ok(given)) = poll(other.as_mut()) else { panic!("it is its turn") };
-        given.give_back();
+        let Some(Ok(connection)) = poll(urgent.as_mut()) else { panic!("it is its turn") };
+        assert_eq!(*connection, 7);
+        connection.give_back();
+        let Some(Ok(connection)) = poll(other.as_mut()) else { panic!("it is its turn") };
+        connection.give_back();
         assert_eq!(list.idle().as_deref(), Some(&7));
     }
 
@@ -269,8 +269,8 @@ mod tests {
         let mut waiting = [Box::pin(list.next(true)), Box::pin(list.next(true)), Box::pin(list.next(false))];
         assert!(waiting.iter_mut().all(|waiting| poll(waiting.as_mut()).is_none()));
         drop(one);
-        let told = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
-        assert_eq!(told, [Some(NotOpen::Closed), None, None]);
+        let woken = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
+        assert_eq!(woken, [Some(NotOpen::Closed), None, None]);
         drop(two);
         for waiting in &mut waiting[1..] {
             assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(NotOpen::Closed));

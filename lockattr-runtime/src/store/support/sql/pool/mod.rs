@@ -1,9 +1,11 @@
-//! The store's own few connections. Their I/O runs on the keeper.
+//! The store's small connection pool. Its I/O runs on the keeper.
 //!
 //! `sqlx::Pool` is not used because it cannot prioritize renewals, and pings every connection that is returned. At the
-//! server's `max_connections` it retries the connect (PostgreSQL) or fails (MySQL) instead of reusing a freed connection.
+//! server's `max_connections` it retries the connect (PostgreSQL) or fails (MySQL) instead of reusing a freed
+//! connection.
 //!
-//! Invariant: a request that was sent ends even if its caller has gone. One that takes too long loses its connection.
+//! Invariant: a request that was sent runs to completion even if its caller has gone. On a timeout its connection is
+//! closed.
 
 mod grow;
 pub(crate) mod idle;
@@ -25,15 +27,15 @@ use super::server::{Failed, Server};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
 
-/// The most connections that a store uses. As many more may exist that have stopped answering.
+/// The limit on working connections. As many again may be open but unresponsive.
 pub(super) const MOST: usize = 4;
 /// Neither acquisitions nor releases can occupy every connection, so a renewal waits behind a few of them at most.
 const LIMITS: Limits = Limits { renewals: 8 * MOST, releases: MOST - 1, others: MOST - 1 };
 /// After this long, a request that is connecting also accepts a connection that another request frees.
 const SLOW_CONNECT: Duration = Duration::from_millis(250);
-/// A connection that gives no answer for this long may have lost its server. Then the idle ones are suspect too.
+/// A connection that gets no response for this long may have lost its server. The idle ones then become suspects too.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Longer than the core's own five seconds, so the core has gone on by then.
+/// Longer than the locker's own five-second timeout, so the locker has stopped waiting by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool<DB: Server> {
@@ -49,9 +51,9 @@ pub(crate) struct Pool<DB: Server> {
 
 impl<DB: Server> Pool<DB> {
     /// Does not connect yet.
-    pub(crate) fn new(login: Login<DB>) -> Self {
+    pub(crate) fn new(connector: Login<DB>) -> Self {
         Self {
-            login,
+            login: connector,
             idle_list: IdleList::default(),
             dispatcher: Dispatcher::new(LIMITS),
             in_flight: Semaphore::new(MOST),
@@ -61,27 +63,27 @@ impl<DB: Server> Pool<DB> {
         }
     }
 
-    /// Calls `text` once there is a connection, sends its statements as one message, and returns the rows of all of them.
+    /// Calls `build_sql` once there is a connection, sends its statements as one message, and returns all their rows.
     pub(crate) async fn send(
         self: &Arc<Self>,
-        text: impl FnOnce() -> Option<String> + Send + 'static,
+        build_sql: impl FnOnce() -> Option<String> + Send + 'static,
     ) -> Result<Vec<DB::Row>, Failed> {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.answer(text).await }).await
+        self.dispatcher.send(async move { this.answer(build_sql).await }).await
     }
 
-    async fn answer(self: &Arc<Self>, text: impl FnOnce() -> Option<String>) -> Result<Vec<DB::Row>, Failed> {
+    async fn answer(self: &Arc<Self>, build_sql: impl FnOnce() -> Option<String>) -> Result<Vec<DB::Row>, Failed> {
         let permit = dispatch::wait(self.in_flight.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
-        let mut request = pin!(self.request(text, &was_sent_promptly));
-        if let Ok(answer) = timeout(SILENCE, &mut request).await {
-            return answer;
+        let mut request = pin!(self.request(build_sql, &was_sent_promptly));
+        if let Ok(response) = timeout(SILENCE, &mut request).await {
+            return response;
         }
         // A request that had to wait for its connection says nothing about those that are open.
         if was_sent_promptly.load(Ordering::Relaxed) {
             self.idle_list.suspect();
         }
-        // From here on this request does not hold up others, unless many connections have stopped answering.
+        // From here on this request does not hold up others, unless many connections are unresponsive.
         let _permit = match self.silent.try_acquire() {
             Ok(silent) => {
                 drop(permit);
@@ -96,7 +98,7 @@ impl<DB: Server> Pool<DB> {
 
     async fn request(
         self: &Arc<Self>,
-        text: impl FnOnce() -> Option<String>,
+        build_sql: impl FnOnce() -> Option<String>,
         was_sent_promptly: &AtomicBool,
     ) -> Result<Vec<DB::Row>, Failed> {
         let priority = Priority::current();
@@ -110,9 +112,9 @@ impl<DB: Server> Pool<DB> {
             if priority != Priority::Other && self.commits.are_stuck::<DB>(&mut connection).await? {
                 return Ok(None);
             }
-            let Some(text) = text() else { return Ok(Some(Vec::new())) };
-            opens_transaction = text.contains("start transaction;");
-            DB::fetch(&mut connection, text).await.map(Some)
+            let Some(sql) = build_sql() else { return Ok(Some(Vec::new())) };
+            opens_transaction = sql.contains("start transaction;");
+            DB::fetch(&mut connection, sql).await.map(Some)
         };
         match timeout(ANSWER_TIMEOUT, rows).await {
             Ok(Ok(rows)) => {
@@ -128,8 +130,8 @@ impl<DB: Server> Pool<DB> {
             Ok(Err(error)) => {
                 match error.as_database_error() {
                     // The server has skipped the message's `commit`. Closing the connection rolls back.
-                    Some(said) if opens_transaction && !DB::ends(said) => drop(connection),
-                    Some(said) if !DB::ends(said) => connection.give_back(),
+                    Some(cause) if opens_transaction && !DB::ends(cause) => drop(connection),
+                    Some(cause) if !DB::ends(cause) => connection.give_back(),
                     // Whatever ended this connection has probably ended the others.
                     Some(_) => self.idle_list.clear(),
                     None => self.idle_list.suspect(),
@@ -148,8 +150,8 @@ impl<DB: Server> Pool<DB> {
         }
     }
 
-    /// An idle connection or a new one. If the server refuses a new one, the first that another request of this store
-    /// gives back: a server that has no connection left must not keep a lock from being renewed or given back.
+    /// Returns an idle connection or opens a new one. If the server rejects that, waits for another request to return
+    /// one: a server at its connection limit must not prevent a renewal or release.
     async fn connection(self: &Arc<Self>, is_urgent: bool) -> Result<InUse<DB::Connection>, Failed> {
         let end = Instant::now() + ANSWER_TIMEOUT;
         loop {
@@ -214,8 +216,8 @@ mod tests {
     where
         Options<DB>: fmt::Debug,
     {
-        let login = Login::<DB>::new(Settings::Own(options), None);
-        let options = format!("{:?}", login.hosts());
+        let connector = Login::<DB>::new(Settings::Own(options), None);
+        let options = format!("{:?}", connector.hosts());
         options.split_once("log_settings").expect("the driver's options tell").1.to_owned()
     }
 

@@ -1,4 +1,5 @@
-//! Returns the connections that were set aside after a silence or an I/O error, if they still work.
+//! Returns suspects to the pool if they still work. These are idle connections set aside after a silence or an I/O
+//! error.
 //!
 //! A new connection is preferred, because a former primary may respond to pings and yet commit nothing. But the server may
 //! be full or the credentials provider down, and then these are the only ones.
@@ -10,7 +11,7 @@ use super::{ANSWER_TIMEOUT, MOST, Pool};
 use crate::store::support::sql::server::Server;
 
 impl<DB: Server> Pool<DB> {
-    /// Pings them in the background, and returns whether there were any. Meanwhile they count as in use.
+    /// Pings the suspects in the background, and returns whether there were any. Meanwhile they count as in use.
     pub(super) fn check_suspects(&self) -> bool {
         let suspects = self.idle_list.take_suspects();
         let has_suspects = !suspects.is_empty();
