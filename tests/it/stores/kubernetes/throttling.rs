@@ -1,4 +1,4 @@
-//! Brief and lasting rejections, from a mock that keeps Leases in memory.
+//! Brief and persistent rejections, from a mock that keeps Leases in memory.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

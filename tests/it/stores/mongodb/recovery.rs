@@ -86,7 +86,7 @@ async fn new_credentials_keep_the_discovered_members() {
 
     *user.lock().unwrap() = Some("root");
     run(&server, doc! {"dropUser": "ann"}).await;
-    // A younger client is not replaced.
+    // A client less than a second old is not replaced.
     sleep(Duration::from_secs(1)).await;
     store.renew(&job).await.unwrap();
 }
