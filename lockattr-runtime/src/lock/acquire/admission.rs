@@ -5,7 +5,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use super::Acquisition;
+use super::acquisition::Acquisition;
 use crate::error::StoreError;
 use crate::held::validity::Validity;
 use crate::lock::engine::renewal;

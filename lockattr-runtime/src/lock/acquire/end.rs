@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::Acquisition;
+use super::acquisition::Acquisition;
 use super::request::Request;
 use crate::error::{LockError, Step, StoreError, window_may_be_used};
 use crate::held::Grant;

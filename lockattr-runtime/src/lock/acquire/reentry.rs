@@ -8,57 +8,21 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::Instrument as _;
-
 use super::request::Request;
 use crate::error::{LockError, Locked};
 use crate::held::validity::Standing;
-use crate::lock::engine::shared::Shared;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
 use crate::lock::scope;
-use crate::observe;
 use crate::options::{LockOptions, Wait};
 use crate::time::Moment;
 
 impl Locker {
-    /// Takes all of `keys` or none. There must be at least one; order and duplicates do not matter.
-    ///
-    /// `place` is the caller's place in the source code, for errors.
-    pub(crate) async fn enter(
-        &self,
-        keys: Vec<Locked>,
-        #[cfg_attr(not(feature = "cron"), expect(unused_mut))] mut options: LockOptions,
-        place: &'static Location<'static>,
-    ) -> Result<Guard, LockError> {
-        let shared = &self.shared;
-        let name = keys.first().cloned().unwrap_or_else(|| Locked::plain(""));
-        #[cfg(feature = "cron")]
-        options
-            .resolve_schedule()
-            .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
-        let started = shared.env.now();
-        let mut unfinished = Unfinished { shared, name: &name, started, armed: true };
-        let span = observe::acquiring(&name, shared.store.name());
-        let waits = options.wait != Wait::AtMost(Duration::ZERO);
-        let entered = if options.reentrant {
-            Box::pin(self.enter_again(keys, &options, place, started)).instrument(span).await
-        } else {
-            Box::pin(self.take_anew(keys, &options, place, started)).instrument(span).await
-        };
-        unfinished.armed = false;
-        if let Err(error) = &entered {
-            let waited = shared.env.now().since(started);
-            observe::not_acquired(error, shared.store.name(), waited, waits);
-        }
-        entered
-    }
-
     /// Enters the locks again by which the running body holds some of `keys`, and takes the other keys anew.
     ///
     /// If the body holds all the keys, nothing new is taken. So a body that runs on during a shutdown can
     /// still do this.
-    async fn enter_again(
+    pub(super) async fn enter_again(
         &self,
         keys: Vec<Locked>,
         options: &LockOptions,
@@ -103,26 +67,5 @@ impl Locker {
     /// Whether `key` comes after all keys of this store that the running body holds.
     fn comes_last(&self, key: &Arc<str>) -> bool {
         scope::keys(self.shared.store_id()).iter().all(|held| held < key)
-    }
-}
-
-/// Reports the end of an acquisition, also if its future is dropped.
-struct Unfinished<'a> {
-    shared: &'a Shared,
-    name: &'a Locked,
-    started: Moment,
-    armed: bool,
-}
-
-impl Drop for Unfinished<'_> {
-    fn drop(&mut self) {
-        if self.shared.env.is_forked() {
-            return;
-        }
-        self.shared.tell_waiting();
-        if self.armed {
-            let waited = self.shared.env.now().since(self.started);
-            observe::acquire_cancelled(self.name, self.shared.store.name(), waited);
-        }
     }
 }

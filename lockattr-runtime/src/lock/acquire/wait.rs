@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Acquisition;
+use super::acquisition::Acquisition;
 use super::request::Request;
 use crate::error::LockError;
 use crate::held::Grant;
