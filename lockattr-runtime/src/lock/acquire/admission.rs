@@ -15,8 +15,8 @@ use crate::time::Moment;
 
 const REMEDY: &str = "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
 
-fn is_near(demand: Rate, capacity: Rate) -> bool {
-    demand >= capacity / 3 * 2
+fn is_near(renewal_rate: Rate, capacity: Rate) -> bool {
+    renewal_rate >= capacity / 3 * 2
 }
 
 impl Acquisition<'_> {
@@ -33,15 +33,16 @@ impl Acquisition<'_> {
         throughput.is_some_and(|throughput| is_near(shared.leases.load().1, throughput))
     }
 
-    /// Renews a grant of several keys behind the held locks, and fails the attempt if that is not possible in time. Such
-    /// grants can arrive faster than any measurement, so this admits them at the pace at which they can be renewed.
+    /// Renews a multi-key grant once, queued behind the renewals of held locks, and fails the attempt if that takes too
+    /// long. Such grants can arrive faster than throughput is measured, so this admits them at the rate at which they
+    /// can be renewed.
     pub(super) async fn reject_unless_renewable(&mut self) -> Option<Answer> {
         let (shared, leases) = (&self.locker.shared, self.lease.as_ref()?.leases());
         let (deadline, timeout) =
             (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
         let renewal = async {
-            let load = Load { keys: leases.len() as u64, demand: 0, deadline, timeout };
-            let mut slot = shared.renewals.first.enter(&shared.env, load);
+            let cost = Load { keys: leases.len() as u64, demand: 0, deadline, timeout };
+            let mut slot = shared.renewals.first.enter(&shared.env, cost);
             while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_start(timeout)) {
                 ready.notified().await;
             }
@@ -61,7 +62,7 @@ impl Acquisition<'_> {
         Some(Answer::Failed { undone: true })
     }
 
-    /// Names the overload, if there is one, as the reason why an attempt has timed out.
+    /// If the locker is overloaded, records that as the reason why the attempt timed out.
     pub(super) fn explain_timeout(&mut self, now: Moment) {
         if let Some(overload) = self.overload(now) {
             self.answers.failure = Some(Arc::new(StoreError::unknown(overload)));
@@ -71,15 +72,15 @@ impl Acquisition<'_> {
     fn overload(&self, now: Moment) -> Option<String> {
         let shared = &self.locker.shared;
         let capacity = shared.renewals.saturated_at(now)?;
-        let (keys, demand) = shared.leases.load();
+        let (keys, renewal_rate) = shared.leases.load();
         // With capacity to spare, the backlog was left by a stall and is about to drain.
-        if !is_near(demand, capacity) {
+        if !is_near(renewal_rate, capacity) {
             return None;
         }
         Some(format!(
             "the locker is overloaded: its {keys} held locks need about {} renewals per second, and the {} \
              that the store is completing leave too little headroom; {REMEDY}",
-            demand.div_ceil(3600),
+            renewal_rate.div_ceil(3600),
             capacity.div_ceil(3600),
         ))
     }
@@ -87,11 +88,11 @@ impl Acquisition<'_> {
     /// If many locks are held, moves the first renewal to a random earlier time. A burst then causes its full renewal load
     /// while it can still be stopped, instead of a whole interval later. Several keys are acquired in one request but
     /// renewed in one each, so their load has to show that much sooner.
-    pub(super) fn spread_first_renewal(&self, term: &mut Validity) {
+    pub(super) fn spread_first_renewal(&self, validity: &mut Validity) {
         let shared = &self.locker.shared;
         if shared.leases.are_many() {
             let keys = u32::try_from(self.request.keys.len()).unwrap_or(u32::MAX);
-            term.renew_early(|interval| drawn(interval / keys, shared.env.random()));
+            validity.renew_early(|interval| drawn(interval / keys, shared.env.random()));
         }
     }
 }

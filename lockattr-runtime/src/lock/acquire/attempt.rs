@@ -1,5 +1,5 @@
-//! One attempt at a lease: the request, and what its answer means for the next attempt, for the error, and for the
-//! waiters behind this one.
+//! One attempt to acquire a lease: sending the request, and interpreting the response for the next attempt, the
+//! caller's error and the waiters behind this one.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use crate::time::Moment;
 /// The store's response to one attempt; `None` if it timed out.
 type Said = Option<Result<Response, StoreError>>;
 
-/// Sends one attempt, which may take as long as `limit`.
+/// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
 pub(super) fn send<'a>(
     shared: &'a Shared,
     leases: &'a [Lease],
@@ -31,15 +31,15 @@ pub(super) fn send<'a>(
     max_queued: Duration,
 ) -> impl Future<Output = Said> {
     let request: Boxed<'a, _> = match join {
-        Some((position, join)) => Box::pin(shared.store_queue.join(position, leases, join)),
+        Some((entries, join)) => Box::pin(shared.store_queue.join(entries, leases, join)),
         None => Box::pin(shared.store_queue.attempt(leases, None)),
     };
     let request = shared.throttle.apply(&shared.env, limit, request);
     response(shared, leases, limit, queue_timeout::scope(max_queued, request))
 }
 
-/// Awaits `request` for `limit`, and longer if the store is answering other attempts. Otherwise a short `wait` would
-/// abandon calls that a busy store is about to complete, and add their releases to its load.
+/// Awaits `request` for `limit`, and longer if the store is responding to other attempts. Otherwise a short `wait`
+/// would abandon calls that a busy store is about to complete, and add their releases to its load.
 fn response<'a, T>(
     shared: &'a Shared,
     leases: &'a [Lease],
@@ -64,47 +64,46 @@ fn response<'a, T>(
     })
 }
 
-/// What the store has answered so far, for the error, the log and the waiters behind this one.
+/// What a call's attempts have found so far, for the error, the log and the waiters behind this one.
 #[derive(Default)]
 pub(super) struct Answers {
     pub(super) taken: Option<(usize, Obstacle)>,
-    /// The last holder of a key that is granted, if it had not given that back.
+    /// The previous holder of a granted key, if it had not released its lease.
     pub(super) taken_over: Option<Arc<Holder>>,
     pub(super) next_poll: Option<NextPoll>,
     pub(super) failure: Option<Arc<StoreError>>,
-    /// Since when the store has been silent: when the first request without an answer was sent. `None` if it answered last.
+    /// When the first of the current run of timed-out attempts was sent. `None` if the last attempt did not time out.
     unanswered: Option<Moment>,
-    /// The key is shared in another mode than this request asks for.
+    /// Set if the key with this index is shared in a different mode than the requested one.
     pub(super) other_mode: Option<(usize, Mode, Option<Arc<Holder>>)>,
 }
 
 impl Answers {
-    /// Takes in what the store `said` to an attempt that was sent at `sent`. Returns what that means, and the tokens of a
-    /// grant.
+    /// Records the `result` of an attempt that was sent at `sent`. Returns its outcome, and the tokens of a grant.
     pub(super) fn note(
         &mut self,
         shared: &Shared,
         leases: &[Lease],
         sent: Moment,
-        said: Said,
+        result: Said,
     ) -> (Answer, Vec<FencingToken>) {
-        let response = said.as_ref().and_then(|said| said.as_ref().ok());
+        let response = result.as_ref().and_then(|result| result.as_ref().ok());
         let is_queued = response.is_some_and(|response| response.is_queued);
         self.next_poll = response.and_then(|response| response.next_poll);
         let supports = |feature| shared.store.supports(feature);
         let one_by_one =
             leases.len() > 1 && !(supports(Feature::AtomicMany) && leases[0].mode == Mode::Exclusive);
-        // A store that takes a lease in several steps may have granted a part and given it back, and that release may
-        // still be on its way.
-        let in_parts = !supports(Feature::OneStep);
-        let news = match (is_queued, supports(Feature::Watch)) {
+        // A store that acquires a lease in several steps may have granted a part and rolled it back, and that release
+        // may still be in flight.
+        let is_multi_step = !supports(Feature::OneStep);
+        let wakeup = match (is_queued, supports(Feature::Watch)) {
             (true, _) => News::Turn,
             (false, true) => News::Freed,
             (false, false) => News::None,
         };
         let remark = leases.iter().find_map(Lease::take_remark);
-        let unanswered = self.unanswered.take();
-        let answer = match said.map(|said| said.map(|response| response.acquired)) {
+        let silent_since = self.unanswered.take();
+        let outcome = match result.map(|result| result.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {
                 if let Some(Remark::TakenOver(holder)) = remark {
                     self.taken_over = Some(holder);
@@ -112,61 +111,61 @@ impl Answers {
                 return (Answer::Granted { remaining }, tokens);
             }
             Some(Ok(AcquiredMany::Taken { index, remaining, holder })) => {
-                let (window, news) = match remark {
+                let (window, wakeup) = match remark {
                     Some(Remark::WindowUsed(last_holder)) => {
                         let next = shared.env.now() + remaining;
                         (Some(Arc::new(Window { next, last_holder })), News::Window)
                     }
-                    _ => (None, news),
+                    _ => (None, wakeup),
                 };
                 self.taken = Some((index, Obstacle { holder, window }));
-                Answer::Taken { remaining, undone: index > 0 || in_parts, news }
+                Answer::Taken { remaining, undone: index > 0 || is_multi_step, news: wakeup }
             }
             Some(Ok(AcquiredMany::OtherMode { index, mode, holder })) => {
                 self.other_mode = Some((index, mode, holder));
-                Answer::Taken { remaining: Duration::ZERO, undone: index > 0 || in_parts, news }
+                Answer::Taken { remaining: Duration::ZERO, undone: index > 0 || is_multi_step, news: wakeup }
             }
             Some(Ok(AcquiredMany::Spent { .. })) => Answer::Spent,
             Some(Err(error)) => {
-                let undone = one_by_one && !error.granted_no_key() || in_parts && error.is_unknown();
+                let rolled_back = one_by_one && !error.granted_no_key() || is_multi_step && error.is_unknown();
                 self.failure = Some(Arc::new(error));
-                Answer::Failed { undone }
+                Answer::Failed { undone: rolled_back }
             }
             None => {
-                let since = *self.unanswered.insert(unanswered.unwrap_or(sent));
+                let since = *self.unanswered.insert(silent_since.unwrap_or(sent));
                 let silence = tenths(shared.env.now().since(since));
                 self.failure = Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
-                Answer::Failed { undone: one_by_one || in_parts }
+                Answer::Failed { undone: one_by_one || is_multi_step }
             }
         };
-        (answer, Vec::new())
+        (outcome, Vec::new())
     }
 
-    /// Whether the store certainly did nothing.
-    pub(super) fn was_refused(&self, answer: Answer) -> bool {
-        let failure = self.failure.as_ref().filter(|_| answer == Answer::Failed { undone: false });
+    /// Whether the attempt failed and certainly had no effect on the store.
+    pub(super) fn was_refused(&self, outcome: Answer) -> bool {
+        let failure = self.failure.as_ref().filter(|_| outcome == Answer::Failed { undone: false });
         failure.is_some_and(|failure| !failure.is_unknown())
     }
 
-    /// Which key is in the way after `answer`, and what the waiters behind this one may report.
-    pub(super) fn for_queue(&self, answer: Answer) -> (Option<usize>, LastResponse) {
-        match (answer, &self.failure, &self.taken) {
+    /// Returns the index of the key that blocks the call, and the response that the waiters behind it may report.
+    pub(super) fn for_queue(&self, outcome: Answer) -> (Option<usize>, LastResponse) {
+        match (outcome, &self.failure, &self.taken) {
             (Answer::Failed { .. }, Some(failure), _) => (None, LastResponse::Failed(Arc::clone(failure))),
-            // The key is free, and left to another process's waiter.
+            // The key is free, but reserved for a waiter in another process.
             (
                 Answer::Taken { remaining: Duration::ZERO, .. },
                 _,
                 Some((index, Obstacle { holder: None, .. })),
             ) if self.next_poll.is_some() => (Some(*index), LastResponse::None),
-            (Answer::Taken { .. }, _, Some((index, obstacle))) if self.other_mode.is_none() => {
-                (Some(*index), LastResponse::Busy(obstacle.clone()))
+            (Answer::Taken { .. }, _, Some((index, blocker))) if self.other_mode.is_none() => {
+                (Some(*index), LastResponse::Busy(blocker.clone()))
             }
             _ => (None, LastResponse::None),
         }
     }
 }
 
-/// Without the digits that nobody reads.
-fn tenths(span: Duration) -> Duration {
-    Duration::from_millis(100) * u32::try_from(span.as_millis() / 100).unwrap_or(u32::MAX)
+/// Rounds down to tenths of a second, for messages.
+fn tenths(duration: Duration) -> Duration {
+    Duration::from_millis(100) * u32::try_from(duration.as_millis() / 100).unwrap_or(u32::MAX)
 }

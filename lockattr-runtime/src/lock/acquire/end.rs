@@ -1,6 +1,6 @@
-//! How a request ends: with a guard, or with an error.
+//! How an acquisition ends: with a guard, or with an error.
 //!
-//! Invariant: a granted lock is held in the locker's table before the last look for a shutdown. Otherwise the shutdown
+//! Invariant: a granted lock is entered in the lease table before the last check for a shutdown. Otherwise the shutdown
 //! could miss it.
 
 use std::sync::Arc;
@@ -20,22 +20,22 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Acquisition<'_> {
-    /// Makes the guard for a lease that the store granted, or that another task passed on.
-    pub(super) fn granted(self, lease: Claim, grant: Grant) -> Result<Guard, LockError> {
-        // Nothing has run under this lease, so it goes back without a minimum hold.
+    /// Creates the guard for a lease that the store granted, or that another task handed off.
+    pub(super) fn granted(self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
+        // Nothing has run under this lease, so on failure it is released without a minimum hold.
         self.refuse_closed()?;
         let (shared, request) = (&self.locker.shared, self.request);
         let now = shared.env.now();
         if let Some(queued) = &self.queued {
             queued.waiter.granted(
                 &shared.queue,
-                &lease.leases()[0].holder,
+                &claim.leases()[0].holder,
                 self.answers.taken.is_some(),
                 now,
             );
         }
         let (options, locked) = (request.options, request.names[0].clone());
-        let hold = lease.begin(grant, request.names, request.place, options.min_hold);
+        let hold = claim.begin(grant, request.names, request.place, options.min_hold);
         hold.awaits_success.store(options.rerun_failed, Ordering::Release);
         // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
         if shared.is_closing() {
@@ -44,39 +44,40 @@ impl Acquisition<'_> {
         }
         let guard = Guard::new(shared, hold, options);
         let waited_for_window =
-            self.answers.taken.as_ref().is_some_and(|(_, obstacle)| obstacle.window.is_some());
+            self.answers.taken.as_ref().is_some_and(|(_, blocker)| blocker.window.is_some());
         let limit = match options.wait {
             Wait::AtMost(limit) if !waited_for_window => Some(limit),
             _ => None,
         };
         let (store, waited) = (shared.store.name(), now.since(request.started));
-        if let Some(before) = &self.answers.taken_over {
-            observe::taken_over(&locked, store, before);
+        if let Some(previous_holder) = &self.answers.taken_over {
+            observe::taken_over(&locked, store, previous_holder);
         }
-        let before = self.answers.taken.as_ref().and_then(|(_, obstacle)| obstacle.holder.as_deref());
-        observe::acquired(&locked, store, waited, limit, before);
+        let previous_holder = self.answers.taken.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
+        observe::acquired(&locked, store, waited, limit, previous_holder);
         self.locker.collect_sometimes();
-        // A task that was woken before a fork goes on in both processes, and only the parent has the lease.
+        // A task that was woken before a fork continues in both processes, and only the parent has the lease.
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
         Ok(guard)
     }
 
-    /// Gives up the last attempt's owner. Dropping its lease releases whatever the store may hold for it.
+    /// Abandons the last attempt's owner. Dropping its claim releases whatever the store may hold for it.
     pub(super) async fn discard_lease(&mut self) {
         // Otherwise the next attempt could find the window used by this one.
-        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.may_waste_window()) {
+        if let Some(claim) = self.lease.as_mut().filter(|claim| claim.may_waste_window()) {
             // A failure is logged, and retried in the background.
-            self.is_window_in_doubt |= Box::pin(lease.release()).await.is_err();
+            self.is_window_in_doubt |= Box::pin(claim.release()).await.is_err();
         }
         self.lease = None;
     }
 
-    /// Fails if a pause has taken a waiter far past its deadline, where its window may belong to another scheduled time.
+    /// Fails if a stall has carried a waiter far past its deadline, since the current window may then belong to a later
+    /// scheduled time.
     #[cfg(feature = "cron")]
     pub(super) fn check_interval(&mut self, now: Moment) -> Result<(), LockError> {
-        // Longer than a throttled request is retried, and shorter than the allowance for clocks.
+        // Longer than a throttled request is retried, and shorter than the allowance for clock skew.
         const MAX_OVERDUE: Duration = Duration::from_secs(10);
 
         let options = self.request.options;
@@ -89,14 +90,14 @@ impl Acquisition<'_> {
         Err(self.failed(if self.answers.taken.is_some() { Reason::Busy } else { Reason::Store }))
     }
 
-    /// Whether a standby has met the minimum hold of a successful run, which outlasts its wait.
+    /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that outlasts its wait.
     pub(super) fn has_succeeded_elsewhere(&self, remaining: Duration, now: Moment) -> bool {
-        let Request { options, mode, terms, started, .. } = &self.request;
+        let Request { options, mode, terms: policy, started, .. } = &self.request;
         // A live lease may lack a holder on a custom store, but not last this long.
-        let is_kept = remaining > terms.ttl
-            && self.answers.taken.as_ref().is_some_and(|(_, obstacle)| obstacle.holder.is_none());
+        let is_min_hold = remaining > policy.ttl
+            && self.answers.taken.as_ref().is_some_and(|(_, blocker)| blocker.holder.is_none());
         let outlasts = matches!(options.wait, Wait::AtMost(limit) if limit < now.since(*started) + remaining);
-        options.rerun_failed && options.once_per.is_none() && *mode == Mode::Exclusive && is_kept && outlasts
+        options.rerun_failed && options.once_per.is_none() && *mode == Mode::Exclusive && is_min_hold && outlasts
     }
 
     /// Fails once the locker shuts down.
@@ -111,11 +112,11 @@ impl Acquisition<'_> {
     pub(super) fn failed(&mut self, reason: Reason) -> LockError {
         let source = match reason {
             Reason::Busy => {
-                let (index, obstacle) = self.answers.taken.take().unwrap_or_default();
-                if !self.is_window_in_doubt || obstacle.window.is_none() {
-                    return self.request.busy(index, obstacle, self.locker.shared.env.now());
+                let (index, blocker) = self.answers.taken.take().unwrap_or_default();
+                if !self.is_window_in_doubt || blocker.window.is_none() {
+                    return self.request.busy(index, blocker, self.locker.shared.env.now());
                 }
-                // `Busy` would tell the caller that the job has run.
+                // `Busy` would imply that the job has run.
                 Arc::new(StoreError::unknown("an unused lease could not be released"))
             }
             Reason::Store => {

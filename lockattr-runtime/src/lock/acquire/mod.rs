@@ -1,4 +1,5 @@
-//! Acquiring a lock from the store: acquire it or keep a place, then sleep until a wakeup or the next attempt.
+//! The entry point of every call, and its loop: attempt to acquire the lock, then sleep until a wakeup or the next
+//! attempt.
 
 mod acquisition;
 mod admission;
@@ -25,14 +26,14 @@ use crate::options::{LockOptions, Wait};
 use crate::time::Moment;
 
 impl Locker {
-    /// Takes all of `keys` or none. There must be at least one; order and duplicates do not matter.
+    /// Acquires all of `keys` or none. There must be at least one; order and duplicates do not matter.
     ///
-    /// `place` is the caller's place in the source code, for errors.
+    /// `call_site` is used in errors.
     pub(crate) async fn enter(
         &self,
         keys: Vec<Locked>,
         #[cfg_attr(not(feature = "cron"), expect(unused_mut))] mut options: LockOptions,
-        place: &'static Location<'static>,
+        call_site: &'static Location<'static>,
     ) -> Result<Guard, LockError> {
         let shared = &self.shared;
         let name = keys.first().cloned().unwrap_or_else(|| Locked::plain(""));
@@ -41,75 +42,75 @@ impl Locker {
             .resolve_schedule()
             .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
         let started = shared.env.now();
-        let mut unfinished = Unfinished { shared, name: &name, started, armed: true };
+        let mut cancel_guard = Unfinished { shared, name: &name, started, armed: true };
         let span = observe::acquiring(&name, shared.store.name());
         let waits = options.wait != Wait::AtMost(Duration::ZERO);
-        let entered = if options.reentrant {
-            Box::pin(self.enter_again(keys, &options, place, started)).instrument(span).await
+        let result = if options.reentrant {
+            Box::pin(self.enter_again(keys, &options, call_site, started)).instrument(span).await
         } else {
-            Box::pin(self.take_anew(keys, &options, place, started)).instrument(span).await
+            Box::pin(self.take_anew(keys, &options, call_site, started)).instrument(span).await
         };
-        unfinished.armed = false;
-        if let Err(error) = &entered {
+        cancel_guard.armed = false;
+        if let Err(error) = &result {
             let waited = shared.env.now().since(started);
             observe::not_acquired(error, shared.store.name(), waited, waits);
         }
-        entered
+        result
     }
 
-    /// Takes all of `keys` anew, which were requested at `started`.
+    /// Acquires all of `keys` without reentry, through the store or a handoff. The call began at `started`.
     pub(super) async fn take_anew(
         &self,
         keys: Vec<Locked>,
         options: &LockOptions,
-        place: &'static Location<'static>,
+        call_site: &'static Location<'static>,
         started: Moment,
     ) -> Result<Guard, LockError> {
         let shared = &self.shared;
-        let mut acquisition = Acquisition::new(self, Request::new(self, keys, options, place, started)?);
+        let mut acquisition = Acquisition::new(self, Request::new(self, keys, options, call_site, started)?);
         acquisition.start_upkeep()?;
         acquisition.refuse_deadlock()?;
-        let (lease, grant) = loop {
+        let (claim, grant) = loop {
             acquisition.wait_for_attempt().await?;
-            let (sent, settled) = (shared.env.now(), shared.leases.settled());
-            if let Some(offered) = acquisition.offered(sent) {
-                break offered;
+            let (sent, releases_before) = (shared.env.now(), shared.leases.settled());
+            if let Some(offer) = acquisition.offered(sent) {
+                break offer;
             }
             #[cfg(feature = "cron")]
             acquisition.check_interval(sent)?;
-            let Some((mut answer, tokens)) = acquisition.ask(sent).await else { continue };
+            let Some((mut outcome, tokens)) = acquisition.ask(sent).await else { continue };
             if tokens.len() > 1 && acquisition.is_near_capacity() {
                 // Boxed, so that the futures of requests for one key stay small.
-                answer = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(answer);
+                outcome = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(outcome);
             }
             let now = shared.env.now();
-            let next = acquisition.judge(answer, sent, now)?;
-            if let Next::Enter(term) = &next
-                && let Some(kept) = acquisition.keep(term.clone(), tokens, now)
+            let next = acquisition.judge(outcome, sent, now)?;
+            if let Next::Enter(validity) = &next
+                && let Some(accepted) = acquisition.keep(validity.clone(), tokens, now)
             {
-                break kept;
+                break accepted;
             }
-            acquisition.end_attempt(answer, sent, now);
+            acquisition.end_attempt(outcome, sent, now);
             match next {
                 Next::Enter(_) => {}
-                Next::Again { at, fresh } => {
-                    acquisition.tell_attempt(answer);
-                    if fresh {
+                Next::Again { at, fresh: new_owner } => {
+                    acquisition.tell_attempt(outcome);
+                    if new_owner {
                         acquisition.discard_lease().await;
                     }
-                    acquisition.schedule(answer, at);
+                    acquisition.schedule(outcome, at);
                 }
                 Next::GiveUp(Reason::Busy) if !acquisition.has_waited_for_own_release => {
-                    Box::pin(acquisition.wait_for_own_release(answer, settled)).await?;
+                    Box::pin(acquisition.wait_for_own_release(outcome, releases_before)).await?;
                 }
                 Next::GiveUp(reason) => return Err(acquisition.failed(reason)),
             }
         };
-        acquisition.granted(lease, grant)
+        acquisition.granted(claim, grant)
     }
 }
 
-/// Reports the end of an acquisition, also if its future is dropped.
+/// Reports an acquisition as cancelled if its future is dropped. Updates the waiter gauge however it ends.
 struct Unfinished<'a> {
     shared: &'a Shared,
     name: &'a Locked,

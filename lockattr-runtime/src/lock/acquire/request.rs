@@ -1,4 +1,4 @@
-//! Turns a caller's request into leases: checked, sorted, each key once.
+//! Validates a caller's request and turns it into leases, sorted by key and without duplicates.
 
 use std::num::NonZeroU32;
 use std::panic::Location;
@@ -15,26 +15,24 @@ use crate::options::{LockOptions, Wait};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
-/// Most keys of one request.
 const MOST_KEYS: usize = 64;
-/// A record has the label, and each request that takes a key sends it. The key itself may be much longer.
+/// The label is stored in the record and sent with every attempt, so it is capped well below the length of a key.
 const LONGEST_LABEL: usize = 255;
 const SHORTEST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
-/// Shortest window of `once_per`: some stores count in milliseconds.
+/// Some stores count in milliseconds.
 const SHORTEST_WINDOW: Duration = Duration::from_millis(1);
 const LONGEST_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// A checked request.
+/// A validated request for a lock.
 pub(crate) struct Request<'a> {
     pub(crate) options: &'a LockOptions,
-    /// When the caller made it.
+    /// When the call began.
     pub(crate) started: Moment,
     pub(crate) names: Vec<Locked>,
     pub(crate) keys: KeySet,
     pub(crate) terms: Terms,
     pub(crate) mode: Mode,
-    /// Where the caller made the request.
     pub(crate) place: &'static Location<'static>,
     lock_delay: Duration,
     holder: Arc<Holder>,
@@ -45,7 +43,7 @@ impl<'a> Request<'a> {
         locker: &Locker,
         mut names: Vec<Locked>,
         options: &'a LockOptions,
-        place: &'static Location<'static>,
+        call_site: &'static Location<'static>,
         started: Moment,
     ) -> Result<Self, LockError> {
         let Some(first) = names.first().cloned() else {
@@ -69,7 +67,7 @@ impl<'a> Request<'a> {
         let ttl = ttl(locker, &first, options)?;
         let mode = mode(locker, &first, options)?;
         check_window(locker, &first, options, names.len())?;
-        // Not every store takes all control characters, and whoever reads the record would obey them.
+        // Some stores reject control characters, and a terminal that prints the record would interpret them.
         let mut label = options.label.as_deref().unwrap_or(first.template()).replace(char::is_control, " ");
         label.truncate(key::truncate(&label, LONGEST_LABEL).len());
         let keys = names.iter().map(|name| locker.store_key(name.key())).collect();
@@ -81,27 +79,27 @@ impl<'a> Request<'a> {
             keys,
             terms: Terms { ttl, renews: options.renew, max_hold: options.max_hold },
             mode,
-            place,
+            place: call_site,
             lock_delay: locker.lock_delay,
             holder: Arc::new(Holder::new(host.host.clone(), host.pid, label)),
         })
     }
 
-    /// What another task's lease must be like for this request to take it over. `None` if it cannot take over
-    /// any: a minimum hold counts from a grant, and a request without renewal is entitled to a whole lease.
+    /// What another task's lease must match to be handed off to this request. `None` if it accepts no handoff: a
+    /// minimum hold counts from a grant, and a request without renewal is entitled to a full TTL.
     pub(crate) fn accepts(&self) -> Option<HandoffRequirements> {
         let is_plain = self.mode == Mode::Exclusive
             && self.options.once_per.is_none()
             && self.options.min_hold.is_none();
         let requirements = HandoffRequirements { ttl: self.terms.ttl, lock_delay: self.lock_delay };
-        // A handoff keeps the record's label, which followers would take for the new leader's.
+        // A handoff keeps the record's label, which followers would mistake for the new leader's.
         (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.terms.renews)
             .then_some(requirements)
     }
 
-    /// The error for a request that `obstacle` kept from its key number `index` until `now`.
-    pub(crate) fn busy(&self, index: usize, obstacle: Obstacle, now: Moment) -> LockError {
-        let Obstacle { holder, window } = obstacle;
+    /// The error for a request that `blocker` kept from acquiring the key at `index` until `now`.
+    pub(crate) fn busy(&self, index: usize, blocker: Obstacle, now: Moment) -> LockError {
+        let Obstacle { holder, window } = blocker;
         let used_window = window.map(|window| {
             let length = self.options.once_per.unwrap_or_default();
             let last_holder = window.last_holder.clone();
@@ -120,15 +118,15 @@ impl<'a> Request<'a> {
         &self,
         (index, mode, holder): (usize, Mode, Option<Arc<Holder>>),
     ) -> LockError {
-        let words = |mode| match mode {
+        let describe = |mode| match mode {
             Mode::Permits(most) => format!("`permits = {most}`"),
             Mode::Shared | Mode::Exclusive => "`mode = read`".to_owned(),
         };
         let who = holder.map_or_else(|| "another holder".to_owned(), |holder| holder.to_string());
         let reason = format!(
             "this request uses {}, but {who} holds the key with {}; use the same mode and permit count for all callers",
-            words(self.mode),
-            words(mode)
+            describe(self.mode),
+            describe(mode)
         );
         LockError::InvalidOptions { locked: self.names[index].clone(), reason }
     }
@@ -196,16 +194,16 @@ fn ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration
     Ok(ttl)
 }
 
-/// The mode in which the keys are to be held, or an error if the store cannot do it.
+/// The mode in which the keys are to be held, or an error if it is invalid or the store does not support it.
 pub(crate) fn mode(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Mode, LockError> {
     let invalid =
         |reason: &str| LockError::InvalidOptions { locked: name.clone(), reason: reason.to_owned() };
-    let (mode, needs, feature) = match (options.read, options.permits) {
+    let (mode, required, feature) = match (options.read, options.permits) {
         (false, None) => return Ok(Mode::Exclusive),
         (true, None) => (Mode::Shared, Feature::Shared, "`mode = read`"),
-        (false, Some(most)) => {
-            let most = NonZeroU32::new(most).ok_or_else(|| invalid("`permits` must be 1 to 4294967295"))?;
-            (Mode::Permits(most), Feature::Permits, "`permits`")
+        (false, Some(permits)) => {
+            let permits = NonZeroU32::new(permits).ok_or_else(|| invalid("`permits` must be 1 to 4294967295"))?;
+            (Mode::Permits(permits), Feature::Permits, "`permits`")
         }
         (true, Some(_)) => {
             return Err(invalid("`read` and `permits` cannot be combined; choose one"));
@@ -215,7 +213,7 @@ pub(crate) fn mode(locker: &Locker, name: &Locked, options: &LockOptions) -> Res
         return Err(invalid("`once_per` requires an exclusive lock; remove `read` or `permits`"));
     }
     let store = &locker.shared.store;
-    if !store.supports(needs) {
+    if !store.supports(required) {
         return Err(LockError::Unsupported { locked: name.clone(), feature, store: store.name() });
     }
     Ok(mode)

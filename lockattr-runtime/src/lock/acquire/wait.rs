@@ -37,7 +37,7 @@ pub(super) struct NextAttempt {
     pub(super) wakes_from: Moment,
 }
 
-/// A call's place among the waiters of this process and of the store. Dropping it gives up both.
+/// A call's entries in the local wait queues and in the store's queue. Dropping it leaves both.
 pub(super) struct Queued<'a> {
     shared: &'a Arc<Shared>,
     pub(super) waiter: Waiter,
@@ -48,20 +48,20 @@ impl<'a> Queued<'a> {
     pub(super) fn new(shared: &'a Arc<Shared>, request: &Request<'_>) -> Self {
         executor::mark();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
-        let lane = Lane { is_blocking: executor::blocked().is_some(), window };
+        let class = Lane { is_blocking: executor::blocked().is_some(), window };
         let outer_keys = scope::keys(shared.store_id()).into();
         let waiter =
-            Waiter::new(Arc::clone(&request.keys), outer_keys, lane, request.mode, request.accepts());
+            Waiter::new(Arc::clone(&request.keys), outer_keys, class, request.mode, request.accepts());
         Self { shared, waiter, position: Position::default() }
     }
 
-    /// The lease that the previous task has left for this one, if enough of it remains.
-    pub(super) fn take_handoff(&self, terms: Terms, now: Moment) -> Option<(Claim, Grant)> {
+    /// Takes the lease that the previous task has handed off to this one, if enough of its TTL remains.
+    pub(super) fn take_handoff(&self, policy: Terms, now: Moment) -> Option<(Claim, Grant)> {
         let owner = self.waiter.take_handoff(&self.shared.queue)?;
         let Ok(Some(Offer::ByTask(hold, grant))) = self.shared.leases.take(owner) else { return None };
-        let lease = Claim::left_by(self.shared, &hold);
-        let term = grant.term.passed_on(terms, now);
-        grant.term.is_fresh(now).then_some((lease, Grant { term, ..grant }))
+        let claim = Claim::left_by(self.shared, &hold);
+        let validity = grant.term.passed_on(policy, now);
+        grant.term.is_fresh(now).then_some((claim, Grant { term: validity, ..grant }))
     }
 }
 
@@ -83,7 +83,7 @@ impl Acquisition<'_> {
     /// Returns when the call should contact the store, or has been handed a lease.
     pub(super) async fn wait_for_attempt(&mut self) -> Result<(), LockError> {
         let shared = &self.locker.shared;
-        // Sharers that are admitted at once do not wait for anybody.
+        // Readers and permit holders may be admitted at once, so they count as waiting only when they sleep.
         if self.request.mode == Mode::Exclusive {
             self.count_as_waiting()?;
         }
@@ -114,7 +114,7 @@ impl Acquisition<'_> {
         Ok(())
     }
 
-    /// `None` if the wait is over.
+    /// Returns when to check again, or `None` if the wait is over.
     fn sleeps_until(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         loop {
@@ -146,7 +146,8 @@ impl Acquisition<'_> {
                     if deadline <= now && !self.retry.has_attempted() {
                         self.report_last_response(now)?;
                     }
-                    // The store may hold the key for this call, and then the front would wait for it to expire.
+                    // The store may have granted the key to this call. Unless it retries, the front would wait for that
+                    // lease to expire.
                     let is_in_doubt = self.lease.as_ref().is_some_and(|claim| claim.may_be_granted(now));
                     if is_in_doubt && !reads_with_front { self.next.at } else { deadline.max(self.next.at) }
                 }
@@ -160,16 +161,16 @@ impl Acquisition<'_> {
         let Some(queued) = &self.queued else { return Ok(()) };
         match queued.waiter.last_response(&self.locker.shared.queue, self.request.started, now) {
             (_, LastResponse::None) => Ok(()),
-            (index, LastResponse::Busy(obstacle)) => Err(self.request.busy(index, obstacle, now)),
+            (index, LastResponse::Busy(blocker)) => Err(self.request.busy(index, blocker, now)),
             (_, LastResponse::Failed(source)) => Err(self.store_failed(source)),
         }
     }
 
-    /// Plans the attempt that follows `answer`: at the time that the store has suggested, or else `at`.
-    pub(super) fn schedule(&mut self, answer: Answer, at: Moment) {
+    /// Schedules the attempt that follows `outcome`: at the time that the store has suggested, or else at `at`.
+    pub(super) fn schedule(&mut self, outcome: Answer, at: Moment) {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         let now = shared.env.now();
-        let (Answer::Taken { .. }, Some((index, _))) = (answer, &self.answers.taken) else {
+        let (Answer::Taken { .. }, Some((index, _))) = (outcome, &self.answers.taken) else {
             // A wakeup would come from this call's own cleanup, and cut its backoff short.
             let is_queued = self.lease.as_ref().is_some_and(Claim::has_place);
             self.next = NextAttempt { at, wakes_from: if is_queued { now } else { at } };
@@ -190,19 +191,20 @@ impl Acquisition<'_> {
         }
     }
 
-    /// Waits until this process has released the busy key, or fails if it was not doing that. A dropped guard does not
-    /// wait for its release, so its key must not be busy for the next caller. `settled` is from before the attempt.
+    /// Waits until this process has released the busy key, or fails if it was not releasing it. A dropped guard does
+    /// not wait for its release, yet its key must not be busy for the next caller. `releases_before` is the number of
+    /// releases that had finished before the attempt.
     pub(super) async fn wait_for_own_release(
         &mut self,
-        answer: Answer,
-        settled: u64,
+        outcome: Answer,
+        releases_before: u64,
     ) -> Result<(), LockError> {
         self.has_waited_for_own_release = true;
         let shared = &self.locker.shared;
         let is_ours = |holder: &Holder| (holder.pid, &holder.host) == (shared.host.pid, &shared.host.host);
         // A shared key has other holders, and the store names only one.
         let is_shared = self.request.mode != Mode::Exclusive;
-        let going_back = match &self.answers.taken {
+        let releasing = match &self.answers.taken {
             Some((index, Obstacle { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
                 shared.leases.going_back(&self.request.keys[*index])
             }
@@ -212,15 +214,15 @@ impl Acquisition<'_> {
         let limit = shared.env.now() + self.lease.as_ref().map_or(OWN_RELEASE_TIMEOUT, timeout);
         loop {
             let changed = shared.leases.changed.notified();
-            if !shared.leases.has_any(&going_back) || shared.env.now() >= limit {
+            if !shared.leases.has_any(&releasing) || shared.env.now() >= limit {
                 break;
             }
             either(pin!(changed), shared.env.sleep_until(limit)).await;
         }
-        if shared.leases.settled() == settled {
+        if shared.leases.settled() == releases_before {
             return Err(self.failed(Reason::Busy));
         }
-        if matches!(answer, Answer::Taken { undone: true, .. }) {
+        if matches!(outcome, Answer::Taken { undone: true, .. }) {
             // A release of this owner may still be in flight.
             self.lease = None;
         }
@@ -228,9 +230,9 @@ impl Acquisition<'_> {
     }
 }
 
-/// When to contact the store if a task of this process holds the key. That task hands its lease over or wakes the front,
-/// so this only matters if it holds on for longer.
+/// When to contact the store if a task of this process holds the key. That task hands off its lease or wakes the front,
+/// so this only matters if it holds the lock for longer.
 fn behind_local_holder(shared: &Shared, now: Moment, deadline: Moment) -> Moment {
-    let pause = retry::behind_local_holder(shared.others.reports_waiters(), shared.env.random());
-    (now + pause).min(deadline.max(now))
+    let delay = retry::behind_local_holder(shared.others.reports_waiters(), shared.env.random());
+    (now + delay).min(deadline.max(now))
 }
