@@ -1,6 +1,6 @@
-//! The tasks of this process that wait at one key, in arrival order.
+//! The tasks of this process that wait for one key, in arrival order.
 //!
-//! Invariant: only the front is woken, and the sharers that are admitted beside it.
+//! Invariant: only the front is woken, along with the *sharers* (readers or permit holders) that are admitted with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,7 +16,7 @@ use crate::time::Moment;
 /// How many writers at the front of a queue may make a last attempt when they time out.
 const NEAR_FRONT: usize = 4;
 
-/// What another task's lease must be like for a waiter to take it over.
+/// What another task's lease must match to be handed off to a waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffRequirements {
     pub(crate) ttl: Duration,
@@ -27,7 +27,7 @@ pub(crate) struct HandoffRequirements {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Obstacle {
     pub(crate) holder: Option<Arc<Holder>>,
-    /// Set if only a used `once_per` window is in the way.
+    /// Set if the key is blocked only by a used `once_per` window.
     pub(crate) window: Option<Arc<Window>>,
 }
 
@@ -37,7 +37,8 @@ pub(crate) struct Window {
     pub(crate) last_holder: Option<Arc<Holder>>,
 }
 
-/// The store's last response. While it is recent, those that time out in the queue report it instead of sending a request.
+/// The store's last response. While it is recent, waiters that time out in the queue report it instead of sending a
+/// request.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum LastResponse {
     #[default]
@@ -50,7 +51,7 @@ pub(super) struct Entry {
     pub(super) notify: Arc<Notify>,
     pub(super) mode: Mode,
     pub(super) accepts: Option<HandoffRequirements>,
-    /// It has reached the front, or the key may have been released, since it last looked.
+    /// Since its last poll, the waiter has reached the front or the key may have been released.
     pub(super) is_woken: bool,
     pub(super) is_in_flight: bool,
 }
@@ -59,11 +60,11 @@ pub(super) struct Entry {
 pub(super) struct Fifo {
     /// By arrival number.
     pub(super) entries: BTreeMap<u64, Entry>,
-    /// The keys that the bodies around these waiters hold, each with the waiter's arrival number.
+    /// The keys that each waiter's enclosing bodies hold, paired with the waiter's arrival number.
     outer_keys: BTreeSet<(Arc<str>, u64)>,
-    /// The sharers up to this arrival number proceed beside the front.
+    /// Readers and permit holders up to this arrival number may attempt along with the front.
     admitted: u64,
-    /// How many more may be admitted.
+    /// How many more readers or permit holders may be admitted.
     credits: u32,
     pub(super) response: LastResponse,
     /// When `response` was last known to be true.
@@ -72,20 +73,20 @@ pub(super) struct Fifo {
     pub(super) is_contended: bool,
     /// A task of this process holds the key exclusively, and will wake the front.
     pub(super) is_held_locally: bool,
-    /// Since when the key has been left unused for fronts that wait at a later key.
+    /// Since when the key has been reserved by fronts that wait at a later key.
     pub(super) reserved_since: Option<Moment>,
     /// When the front was last polled, or became the front.
     pub(super) polled: Moment,
-    /// The lease that the last holder has left for the front. If nobody claims it, the keeper releases it.
+    /// The lease that the last holder has handed off to the front. If nobody accepts it, the keeper releases it.
     pub(super) handoff: Option<(Owner, HandoffRequirements)>,
-    /// How long the last lease was passed from task to task.
+    /// How long the last lease was handed off from task to task.
     pub(super) last_relay: Duration,
 }
 
 impl Fifo {
     pub(super) fn insert(&mut self, arrival: u64, entry: Entry, outer_keys: &[Arc<str>], now: Moment) {
         self.outer_keys.extend(outer_keys.iter().map(|key| (Arc::clone(key), arrival)));
-        // The front may be reserving this key while it waits for one of those.
+        // The front may be reserving this key while it waits for one of `outer_keys`.
         if let Some(front) = self.front().filter(|_| !outer_keys.is_empty()) {
             front.notify.notify_one();
         }
@@ -114,7 +115,7 @@ impl Fifo {
         self.admit();
     }
 
-    /// Removes all waiters before `arrival`, because the front is not being polled. Each returns once it is.
+    /// Removes all waiters before `arrival`, because the front is not being polled. Each rejoins at its next poll.
     pub(super) fn evict_before(&mut self, arrival: u64, now: Moment) {
         let rest = self.entries.split_off(&arrival);
         for entry in std::mem::replace(&mut self.entries, rest).values() {
@@ -136,7 +137,7 @@ impl Fifo {
         arrival <= self.admitted || self.is_front(arrival)
     }
 
-    /// Whether a body that holds `key` waits here.
+    /// Whether a body that holds `key` waits in this queue.
     pub(super) fn blocks_holder_of(&self, key: &Arc<str>) -> bool {
         self.outer_keys.range((Arc::clone(key), 0)..).next().is_some_and(|(held, _)| held == key)
     }
@@ -164,8 +165,8 @@ impl Fifo {
         (self.admitted, self.credits) = (0, 0);
     }
 
-    /// A sharer has acquired the key, so there may be room for more. Permits ramp up like a congestion window: if all
-    /// waiters tried after each grant, a full semaphore would get a request from each of them.
+    /// A reader or permit holder has acquired the key, so there may be room for more. Permits ramp up like a congestion
+    /// window: if all waiters tried after each grant, a full semaphore would get a request from each of them.
     pub(super) fn shared(&mut self, mode: Mode, had_to_wait: bool) {
         let extra = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
         self.credits = self.credits.saturating_add(extra).min(capacity(mode) - 1);

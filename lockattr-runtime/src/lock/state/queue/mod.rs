@@ -1,5 +1,6 @@
-//! A locker's wait queues: one per key, in arrival order across modes and key sets. Only the front of a queue contacts the
-//! store, and any call that may have been granted the key unawares. So a thousand waiters cost as many requests as one.
+//! A locker's wait queues: one per key, in arrival order across modes and key sets. Only the front of a queue contacts
+//! the store, plus any call whose earlier attempt may have been granted without a response. So a thousand waiters cost
+//! as many requests as one.
 
 mod fifo;
 mod route;
@@ -17,16 +18,16 @@ pub(crate) use self::waiter::{Attempt, Status, Waiter};
 use crate::lease::Owner;
 use crate::rt::sync::Mutex;
 
-/// The keys of one request as the store keeps them, in byte order.
+/// The store keys of one request, in byte order.
 pub(crate) type KeySet = Arc<[Arc<str>]>;
 
-/// Selects one of the rare side queues of a key. The default is its main queue.
+/// Selects one of a key's queues. The default is its main queue; the others are rare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lane {
     /// For callers that block an executor thread, which a task ahead of them might need.
     pub(crate) is_blocking: bool,
-    /// The length and offset of a `once_per` window. Its callers queue here first, so that the one that awaits the next
-    /// window holds up nobody else.
+    /// The length and offset of a `once_per` window. Callers with one queue here first, so that waiting for the next
+    /// window does not block the main queue.
     pub(crate) window: Option<(Duration, Duration)>,
 }
 
@@ -41,7 +42,7 @@ struct State {
 }
 
 impl WaitQueues {
-    /// `key` may have been released.
+    /// Wakes the front of `key`'s queues, because the key may have been released.
     pub(crate) fn wake(&self, key: &str) {
         self.0.lock().by_key.get_mut(key).into_iter().flatten().for_each(wake);
     }
@@ -54,8 +55,8 @@ impl WaitQueues {
         all.into_iter().for_each(wake);
     }
 
-    /// Leaves the lease of `owner` for the front of `key`'s queue, and returns whether that can take it over. One that
-    /// awaits a response would be too late if the store is distant.
+    /// Offers the lease of `owner` to the front of `key`'s queue, and returns whether the front can accept it. A front
+    /// with a request in flight cannot: with a distant store it would accept too late.
     pub(crate) fn hand_off(&self, key: &str, requirements: HandoffRequirements, owner: Owner) -> bool {
         let mut state = self.0.lock();
         let Some(fifo) = state.get(key, Lane::default()) else { return false };
@@ -67,44 +68,44 @@ impl WaitQueues {
         true
     }
 
-    /// Records for how long a lease of `key` was passed from task to task before its release.
+    /// Records how long a lease of `key` was handed off from task to task before its release.
     pub(crate) fn record_relay(&self, key: &str, duration: Duration) {
         if let Some(fifo) = self.0.lock().get(key, Lane::default()) {
             fifo.last_relay = duration;
         }
     }
 
-    /// How many tasks wait.
+    /// The number of waiting tasks.
     pub(crate) fn waiting(&self) -> usize {
         self.0.lock().waiting
     }
 }
 
-fn wake((lane, fifo): &mut (Lane, Fifo)) {
-    if lane.window.is_none() {
+fn wake((class, fifo): &mut (Lane, Fifo)) {
+    if class.window.is_none() {
         (fifo.is_held_locally, fifo.response) = (false, LastResponse::None);
         fifo.wake_front();
     }
 }
 
 impl State {
-    fn get(&mut self, key: &str, lane: Lane) -> Option<&mut Fifo> {
-        self.by_key.get_mut(key)?.iter_mut().find(|(other, _)| *other == lane).map(|(_, fifo)| fifo)
+    fn get(&mut self, key: &str, class: Lane) -> Option<&mut Fifo> {
+        self.by_key.get_mut(key)?.iter_mut().find(|(other, _)| *other == class).map(|(_, fifo)| fifo)
     }
 
-    fn get_or_insert(&mut self, key: &Arc<str>, lane: Lane) -> &mut Fifo {
-        let lanes = self.by_key.entry(Arc::clone(key)).or_insert_with(|| Vec::with_capacity(1));
-        let index = lanes.iter().position(|(other, _)| *other == lane).unwrap_or_else(|| {
-            lanes.push((lane, Fifo::default()));
-            lanes.len() - 1
+    fn get_or_insert(&mut self, key: &Arc<str>, class: Lane) -> &mut Fifo {
+        let queues = self.by_key.entry(Arc::clone(key)).or_insert_with(|| Vec::with_capacity(1));
+        let index = queues.iter().position(|(other, _)| *other == class).unwrap_or_else(|| {
+            queues.push((class, Fifo::default()));
+            queues.len() - 1
         });
-        &mut lanes[index].1
+        &mut queues[index].1
     }
 
-    fn remove(&mut self, key: &str, lane: Lane) {
-        let Some(lanes) = self.by_key.get_mut(key) else { return };
-        lanes.retain(|(other, _)| *other != lane);
-        if lanes.is_empty() {
+    fn remove(&mut self, key: &str, class: Lane) {
+        let Some(queues) = self.by_key.get_mut(key) else { return };
+        queues.retain(|(other, _)| *other != class);
+        if queues.is_empty() {
             self.by_key.remove(key);
         }
     }

@@ -1,21 +1,21 @@
-//! The queues that one call passes, which are its *stops*: its `once_per` lane if it has one, then the queue of each key.
+//! The queues that one call passes, called its *stops*: its `once_per` queue if it has one, then the queue of each key.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{KeySet, Lane};
 
-/// Every waiting task has one, so what is rare is boxed.
+/// Every waiting task has a route, so the rarely used fields are boxed.
 pub(super) struct Route {
     keys: KeySet,
     side_lane: Option<Box<Lane>>,
-    /// The key's index for each stop, unless that is byte order. A call with a window has only one key.
+    /// The key index for each stop; `None` means byte order. A call with a window has only one key.
     order: Option<Box<[u8; 256]>>,
 }
 
 impl Route {
-    pub(super) fn new(keys: KeySet, lane: Lane) -> Self {
-        Self { keys, side_lane: (lane != Lane::default()).then(|| Box::new(lane)), order: None }
+    pub(super) fn new(keys: KeySet, class: Lane) -> Self {
+        Self { keys, side_lane: (class != Lane::default()).then(|| Box::new(class)), order: None }
     }
 
     pub(super) fn stops(&self) -> u8 {
@@ -23,15 +23,15 @@ impl Route {
     }
 
     pub(super) fn window_stops(&self) -> u8 {
-        self.side_lane.as_ref().is_some_and(|lane| lane.window.is_some()).into()
+        self.side_lane.as_ref().is_some_and(|class| class.window.is_some()).into()
     }
 
     pub(super) fn queue(&self, stop: u8) -> (&Arc<str>, Lane) {
-        let lane = self.side_lane.as_deref().copied().unwrap_or_default();
-        (&self.keys[self.index(stop)], Lane { window: lane.window.filter(|_| stop == 0), ..lane })
+        let class = self.side_lane.as_deref().copied().unwrap_or_default();
+        (&self.keys[self.index(stop)], Lane { window: class.window.filter(|_| stop == 0), ..class })
     }
 
-    /// The index of the stop's key in byte order, by which the store names it.
+    /// The index of the stop's key in byte order, which is how the store identifies it.
     pub(super) fn index(&self, stop: u8) -> usize {
         let stop = stop.saturating_sub(self.window_stops());
         self.order.as_ref().map_or(stop, |order| order[usize::from(stop)]).into()

@@ -14,9 +14,9 @@ fn join(queues: &WaitQueues, keys: &[&str], mode: Mode) -> Waiter {
 
 fn join_inside(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: Mode) -> Waiter {
     let outer = outer.iter().map(|key| Arc::from(*key)).collect();
-    let accepts = (keys.len() == 1 && mode == Mode::Exclusive).then_some(PLAIN);
+    let requirements = (keys.len() == 1 && mode == Mode::Exclusive).then_some(PLAIN);
     let mut waiter =
-        Waiter::new(keys.iter().map(|key| Arc::from(*key)).collect(), outer, Lane::default(), mode, accepts);
+        Waiter::new(keys.iter().map(|key| Arc::from(*key)).collect(), outer, Lane::default(), mode, requirements);
     may_attempt(queues, &mut waiter, NOW);
     waiter
 }
@@ -161,7 +161,7 @@ fn a_long_queue_that_times_out_between_two_holders_makes_few_last_attempts() {
     };
     // The store may be down, which must not be reported as busy.
     assert_eq!(uninformed(&waiters), 100);
-    // The key is free, but left to another process.
+    // The key is free, but reserved for another process.
     waiters[0].end_attempt(&queues, Some(0), LastResponse::None, NOW, NOW);
     assert_eq!(uninformed(&waiters), 4);
 }

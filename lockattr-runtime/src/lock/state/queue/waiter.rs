@@ -1,11 +1,11 @@
-//! One call's way through the queues of its keys.
+//! One call's progress through the queues of its keys.
 //!
-//! A call passes the stops of its [`Route`] in order, and then waits at whichever key the store reports as busy. It has one
-//! arrival number for all queues, so waiters never form a cycle.
+//! A call passes the queues of its [`Route`], its *stops*, in order, and then waits at whichever key the store reports
+//! as busy. It has one arrival number for all queues, so waiters never form a cycle.
 //!
-//! Meanwhile it *reserves* the earlier stops, by staying in their queues. The holder of the busy key may need one of them,
-//! so a reservation ends when that holder's body asks for it, or else after a time. The busy key then moves to the start
-//! of the route, which thus comes to follow the order in which the application nests its locks.
+//! Meanwhile it *reserves* the earlier stops, by staying in their queues. The holder of the busy key may need one of
+//! them, so a reservation ends when that holder's body requests the reserved key, or else after a timeout. The busy key
+//! then moves to the start of the route, which thus comes to follow the order in which the application nests its locks.
 //!
 //! Invariant: a call is in no queue after the one where it waits.
 
@@ -21,12 +21,13 @@ use crate::lease::{Holder, Mode, Owner};
 use crate::lock::state::retry;
 use crate::time::Moment;
 
-/// A front that is not polled for this long is passed over.
+/// The front of a queue is skipped if it is not polled for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long earlier keys are left unused for a call that waits at a later one. Busy keys are rarely free together, so
-/// this doubles each time that it runs out. The route changes too, so a cycle alone cannot keep it growing.
+/// How long a call reserves its earlier keys while it waits at a later one. Busy keys are rarely free together, so this
+/// doubles each time it expires. The route changes too, so a wait cycle alone cannot keep it growing.
 pub(super) const RESERVATION: Duration = Duration::from_millis(250);
-/// How long a writer keeps new sharers out of earlier keys at least. It takes a whole hold to drain them again.
+/// The minimum time for which a writer keeps new readers and permit holders out of its earlier keys. Once admitted,
+/// they would take a whole hold to drain again.
 pub(super) const SHARER_RESERVATION: Duration = Duration::from_secs(10);
 /// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
 const MAX_AGE: Duration = retry::TOLD.saturating_add(Duration::from_millis(100));
@@ -35,18 +36,18 @@ pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
     arrival: u64,
     route: Route,
-    /// The keys that the bodies around the call hold.
+    /// The keys that the enclosing bodies hold.
     outer_keys: Box<[Arc<str>]>,
     mode: Mode,
     accepts: Option<HandoffRequirements>,
-    /// It is in the queues of the stops `first..=at`, and waits at the last of them.
+    /// The call is in the queues of `first_stop..=current_stop`, and waits in the last of them.
     first: u8,
     at: u8,
-    /// How often a reservation has run out.
+    /// How many of its reservations have expired.
     setbacks: u8,
-    /// It has given up a reservation because of a holder, so its next move changes the route.
+    /// The call has given up a reservation because the awaited key is held, so its next move changes the route.
     reroutes: bool,
-    /// Until when it keeps new sharers out of the stops that it has left.
+    /// Until when the call keeps new readers and permit holders out of the keys that it no longer reserves.
     excludes_until: Moment,
     has_passed_all: bool,
     is_counted: bool,
@@ -54,19 +55,19 @@ pub(crate) struct Waiter {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// The previous holder has left its lease.
+    /// The previous holder has handed off its lease to this call.
     Handoff,
-    /// It is at the front, or admitted beside it.
+    /// The call is at the front, or admitted to share the key with the front.
     Ready { is_woken: bool, is_held_locally: bool },
     Behind {
-        /// The store will reject the call, so it need not wait to find that out.
+        /// The store will reject the call, so it can make its attempt without waiting.
         is_futile: bool,
-        /// Both are readers, so a grant to this call cannot block the front.
+        /// This call and the front are both readers, so a grant to this call cannot block the front.
         reads_with_front: bool,
     },
 }
 
-/// What the queue means for a request to the store.
+/// A call's position in its queue when it starts an attempt.
 pub(crate) struct Attempt {
     pub(crate) is_front: bool,
     pub(crate) behind: usize,
@@ -77,17 +78,17 @@ impl Waiter {
     pub(crate) fn new(
         keys: KeySet,
         outer_keys: Box<[Arc<str>]>,
-        lane: Lane,
+        class: Lane,
         mode: Mode,
-        accepts: Option<HandoffRequirements>,
+        handoff_requirements: Option<HandoffRequirements>,
     ) -> Self {
         Self {
             notify: Arc::default(),
             arrival: 0,
-            route: Route::new(keys, lane),
+            route: Route::new(keys, class),
             outer_keys,
             mode,
-            accepts: accepts.filter(|_| lane == Lane::default()),
+            accepts: handoff_requirements.filter(|_| class == Lane::default()),
             first: 0,
             at: 0,
             setbacks: 0,
@@ -98,7 +99,8 @@ impl Waiter {
         }
     }
 
-    /// Counts the call as waiting, and returns whether it was not before. If `limit` tasks wait, fails with their number.
+    /// Counts the call as waiting, and returns whether it is newly counted. If `limit` tasks already wait, fails with
+    /// their number.
     pub(crate) fn count(&mut self, queues: &WaitQueues, limit: usize) -> Result<bool, usize> {
         if self.is_counted {
             return Ok(false);
@@ -111,7 +113,7 @@ impl Waiter {
         Ok(true)
     }
 
-    /// Enters the current stop's queue if need be. Also returns when to call this again at the latest.
+    /// Joins the current stop's queue if necessary. Returns the call's status, and the latest time to poll again.
     pub(crate) fn poll(&mut self, queues: &WaitQueues, now: Moment, deadline: Moment) -> (Status, Moment) {
         let mut state = queues.0.lock();
         if self.arrival == 0 {
@@ -139,7 +141,7 @@ impl Waiter {
         if is_front {
             fifo.polled = now;
         }
-        let status = if is_front && fifo.handoff.is_some_and(|(_, left)| self.accepts == Some(left)) {
+        let status = if is_front && fifo.handoff.is_some_and(|(_, offered)| self.accepts == Some(offered)) {
             Status::Handoff
         } else {
             let entry = fifo.entries.get_mut(&self.arrival);
@@ -161,7 +163,8 @@ impl Waiter {
         (self.first..=self.at).contains(&self.route.stop_of(index))
     }
 
-    /// The [rank](crate::lease::Lease::rank) of the key with this index. Those that it has given up come last.
+    /// The [rank](crate::lease::Lease::rank) of the key with this index. Keys that the call no longer reserves come
+    /// last, once `excludes_sharers_until` has passed.
     pub(crate) fn rank(&self, index: usize, now: Moment) -> u8 {
         self.route.stop_of(index).wrapping_sub(if now < self.excludes_until { 0 } else { self.first })
     }
@@ -169,7 +172,7 @@ impl Waiter {
     pub(crate) fn take_handoff(&self, queues: &WaitQueues) -> Option<Owner> {
         let mut state = queues.0.lock();
         let fifo = self.get(&mut state, self.at).filter(|fifo| fifo.is_front(self.arrival))?;
-        fifo.handoff.take_if(|(_, left)| self.accepts == Some(*left)).map(|(owner, _)| owner)
+        fifo.handoff.take_if(|(_, offered)| self.accepts == Some(*offered)).map(|(owner, _)| owner)
     }
 
     pub(crate) fn begin_attempt(&self, queues: &WaitQueues) -> Attempt {
@@ -186,7 +189,8 @@ impl Waiter {
         attempt
     }
 
-    /// The attempt has not acquired the lock. The call goes on to wait at the key with the index `blocked_at`, if known.
+    /// Records an attempt that did not acquire the lock. The call then waits at the key with the index `blocked_at`, if
+    /// known.
     pub(crate) fn end_attempt(
         &mut self,
         queues: &WaitQueues,
@@ -213,7 +217,7 @@ impl Waiter {
                 fifo.response = LastResponse::None;
             }
         }
-        // An attempt out of turn changes no order.
+        // An attempt that was made before reaching the front of every queue does not move the call.
         if self.has_passed_all && stop != self.at {
             self.move_to(&mut state, stop, now);
             (stop, self.has_passed_all) = (self.at, !awaits_window);
@@ -225,7 +229,7 @@ impl Waiter {
         }
     }
 
-    /// Records a grant for those behind, who are woken when the call [leaves](Self::leave).
+    /// Records a grant for the waiters behind this call, which are woken when it [leaves](Self::leave).
     pub(crate) fn granted(&self, queues: &WaitQueues, holder: &Arc<Holder>, had_to_wait: bool, now: Moment) {
         let mut state = queues.0.lock();
         for stop in 0..self.route.stops() {
@@ -269,14 +273,15 @@ impl Waiter {
         known.or(is_far_back.then(|| (index, LastResponse::Busy(Obstacle::default())))).unwrap_or_default()
     }
 
-    /// Leaves all queues. Returns a lease that was left for this call, if the next cannot take it over.
+    /// Leaves all queues. Returns the owner of a lease that was handed off to this call, if the next waiter cannot
+    /// accept it.
     pub(crate) fn leave(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
         let mut state = queues.0.lock();
         state.waiting -= usize::from(self.is_counted);
         (self.first..=self.at).fold(None, |unused, stop| self.exit(&mut state, stop, now).or(unused))
     }
 
-    /// Keeps the earlier stops, or gives them up. Returns until when they are kept.
+    /// Keeps reserving the earlier stops, or gives them up. Returns when the reservation expires.
     fn reserve(&mut self, state: &mut State, now: Moment) -> Moment {
         let (mut since, mut is_cycle) = (now, false);
         for stop in 0..self.at {
@@ -297,7 +302,8 @@ impl Waiter {
         if now < until && !is_cycle {
             return until;
         }
-        // A free key is reserved by another call. If that counted, such calls would prolong each other's reservations.
+        // If the awaited key is free, another call is reserving it. Counting that would let such calls prolong each
+        // other's reservations.
         let is_held =
             self.get(state, self.at).is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
         self.setbacks = (self.setbacks + u8::from(is_held && !is_cycle)).min(20);
@@ -330,30 +336,30 @@ impl Waiter {
 
     /// A new entry counts as woken, because it may have missed a release.
     fn enter<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
-        let (key, lane) = self.route.queue(stop);
-        let fifo = state.get_or_insert(key, lane);
+        let (key, class) = self.route.queue(stop);
+        let fifo = state.get_or_insert(key, class);
         if !fifo.entries.contains_key(&self.arrival) {
-            let (notify, mode, accepts) = (Arc::clone(&self.notify), self.mode, self.accepts);
-            let entry = Entry { notify, mode, accepts, is_woken: true, is_in_flight: false };
+            let (notify, mode, handoff_requirements) = (Arc::clone(&self.notify), self.mode, self.accepts);
+            let entry = Entry { notify, mode, accepts: handoff_requirements, is_woken: true, is_in_flight: false };
             fifo.insert(self.arrival, entry, &self.outer_keys, now);
         }
         fifo
     }
 
     fn exit(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
-        let (key, lane) = self.route.queue(stop);
-        let fifo = state.get(key, lane)?;
+        let (key, class) = self.route.queue(stop);
+        let fifo = state.get(key, class)?;
         fifo.remove(self.arrival, &self.outer_keys, now);
-        let unused = fifo.handoff.filter(|(_, left)| !fifo.front_accepts(*left));
+        let unused = fifo.handoff.filter(|(_, offered)| !fifo.front_accepts(*offered));
         fifo.handoff.take_if(|_| unused.is_some());
         if fifo.entries.is_empty() {
-            state.remove(key, lane);
+            state.remove(key, class);
         }
         unused.map(|(owner, _)| owner)
     }
 
     fn get<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut Fifo> {
-        let (key, lane) = self.route.queue(stop);
-        state.get(key, lane)
+        let (key, class) = self.route.queue(stop);
+        state.get(key, class)
     }
 }
