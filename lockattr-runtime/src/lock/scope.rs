@@ -1,8 +1,8 @@
-//! Which keys the body holds that is being polled. Without this, a body that asks for one of them again would
-//! wait for itself.
+//! Tracks which keys the currently polled body holds. Without this, a body that requests one of them again would wait
+//! for itself.
 //!
-//! Invariant: the scope is the body, not the thread. It is set while the body is polled and restored after
-//! that, also if the poll panics. Spawned tasks do not inherit it.
+//! Invariant: the scope is the body, not the thread. It is set while the body is polled and restored afterwards, even
+//! if the poll panics. Spawned tasks do not inherit it.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -16,13 +16,13 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
 }
 
-/// A unit of work, which takes locks while it runs.
+/// A unit of work, which acquires locks while it runs.
 pub(crate) trait Keeps: fmt::Debug + Send + Sync {
-    /// The locks that it holds now, the latest first.
+    /// The locks that it holds now, most recent first.
     fn held(&self) -> Vec<Held>;
 }
 
-/// What one body holds, and the body around it.
+/// The locks of one body, and a link to the enclosing body's frame.
 #[derive(Debug)]
 pub(crate) struct Frame {
     holds: Holds,
@@ -36,12 +36,12 @@ enum Holds {
 }
 
 impl Frame {
-    /// A frame inside the body that is being polled now.
+    /// Creates a frame nested in the body that is being polled.
     pub(crate) fn new(held: Held) -> Arc<Self> {
         Arc::new(Self { holds: Holds::Body(held), outer: running() })
     }
 
-    /// The same for a unit of work.
+    /// Like [`new`](Self::new), for a unit of work.
     pub(crate) fn of_unit(unit: Arc<dyn Keeps>) -> Arc<Self> {
         Arc::new(Self { holds: Holds::Unit(unit), outer: running() })
     }
@@ -55,19 +55,18 @@ impl Frame {
             }
         }
         let before = CURRENT.with_borrow_mut(|current| current.replace(Arc::clone(self)));
-        let _put_back = PutBack(before);
+        let _restore = PutBack(before);
         poll()
     }
 }
 
-/// The lock by which the body that is being polled holds `key` of this store, and the key's name in that
-/// lock.
+/// Finds the lock through which the running body holds `key` of this store, and the key's name in that lock.
 ///
-/// A lock whose body has ended does not count: a task that was handed a scope may outlive the lock.
+/// A lock whose body has ended does not count: a task that was given a scope may outlive the lock.
 pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
     let holds = |hold: &Arc<HeldState>| {
-        let is_over = || hold.standing() == Standing::Closed || hold.guards.are_gone();
-        if hold.store_id() != store || is_over() {
+        let has_ended = || hold.standing() == Standing::Closed || hold.guards.are_gone();
+        if hold.store_id() != store || has_ended() {
             return None;
         }
         let index = hold.leases.iter().position(|lease| &*lease.key == key)?;
@@ -113,7 +112,7 @@ pub fn holds(key: &str) -> bool {
     all().any(|held| held.token_of(key).is_some() && held.is_held())
 }
 
-/// The locks of the running body and of those around it, innermost first.
+/// The locks of the running body and of the enclosing ones, innermost first.
 pub(crate) fn all() -> impl Iterator<Item = Held> {
     frames().flat_map(|frame| match &frame.holds {
         Holds::Body(held) => vec![held.clone()],
@@ -121,7 +120,7 @@ pub(crate) fn all() -> impl Iterator<Item = Held> {
     })
 }
 
-/// The keys of this store that the running body and those around it hold.
+/// The keys of this store that the running body and the enclosing ones hold.
 pub(crate) fn keys(store: usize) -> Vec<Arc<str>> {
     let mut keys = Vec::new();
     for held in all() {
@@ -177,8 +176,8 @@ impl Scope {
     ///
     /// The returned future is cancel safe if `work` is.
     pub fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        // The first poll decides which bodies are around it. At this point the caller may still be the body
-        // that spawns it.
+        // The enclosing bodies are determined at the first poll. Here the caller may still be the body that spawns the
+        // task.
         let mut frame = None;
         let mut work = Box::pin(work);
         std::future::poll_fn(move |cx| {
@@ -188,7 +187,7 @@ impl Scope {
     }
 }
 
-/// Makes `work` a part of the body that is being polled now, on whichever thread it runs.
+/// Makes `work` part of the body that is being polled, on whichever thread it runs.
 pub(crate) fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
     let frame = running();
     let mut work = Box::pin(work);
@@ -225,14 +224,14 @@ mod tests {
     fn frame(store: &Arc<dyn ErasedStore>, key: &str) -> Arc<Frame> {
         let env: Env = Arc::new(Machine::new());
         let (now, ttl) = (env.now(), Duration::from_secs(60));
-        let term = Validity::granted(Terms { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
+        let validity = Validity::granted(Terms { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
         let leases = [Lease::new(key, Owner::random(), ttl)].into();
         let tokens = vec![FencingToken::new(1)];
-        let place = std::panic::Location::caller();
+        let call_site = std::panic::Location::caller();
         let (store, names) = (Arc::clone(store), vec![Locked::plain(key)]);
-        let origin = Origin { store, env, place, names, least: None };
-        let grant = Grant { tokens, term, relay: None };
-        Frame::new(Held::of(Arc::new(HeldState::new(origin, leases, Cleanup::default(), grant))))
+        let params = Origin { store, env, place: call_site, names, least: None };
+        let grant = Grant { tokens, term: validity, relay: None };
+        Frame::new(Held::of(Arc::new(HeldState::new(params, leases, Cleanup::default(), grant))))
     }
 
     #[test]
