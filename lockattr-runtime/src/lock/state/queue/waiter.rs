@@ -151,7 +151,7 @@ impl Waiter {
         (status, reserved_until.min(now + STALL_TIMEOUT / 2))
     }
 
-    /// Moves a [`Ready`](Status::Ready) call to its next stop. Returns `false` if it has passed them all.
+    /// Moves a [`Ready`](WaiterStatus::Ready) call to its next stop. Returns `false` if it has passed them all.
     pub(crate) fn advance(&mut self) -> bool {
         self.has_passed_all |= self.at + 1 == self.route.stops();
         self.at += u8::from(!self.has_passed_all);
