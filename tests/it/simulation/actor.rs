@@ -1,4 +1,4 @@
-//! A task of the program under test: it takes locks, works under them, releases them, or gives up.
+//! A task of the program under test: it acquires locks, works under them and releases them, or cancels the call.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
@@ -14,66 +14,66 @@ use super::weather::Sharing;
 use super::wish::{Cancel, Way, Wish};
 use super::witness::Fault;
 
-/// How a request ended. `None` means that its future was dropped.
+/// How a call ended. `None` means that its future was dropped.
 pub(super) type Ended = Option<Result<(), LockError>>;
 
-pub(super) async fn act(scene: Arc<Scene>, machine: usize, mut chance: Chance) {
-    for _ in 0..scene.weather.rounds {
-        sleep(chance.up_to(scene.weather.longest_ttl() / 4)).await;
-        let wish = Wish::draw(&scene.weather, &mut chance);
-        let op = scene.witness.begin(machine, &wish);
-        let generation = scene.generation(machine);
-        let done = Catch(Box::pin(pursue(Arc::clone(&scene), op, wish.clone(), chance.split())));
-        let ended: Ended = match wish.cancel {
-            None => done.await,
-            Some(Cancel::Polls(polls)) => GiveUp { left: polls, work: done }.await,
-            Some(Cancel::After(time)) => timeout(time, done).await.ok().flatten(),
+pub(super) async fn act(world: Arc<Scene>, machine: usize, mut rng: Chance) {
+    for _ in 0..world.weather.rounds {
+        sleep(rng.up_to(world.weather.longest_ttl() / 4)).await;
+        let spec = Wish::draw(&world.weather, &mut rng);
+        let op = world.witness.begin(machine, &spec);
+        let generation = world.generation(machine);
+        let call = Catch(Box::pin(pursue(Arc::clone(&world), op, spec.clone(), rng.split())));
+        let outcome: Ended = match spec.cancel {
+            None => call.await,
+            Some(Cancel::Polls(polls)) => GiveUp { left: polls, work: call }.await,
+            Some(Cancel::After(time)) => timeout(time, call).await.ok().flatten(),
         };
-        scene.ended(op, generation, &ended);
+        world.ended(op, generation, &outcome);
     }
 }
 
-async fn pursue(scene: Arc<Scene>, op: u64, wish: Wish, mut chance: Chance) -> Result<(), LockError> {
-    let locker = scene.locker_of(op);
-    let builder = wish.builder(&locker, op);
-    match wish.way {
+async fn pursue(world: Arc<Scene>, op: u64, spec: Wish, mut rng: Chance) -> Result<(), LockError> {
+    let locker = world.locker_of(op);
+    let builder = spec.builder(&locker, op);
+    match spec.way {
         Way::Release | Way::Drop => {
             let guard = builder.acquire().await?;
-            scene.believes(op, &guard.held());
-            Watched::new(&scene, op, false, work(&scene, op, &wish, guard.held(), chance)).await;
-            if wish.way == Way::Release { guard.release().await } else { Ok(()) }
+            world.believes(op, &guard.held());
+            Watched::new(&world, op, false, work(&world, op, &spec, guard.held(), rng)).await;
+            if spec.way == Way::Release { guard.release().await } else { Ok(()) }
         }
         Way::Run | Way::RunOn | Way::Again | Way::Reentrant => {
-            let stops = wish.way != Way::RunOn;
+            let stops_on_loss = spec.way != Way::RunOn;
             let body = async |held: Held| {
-                scene.believes(op, &held);
-                if wish.way == Way::Again {
+                world.believes(op, &held);
+                if spec.way == Way::Again {
                     let again = locker.lock(held.key()).wait(Wait::Forever).acquire().await;
                     if !matches!(again, Err(LockError::WouldDeadlock { .. } | LockError::ShuttingDown { .. }))
                     {
-                        scene
+                        world
                             .witness
                             .fault(Fault::Undeclared, || format!("{op} locked its own key: {again:?}"));
                     }
                 }
-                if wish.way == Way::Reentrant {
-                    let inner = chance.split();
-                    let again = wish.lock(&locker, [held.key()]).reentrant(true).run(async |again| {
+                if spec.way == Way::Reentrant {
+                    let inner = rng.split();
+                    let again = spec.lock(&locker, [held.key()]).reentrant(true).run(async |again| {
                         if again.token() != held.token() {
-                            scene
+                            world
                                 .witness
                                 .fault(Fault::Undeclared, || format!("{op} has another token inside"));
                         }
-                        Watched::new(&scene, op, stops, work(&scene, op, &wish, again, inner)).await;
+                        Watched::new(&world, op, stops_on_loss, work(&world, op, &spec, again, inner)).await;
                     });
                     let again = again.await;
                     if !matches!(again, Ok(()) | Err(LockError::Lost { .. })) {
-                        scene
+                        world
                             .witness
                             .fault(Fault::Undeclared, || format!("{op} did not enter again: {again:?}"));
                     }
                 }
-                Watched::new(&scene, op, stops, work(&scene, op, &wish, held, chance)).await;
+                Watched::new(&world, op, stops_on_loss, work(&world, op, &spec, held, rng)).await;
             };
             builder.run(body).await
         }
@@ -81,34 +81,34 @@ async fn pursue(scene: Arc<Scene>, op: u64, wish: Wish, mut chance: Chance) -> R
 }
 
 /// The work under the lock: some writes happen at once, others arrive later.
-async fn work(scene: &Arc<Scene>, op: u64, wish: &Wish, held: Held, mut chance: Chance) {
-    for step in 0..=wish.steps {
-        if wish.panics == Some(step) {
+async fn work(world: &Arc<Scene>, op: u64, spec: &Wish, held: Held, mut rng: Chance) {
+    for step in 0..=spec.steps {
+        if spec.panics == Some(step) {
             // This skips the panic hook, which would print the panic.
             resume_unwind(Box::new(BodyPanics));
         }
         // A holder that shares a key does not write what the key protects.
-        for key in held.keys().filter(|_| wish.sharing == Sharing::Nothing) {
+        for key in held.keys().filter(|_| spec.sharing == Sharing::Nothing) {
             let token = held.token_of(key).map_or(0, u64::from);
             if held.is_held() {
-                scene.write(op, key, token);
+                world.write(op, key, token);
             }
-            if chance.percent(30) {
-                let (scene, key, late) = (Arc::clone(scene), key.to_owned(), chance.up_to(wish.expires * 2));
+            if rng.percent(30) {
+                let (world, key, delay) = (Arc::clone(world), key.to_owned(), rng.up_to(spec.expires * 2));
                 tokio::spawn(async move {
-                    sleep(late).await;
-                    scene.write_unchecked(&key, token);
+                    sleep(delay).await;
+                    world.write_unchecked(&key, token);
                 });
             }
         }
-        if step == wish.steps || (wish.way != Way::RunOn && held.check().is_err()) {
+        if step == spec.steps || (spec.way != Way::RunOn && held.check().is_err()) {
             return;
         }
-        sleep(chance.up_to(wish.expires / 2)).await;
+        sleep(rng.up_to(spec.expires / 2)).await;
     }
 }
 
-/// A body that is checked before each poll, and whose end is noted.
+/// A body whose lock is checked before each poll, and whose drop is recorded.
 struct Watched<'a, F> {
     scene: &'a Arc<Scene>,
     op: u64,
@@ -117,9 +117,9 @@ struct Watched<'a, F> {
 }
 
 impl<'a, F: Future> Watched<'a, F> {
-    fn new(scene: &'a Arc<Scene>, op: u64, stops: bool, work: F) -> Self {
-        scene.witness.op(op, |op| op.body_alive = true);
-        Self { scene, op, stops, work: Box::pin(work) }
+    fn new(world: &'a Arc<Scene>, op: u64, stops_on_loss: bool, work: F) -> Self {
+        world.witness.op(op, |op| op.body_alive = true);
+        Self { scene: world, op, stops: stops_on_loss, work: Box::pin(work) }
     }
 }
 
@@ -140,7 +140,7 @@ impl<F> Drop for Watched<'_, F> {
 
 struct BodyPanics;
 
-/// Ends with `None` if the body panics.
+/// Resolves to `None` if the body panics.
 struct Catch<F>(Pin<Box<F>>);
 
 impl<F: Future<Output = Result<(), LockError>>> Future for Catch<F> {
@@ -155,7 +155,7 @@ impl<F: Future<Output = Result<(), LockError>>> Future for Catch<F> {
     }
 }
 
-/// Drops the work after some polls.
+/// Drops the future after a number of polls.
 struct GiveUp<F> {
     left: usize,
     work: Catch<F>,
@@ -165,8 +165,8 @@ impl<F: Future<Output = Result<(), LockError>>> Future for GiveUp<F> {
     type Output = Ended;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
-        let Some(left) = self.left.checked_sub(1) else { return Poll::Ready(None) };
-        self.left = left;
+        let Some(polls_left) = self.left.checked_sub(1) else { return Poll::Ready(None) };
+        self.left = polls_left;
         Pin::new(&mut self.work).poll(cx)
     }
 }

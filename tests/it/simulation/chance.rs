@@ -13,7 +13,7 @@ impl Chance {
         Self(seed)
     }
 
-    /// A sequence of its own for one part of the run.
+    /// Derives an independent generator for one part of the run.
     pub(super) fn split(&mut self) -> Self {
         Self(self.number())
     }
@@ -32,13 +32,13 @@ impl Chance {
         self.number() % 100 < percent
     }
 
-    /// A duration up to `most`, in whole microseconds.
-    pub(super) fn up_to(&mut self, most: Duration) -> Duration {
-        let micros = u64::try_from(most.as_micros()).unwrap_or(u64::MAX);
+    /// A duration up to `max`, in whole microseconds.
+    pub(super) fn up_to(&mut self, max: Duration) -> Duration {
+        let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(self.number() % micros.saturating_add(1).max(1))
     }
 
-    pub(crate) fn pick<T: Copy>(&mut self, among: &[T]) -> T {
-        among[self.below(among.len())]
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
     }
 }

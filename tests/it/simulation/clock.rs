@@ -32,8 +32,8 @@ impl StoreClock {
     pub(super) fn store(&self) -> MemoryStore {
         let clock = self.clone();
         MemoryStore::with_clock(move || {
-            let book = clock.book();
-            let now = (START + book).saturating_sub(clock.steps().back);
+            let forward_only = clock.book();
+            let now = (START + forward_only).saturating_sub(clock.steps().back);
             (Moment::default() + now, WALL + now)
         })
     }
@@ -43,7 +43,7 @@ impl StoreClock {
         self.start.elapsed()
     }
 
-    /// The store's time without its steps back. A step back only makes leases longer, so by this clock none may end
+    /// The store's time without its backward steps. Those only make leases longer, so by this clock no lease may end
     /// early.
     pub(super) fn book(&self) -> Duration {
         self.elapsed() + self.steps().forth

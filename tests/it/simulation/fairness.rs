@@ -29,26 +29,26 @@ impl Database {
     }
 
     pub(super) fn with(seed: u64, adjust: impl FnOnce(&mut Weather)) -> Self {
-        let mut chance = Chance::new(seed);
-        let mut weather = Weather { delay: MS, hints: false, waitlist: true, ..Weather::of(&mut chance) };
-        adjust(&mut weather);
-        Self { scene: Scene::new(&weather, &mut chance, false), chance }
+        let mut rng = Chance::new(seed);
+        let mut scenario = Weather { delay: MS, hints: false, waitlist: true, ..Weather::of(&mut rng) };
+        adjust(&mut scenario);
+        Self { scene: Scene::new(&scenario, &mut rng, false), chance: rng }
     }
 
     pub(super) fn process(&mut self) -> (Locker, Wire) {
-        let Scene { ledger, witness, weather, .. } = &*self.scene;
-        let wire = Wire::new(Arc::clone(ledger), Arc::clone(witness), weather.clone(), self.chance.split());
-        wire.heal();
+        let Scene { ledger: oracle, witness: history, weather: scenario, .. } = &*self.scene;
+        let network = Wire::new(Arc::clone(oracle), Arc::clone(history), scenario.clone(), self.chance.split());
+        network.heal();
         let machine = SimMachine::new(self.chance.below(usize::MAX) as u64);
-        (Locker::simulated(wire.clone(), &machine), wire)
+        (Locker::simulated(network.clone(), &machine), network)
     }
 
-    /// A request from a new process.
+    /// A lock request from a new process.
     fn lock(&mut self, key: &str) -> LockBuilder {
         self.process().0.lock(key).expires(HOUR)
     }
 
-    /// Keeps `key` busy. Returns the most sections that have begun while one call waited.
+    /// Keeps `key` contended. Returns the largest number of critical sections that began while one call waited.
     fn contend(
         &mut self,
         key: &'static str,
@@ -59,7 +59,7 @@ impl Database {
         self.contend_with(move |locker| locker.lock(key), processes, tasks, section).0
     }
 
-    /// Also returns how many sections have begun in all.
+    /// Like `contend`, but also returns the total number of critical sections.
     fn contend_with(
         &mut self,
         request: impl Fn(&Locker) -> LockBuilder + Copy + Send + 'static,
@@ -67,27 +67,27 @@ impl Database {
         tasks: u64,
         section: Duration,
     ) -> (Arc<AtomicU64>, Arc<AtomicU64>) {
-        let [begun, most]: [Arc<AtomicU64>; 2] = Default::default();
+        let [begun, max]: [Arc<AtomicU64>; 2] = Default::default();
         for _ in 0..processes {
             let (locker, _) = self.process();
             for _ in 0..tasks {
-                let (locker, begun, most) = (locker.clone(), Arc::clone(&begun), Arc::clone(&most));
+                let (locker, begun, max) = (locker.clone(), Arc::clone(&begun), Arc::clone(&max));
                 tokio::spawn(async move {
                     loop {
                         let before = begun.load(Relaxed);
                         let guard = request(&locker).wait(SECOND * 5).acquire().await;
-                        most.fetch_max(begun.fetch_add(1, Relaxed) - before, Relaxed);
+                        max.fetch_max(begun.fetch_add(1, Relaxed) - before, Relaxed);
                         sleep(section).await;
                         guard.unwrap().release().await.unwrap();
                     }
                 });
             }
         }
-        (most, begun)
+        (max, begun)
     }
 }
 
-/// Returns when the lock was acquired.
+/// Waits for the lock in a new task, which returns the time at which it was acquired.
 fn wait(request: LockBuilder) -> JoinHandle<Instant> {
     tokio::spawn(async { request.wait(SECOND * 200).acquire().await.map(|_| Instant::now()).unwrap() })
 }
@@ -95,10 +95,10 @@ fn wait(request: LockBuilder) -> JoinHandle<Instant> {
 #[tokio::test(start_paused = true)]
 async fn a_caller_waits_for_about_one_section_of_each_other_caller() {
     for (processes, tasks, section) in [(8, 1, MS * 5), (8, 4, MS * 50), (2, 1, SECOND)] {
-        let most = Database::new().contend("k", processes, tasks, section);
+        let max = Database::new().contend("k", processes, tasks, section);
         sleep(SECOND * 6).await;
-        let (most, callers) = (most.load(Relaxed), processes * tasks);
-        assert!((callers / 2..=callers + 2).contains(&most), "{most} sections with {callers} callers");
+        let (max, callers) = (max.load(Relaxed), processes * tasks);
+        assert!((callers / 2..=callers + 2).contains(&max), "{max} sections with {callers} callers");
     }
 }
 
@@ -107,10 +107,10 @@ async fn a_semaphore_serves_every_caller_and_stays_busy() {
     for (processes, tasks, permits, millis) in [(2, 6, 3, 200), (2, 3, 3, 200), (8, 1, 2, 50), (3, 4, 8, 300)]
     {
         let request = move |locker: &Locker| locker.lock("k").permits(permits);
-        let (most, begun) = Database::new().contend_with(request, processes, tasks, MS * millis);
+        let (max, begun) = Database::new().contend_with(request, processes, tasks, MS * millis);
         sleep(SECOND * 4).await;
-        let (most, begun, callers) = (most.load(Relaxed), begun.load(Relaxed), processes * tasks);
-        assert!(most <= callers * 3, "{most} sections with {callers} callers");
+        let (max, begun, callers) = (max.load(Relaxed), begun.load(Relaxed), processes * tasks);
+        assert!(max <= callers * 3, "{max} sections with {callers} callers");
         let capacity = u64::from(4_000 * permits / millis);
         assert!(begun > capacity * 3 / 4, "{begun} sections of {capacity}");
     }
@@ -121,14 +121,14 @@ async fn a_dead_waiter_delays_the_next_by_under_a_second() {
     for hold in [SECOND, SECOND * 70, SECOND * 70 + MS * 200, SECOND * 70 + MS * 400] {
         let mut database = Database::new();
         let guard = database.lock("k").acquire().await.unwrap();
-        let (dead, wire) = database.process();
+        let (dead, network) = database.process();
         tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
         sleep(MS * 100).await;
         let second = wait(database.lock("k"));
         sleep(MS * 100).await;
         let third = wait(database.lock("k"));
         sleep(hold).await;
-        wire.cut(true);
+        network.cut(true);
         guard.release().await.unwrap();
         let (released, second) = (Instant::now(), second.await.unwrap());
         assert!(second - released < SECOND, "{:?} after {hold:?}", second - released);
@@ -140,10 +140,10 @@ async fn a_dead_waiter_delays_the_next_by_under_a_second() {
 async fn a_dead_waiter_does_not_keep_a_permit_unused() {
     let mut database = Database::new();
     let guard = database.lock("k").acquire().await.unwrap();
-    let (dead, wire) = database.process();
+    let (dead, network) = database.process();
     tokio::spawn(dead.lock("k").permits(2).wait(Wait::Forever).acquire());
     sleep(MS * 100).await;
-    wire.cut(true);
+    network.cut(true);
     let (_, begun) = database.contend_with(|locker| locker.lock("k").permits(2), 4, 1, MS * 50);
     guard.release().await.unwrap();
     sleep(SECOND).await;
@@ -188,7 +188,7 @@ async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
         let newcomer = wait(database.lock("k"));
         sleep(SECOND * 5).await;
         guard.release().await.unwrap();
-        // Behind readers, the standby spends its requests on keeping new ones out, and may miss its turn.
+        // Behind readers, the standby spends its requests on blocking new readers, and may be overtaken.
         assert!(standby.await.unwrap() < newcomer.await.unwrap() || behind_reader);
     }
 }
@@ -197,7 +197,7 @@ async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
 async fn a_standby_that_loses_a_race_does_not_back_off() {
     let mut races = 0;
     for seed in 0..10 {
-        let mut database = Database::with(seed, |weather| weather.queue = false);
+        let mut database = Database::with(seed, |scenario| scenario.queue = false);
         let guard = database.lock("k").acquire().await.unwrap();
         let standby = wait(database.lock("k"));
         sleep(SECOND * 70).await;
@@ -236,7 +236,7 @@ async fn several_keys_readers_and_permits_are_not_starved() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_loop_on_one_free_key_checks_for_waiters_and_rarely() {
-    for (keys, most) in [(200, 400), (1, 415)] {
+    for (keys, max) in [(200, 400), (1, 415)] {
         let mut database = Database::new();
         let (locker, _) = database.process();
         for n in 0..200 {
@@ -244,7 +244,7 @@ async fn only_a_loop_on_one_free_key_checks_for_waiters_and_rarely() {
             guard.release().await.unwrap();
         }
         let requests = database.scene.ledger.calls();
-        assert!(requests <= most, "{requests} requests for {keys} keys");
+        assert!(requests <= max, "{requests} requests for {keys} keys");
     }
 }
 
@@ -252,12 +252,12 @@ async fn only_a_loop_on_one_free_key_checks_for_waiters_and_rarely() {
 async fn shutdown_leaves_no_place_behind() {
     let mut database = Database::new();
     let guard = database.lock("k").acquire().await.unwrap();
-    let (exiting, wire) = database.process();
+    let (exiting, network) = database.process();
     tokio::spawn(exiting.lock("k").wait(Wait::Forever).acquire());
     sleep(MS * 100).await;
     let next = wait(database.lock("k"));
     exiting.shutdown(SECOND).await;
-    wire.cut(true);
+    network.cut(true);
     sleep(MS * 100).await;
     guard.release().await.unwrap();
     let released = Instant::now();
@@ -270,10 +270,10 @@ async fn a_dead_waiter_costs_one_grace_period_however_short_the_waits_behind_it(
         let mut database = Database::new();
         let (locker, _) = database.process();
         let guard = locker.lock("k").acquire().await.unwrap();
-        let (dead, wire) = database.process();
+        let (dead, network) = database.process();
         tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
         sleep(MS * 100).await;
-        wire.cut(true);
+        network.cut(true);
         guard.release().await.unwrap();
         let mut delay = Duration::ZERO;
         for _ in 0..100 {
@@ -292,10 +292,10 @@ async fn callers_without_a_place_do_not_hide_a_dead_waiter() {
     let mut database = Database::new();
     let (busy, _) = database.process();
     let guard = busy.lock("k").acquire().await.unwrap();
-    let (dead, wire) = database.process();
+    let (dead, network) = database.process();
     tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
     sleep(MS * 100).await;
-    wire.cut(true);
+    network.cut(true);
     let next = wait(database.lock("k"));
     sleep(MS * 100).await;
     let released = Instant::now();

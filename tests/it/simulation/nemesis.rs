@@ -1,4 +1,4 @@
-//! The faults that strike while the program runs, and their end.
+//! Injects faults while the program runs, and heals them afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,51 +22,51 @@ enum Blow {
     Flaw(Flaw),
 }
 
-/// Strikes until it is aborted.
-pub(super) async fn strike(scene: Arc<Scene>, mut chance: Chance) {
-    let weather = scene.weather.clone();
+/// Injects random faults until it is aborted.
+pub(super) async fn strike(world: Arc<Scene>, mut rng: Chance) {
+    let scenario = world.weather.clone();
     let choice = [
-        (weather.cuts, Blow::Cut),
-        (weather.pauses, Blow::Pause),
-        (weather.jumps, Blow::Jump),
-        (weather.crashes, Blow::Crash),
-        (weather.forced, Blow::Force),
-        (weather.shutdowns, Blow::ShutDown),
-        (weather.back_steps, Blow::StepBack),
-        (weather.drift > 0, Blow::Drift),
+        (scenario.cuts, Blow::Cut),
+        (scenario.pauses, Blow::Pause),
+        (scenario.jumps, Blow::Jump),
+        (scenario.crashes, Blow::Crash),
+        (scenario.forced, Blow::Force),
+        (scenario.shutdowns, Blow::ShutDown),
+        (scenario.back_steps, Blow::StepBack),
+        (scenario.drift > 0, Blow::Drift),
     ];
-    let mut blows: Vec<_> = choice.into_iter().filter_map(|(on, blow)| on.then_some(blow)).collect();
-    if let Some(flaw @ (Flaw::Forgets | Flaw::ClockJumpsForth)) = weather.flaw {
-        blows.push(Blow::Flaw(flaw));
+    let mut faults: Vec<_> = choice.into_iter().filter_map(|(enabled, fault)| enabled.then_some(fault)).collect();
+    if let Some(flaw @ (Flaw::Forgets | Flaw::ClockJumpsForth)) = scenario.flaw {
+        faults.push(Blow::Flaw(flaw));
     }
-    if blows.is_empty() {
+    if faults.is_empty() {
         return;
     }
     loop {
-        sleep(Duration::from_millis(20) + chance.up_to(weather.longest_ttl() / 2)).await;
-        let (blow, machine) = (chance.pick(&blows), chance.below(weather.machines));
-        let time = chance.up_to(weather.longest_ttl() * 2);
-        if !scene.host(machine, |host| host.crashed) {
-            deal(&scene, blow, machine, time, &mut chance);
+        sleep(Duration::from_millis(20) + rng.up_to(scenario.longest_ttl() / 2)).await;
+        let (fault, machine) = (rng.pick(&faults), rng.below(scenario.machines));
+        let time = rng.up_to(scenario.longest_ttl() * 2);
+        if !world.host(machine, |host| host.crashed) {
+            deal(&world, fault, machine, time, &mut rng);
         }
     }
 }
 
-fn deal(scene: &Arc<Scene>, blow: Blow, machine: usize, time: Duration, chance: &mut Chance) {
-    let note = |what: &str| scene.witness.note(|| format!("## machine {machine} {what} {time:?}"));
-    match blow {
+fn deal(world: &Arc<Scene>, fault: Blow, machine: usize, time: Duration, rng: &mut Chance) {
+    let note = |what: &str| world.witness.note(|| format!("## machine {machine} {what} {time:?}"));
+    match fault {
         Blow::Cut => {
             note("is cut off for");
-            scene.host(machine, |host| host.wire.cut(true));
-            after(scene, time, move |scene| scene.host(machine, |host| host.wire.cut(false)));
+            world.host(machine, |host| host.wire.cut(true));
+            after(world, time, move |world| world.host(machine, |host| host.wire.cut(false)));
         }
         Blow::Pause => {
             note("stands still for");
-            scene.witness.disturbed(machine);
-            scene.host(machine, |host| host.machine.pause());
-            after(scene, time, move |scene| {
-                scene.witness.disturbed(machine);
-                scene.host(machine, |host| {
+            world.witness.disturbed(machine);
+            world.host(machine, |host| host.machine.pause());
+            after(world, time, move |world| {
+                world.witness.disturbed(machine);
+                world.host(machine, |host| {
                     if !host.crashed {
                         host.machine.resume();
                     }
@@ -75,71 +75,71 @@ fn deal(scene: &Arc<Scene>, blow: Blow, machine: usize, time: Duration, chance: 
         }
         Blow::Jump => {
             note("jumps by");
-            scene.witness.disturbed(machine);
-            scene.host(machine, |host| host.machine.jump(time));
+            world.witness.disturbed(machine);
+            world.host(machine, |host| host.machine.jump(time));
         }
         Blow::Crash => {
-            let alive = scene.hosts().iter().filter(|host| !host.crashed).count();
+            let alive = world.hosts().iter().filter(|host| !host.crashed).count();
             if alive > 1 {
-                scene.witness.note(|| format!("## machine {machine} crashes"));
-                scene.host(machine, |host| {
+                world.witness.note(|| format!("## machine {machine} crashes"));
+                world.host(machine, |host| {
                     host.crashed = true;
                     host.machine.pause();
                 });
             }
         }
         Blow::Force => {
-            let key = format!("key-{}", chance.below(scene.weather.keys));
-            if let Some(token) = scene.ledger.last_token(&key) {
-                let _ = scene.ledger.force_release(&key, lockattr::lease::FencingToken::new(token));
+            let key = format!("key-{}", rng.below(world.weather.keys));
+            if let Some(token) = world.ledger.last_token(&key) {
+                let _ = world.ledger.force_release(&key, lockattr::lease::FencingToken::new(token));
             }
         }
-        Blow::ShutDown => shut_down(scene, machine, time / 4),
+        Blow::ShutDown => shut_down(world, machine, time / 4),
         Blow::StepBack => {
-            scene.witness.note(|| format!("## the store's clock goes back by {time:?}"));
-            scene.clock.step_back(time);
+            world.witness.note(|| format!("## the store's clock goes back by {time:?}"));
+            world.clock.step_back(time);
         }
         Blow::Drift => {
-            let ppm = drift(&scene.weather, chance);
-            scene.host(machine, |host| host.machine.drift(ppm));
+            let ppm = drift(&world.weather, rng);
+            world.host(machine, |host| host.machine.drift(ppm));
         }
-        Blow::Flaw(Flaw::Forgets) => scene.ledger.forget_all(),
+        Blow::Flaw(Flaw::Forgets) => world.ledger.forget_all(),
         Blow::Flaw(_) => {
-            scene.witness.note(|| format!("## the store's clock goes forward by {time:?}"));
-            scene.clock.step_forth(time);
+            world.witness.note(|| format!("## the store's clock goes forward by {time:?}"));
+            world.clock.step_forth(time);
         }
     }
 }
 
-fn shut_down(scene: &Arc<Scene>, machine: usize, grace: Duration) {
-    if scene.host(machine, |host| std::mem::replace(&mut host.closing, true)) {
+fn shut_down(world: &Arc<Scene>, machine: usize, grace: Duration) {
+    if world.host(machine, |host| std::mem::replace(&mut host.closing, true)) {
         return;
     }
-    scene.witness.note(|| format!("## machine {machine} shuts down within {grace:?}"));
-    scene.witness.disturbed(machine);
-    let (locker, on) = scene.host(machine, |host| (host.locker.clone(), host.machine.clone()));
-    let ending = Arc::clone(scene);
-    tokio::spawn(on.run(async move {
-        ending.host(machine, |host| host.closed = true);
-        let still = locker.shutdown(grace).await;
-        ending.witness.note(|| format!("## machine {machine} has shut down, {} still held", still.len()));
-        ending.witness.disturbed(machine);
-        ending.restart(machine);
+    world.witness.note(|| format!("## machine {machine} shuts down within {grace:?}"));
+    world.witness.disturbed(machine);
+    let (locker, sim_machine) = world.host(machine, |host| (host.locker.clone(), host.machine.clone()));
+    let task_world = Arc::clone(world);
+    tokio::spawn(sim_machine.run(async move {
+        task_world.host(machine, |host| host.closed = true);
+        let still_held = locker.shutdown(grace).await;
+        task_world.witness.note(|| format!("## machine {machine} has shut down, {} still held", still_held.len()));
+        task_world.witness.disturbed(machine);
+        task_world.restart(machine);
     }));
 }
 
-fn after(scene: &Arc<Scene>, time: Duration, then: impl FnOnce(&Scene) + Send + 'static) {
-    let scene = Arc::clone(scene);
+fn after(world: &Arc<Scene>, time: Duration, then: impl FnOnce(&Scene) + Send + 'static) {
+    let world = Arc::clone(world);
     tokio::spawn(async move {
         sleep(time).await;
-        then(&scene);
+        then(&world);
     });
 }
 
 /// Repairs the network, and resumes every machine that has not crashed.
-pub(super) fn calm_down(scene: &Scene) {
-    scene.witness.note(|| "## all is calm".to_owned());
-    for host in scene.hosts().iter_mut() {
+pub(super) fn calm_down(world: &Scene) {
+    world.witness.note(|| "## all is calm".to_owned());
+    for host in world.hosts().iter_mut() {
         host.wire.heal();
         if !host.crashed {
             host.machine.resume();

@@ -1,10 +1,10 @@
-//! A store without a step for several keys.
+//! A store that cannot acquire several keys atomically.
 
 use lockattr::store::{Feature, Store};
 
 use super::wire::Wire;
 
-/// A store that takes several keys one by one, with the contract's default methods.
+/// Acquires several keys one by one, with the default methods of `Store`.
 #[derive(Clone)]
 pub(super) struct OneByOne(pub(super) Wire);
 

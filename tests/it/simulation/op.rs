@@ -1,4 +1,4 @@
-//! A request of the program, and the guard that it got.
+//! The recorded state of one lock call, and of the guard that it got.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,20 +8,20 @@ use lockattr::Held;
 
 use super::wish::Wish;
 
-/// One request for a lock.
+/// One lock call of the program under test.
 #[expect(clippy::struct_excessive_bools, reason = "the events are independent")]
 #[derive(Debug)]
 pub(super) struct Op {
     pub(super) machine: usize,
     pub(super) wish: Wish,
     pub(super) started: Duration,
-    /// When it got its answer; `None` while it waits.
+    /// When it acquired the lock or failed; `None` while it waits.
     pub(super) answered: Option<Duration>,
-    /// When its lease was ended by force.
+    /// When its lease was force-released.
     pub(super) forced: Option<Duration>,
-    /// Whether its machine stood still, its clock jumped, or its locker was shut down.
+    /// Whether its machine was paused, its clock jumped, or its locker was shut down.
     pub(super) disturbed: bool,
-    /// The keys whose last renewal has no answer, or whose last answer came when the lease was as good as over.
+    /// The keys whose last renewal got no response, or got it when the lease had all but expired.
     pub(super) unanswered_renewals: BTreeSet<Arc<str>>,
     pub(super) store_said_lost: bool,
     pub(super) body_alive: bool,
@@ -30,14 +30,14 @@ pub(super) struct Op {
 }
 
 impl Op {
-    /// A holder whose lease was ended by force may believe in it until its next renewal, but no longer than the lease
-    /// would have lasted.
+    /// After a forced release, the holder may consider its lease valid until its next renewal, but no longer than the
+    /// lease would have lasted.
     pub(super) fn is_excused(&self, now: Duration) -> bool {
         self.forced.is_some_and(|forced| now <= forced + self.wish.expires)
     }
 }
 
-/// A guard that was handed out.
+/// The holder's view of a lock that it acquired.
 #[derive(Clone, Debug)]
 pub(super) struct Belief {
     pub(super) tokens: Vec<(String, u64)>,

@@ -1,4 +1,4 @@
-//! More locks than a link can renew, on paused time.
+//! Tests with more locks than the link to the store can renew, in simulated time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -194,7 +194,7 @@ async fn a_stall_is_not_overload() {
 #[tokio::test(start_paused = true)]
 async fn a_link_that_slows_down_does_not_collapse() {
     // At 100 ms, four connections complete about 320 renewals within a lease. At least half as many locks must survive.
-    for (connections, locks, round_trip_ms, most) in
+    for (connections, locks, round_trip_ms, max_lost) in
         [(4, 30, 50, 0), (4, 3, 420, 12), (4, 30, 100, 320), (1_000, 100, 300, 0)]
     {
         let (locker, link) = locker(connections);
@@ -202,7 +202,7 @@ async fn a_link_that_slows_down_does_not_collapse() {
         sleep(TTL).await;
         link.round_trip_ms.store(round_trip_ms, Ordering::Relaxed);
         let lost = lost(&guards).await;
-        assert!(lost <= most, "{lost} of {} at {round_trip_ms} ms", guards.len());
+        assert!(lost <= max_lost, "{lost} of {} at {round_trip_ms} ms", guards.len());
     }
 }
 

@@ -14,47 +14,47 @@ use super::scene::Scene;
 use super::weather::{Flaw, Weather};
 use super::witness::{Fault, Report};
 
-/// Runs the weather of `seed`, with the changes of `adjust`.
-pub(super) fn run(seed: u64, traces: bool, adjust: impl FnOnce(&mut Weather)) -> Report {
+/// Runs the scenario that `seed` generates, as modified by `adjust`.
+pub(super) fn run(seed: u64, is_traced: bool, adjust: impl FnOnce(&mut Weather)) -> Report {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async move {
-        let mut chance = Chance::new(seed);
-        let mut weather = Weather::of(&mut chance);
-        adjust(&mut weather);
-        let scene = Scene::new(&weather, &mut chance, traces);
-        scene.witness.note(|| format!("{weather:?}"));
-        play(&scene, &mut chance).await;
-        let mut report = scene.witness.report();
-        report.stale = scene.stale_writes();
+        let mut rng = Chance::new(seed);
+        let mut scenario = Weather::of(&mut rng);
+        adjust(&mut scenario);
+        let world = Scene::new(&scenario, &mut rng, is_traced);
+        world.witness.note(|| format!("{scenario:?}"));
+        play(&world, &mut rng).await;
+        let mut report = world.witness.report();
+        report.stale = world.stale_writes();
         report
     })
 }
 
-async fn play(scene: &Arc<Scene>, chance: &mut Chance) {
-    let weather = &scene.weather;
+async fn play(world: &Arc<Scene>, rng: &mut Chance) {
+    let scenario = &world.weather;
     let mut actors = Vec::new();
-    for machine in 0..weather.machines {
-        for _ in 0..weather.tasks {
-            let on = scene.host(machine, |host| host.machine.clone());
-            let act = act(Arc::clone(scene), machine, chance.split());
-            actors.push((machine, tokio::spawn(on.run(act))));
+    for machine in 0..scenario.machines {
+        for _ in 0..scenario.tasks {
+            let sim_machine = world.host(machine, |host| host.machine.clone());
+            let actor_task = act(Arc::clone(world), machine, rng.split());
+            actors.push((machine, tokio::spawn(sim_machine.run(actor_task))));
         }
     }
-    let striking = tokio::spawn(strike(Arc::clone(scene), chance.split()));
-    let storm = weather.longest_ttl() * 4;
+    let nemesis = tokio::spawn(strike(Arc::clone(world), rng.split()));
+    let fault_phase = scenario.longest_ttl() * 4;
     let mut ends: Vec<_> = actors.iter().map(|_| None).collect();
-    let _ = timeout(storm, async {
+    let _ = timeout(fault_phase, async {
         for ((_, actor), end) in actors.iter_mut().zip(&mut ends) {
             *end = Some(actor.await);
         }
     })
     .await;
-    striking.abort();
-    calm_down(scene);
-    let rounds = u32::try_from(actors.len() * weather.rounds).unwrap_or(u32::MAX);
-    let end = Instant::now() + (weather.longest_ttl() * 4 + Duration::from_secs(20)) * rounds;
+    nemesis.abort();
+    calm_down(world);
+    let rounds = u32::try_from(actors.len() * scenario.rounds).unwrap_or(u32::MAX);
+    let end = Instant::now() + (scenario.longest_ttl() * 4 + Duration::from_secs(20)) * rounds;
     for ((machine, actor), ended) in actors.into_iter().zip(ends) {
-        if ended.is_none() && scene.host(machine, |host| host.crashed) {
+        if ended.is_none() && world.host(machine, |host| host.crashed) {
             continue;
         }
         let ended = match ended {
@@ -64,55 +64,55 @@ async fn play(scene: &Arc<Scene>, chance: &mut Chance) {
         match ended {
             Ok(Ok(())) => {}
             Ok(Err(error)) => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => scene.witness.fault(Fault::Stuck, || format!("a task of machine {machine}")),
+            Err(_) => world.witness.fault(Fault::Stuck, || format!("a task of machine {machine}")),
         }
     }
-    aftermath(scene).await;
+    aftermath(world).await;
 }
 
-/// After the end nothing may be left, and nothing may still go on.
-async fn aftermath(scene: &Scene) {
-    let weather = &scene.weather;
-    let mut wait = weather.delay * 8 + Duration::from_millis(100);
-    if !weather.is_calm() {
-        // A request that was on its way when the network came back may have to time out first.
+/// Checks that no lease remains after the run, and that no more requests are sent.
+async fn aftermath(world: &Scene) {
+    let scenario = &world.weather;
+    let mut wait = scenario.delay * 8 + Duration::from_millis(100);
+    if !scenario.is_calm() {
+        // A request that was in flight when the network healed may have to time out first.
         wait += Duration::from_secs(12);
     }
-    if !weather.keep {
-        wait += weather.longest_ttl();
+    if !scenario.keep {
+        wait += scenario.longest_ttl();
     }
-    if weather.jumps {
-        // A process whose clock jumped may think that a lease is over while the store still has it.
-        wait += weather.longest_ttl();
+    if scenario.jumps {
+        // A process whose clock jumped may consider a lease expired while the store still has it.
+        wait += scenario.longest_ttl();
     }
-    if weather.is_belated() {
-        wait += weather.belated;
-        let shortest = weather.ttls.iter().copied().min().unwrap_or_default();
-        if weather.repeated > 0 || weather.belated >= shortest {
-            // Nobody reckons with such a request any more, so what it gets lasts until it expires.
-            wait += weather.longest_ttl();
+    if scenario.is_belated() {
+        wait += scenario.belated;
+        let shortest = scenario.ttls.iter().copied().min().unwrap_or_default();
+        if scenario.repeated > 0 || scenario.belated >= shortest {
+            // No client expects such a request any more, so a lease that it acquires lasts until it expires.
+            wait += scenario.longest_ttl();
         }
     }
     sleep(wait).await;
-    for (key, op) in scene.ledger.held() {
-        let machine = scene.witness.op(op, |op| op.machine).unwrap_or_default();
-        if !scene.host(machine, |host| host.crashed) {
-            scene.witness.fault(Fault::Orphan, || format!("{key} of {op} is held after {wait:?}"));
+    for (key, op) in world.ledger.held() {
+        let machine = world.witness.op(op, |op| op.machine).unwrap_or_default();
+        if !world.host(machine, |host| host.crashed) {
+            world.witness.fault(Fault::Orphan, || format!("{key} of {op} is held after {wait:?}"));
         }
     }
-    sleep(weather.longest_ttl() * 4).await;
-    let calls = scene.ledger.calls();
+    sleep(scenario.longest_ttl() * 4).await;
+    let calls = world.ledger.calls();
     sleep(Duration::from_secs(3_000)).await;
-    if scene.ledger.calls() != calls {
-        scene.witness.fault(Fault::Leak, || format!("{} more requests", scene.ledger.calls() - calls));
+    if world.ledger.calls() != calls {
+        world.witness.fault(Fault::Leak, || format!("{} more requests", world.ledger.calls() - calls));
     }
-    for host in scene.hosts().iter().filter(|host| !host.crashed) {
+    for host in world.hosts().iter().filter(|host| !host.crashed) {
         for held in host.locker.held() {
-            scene.witness.fault(Fault::Leak, || format!("{held:?} is still on the list"));
+            world.witness.fault(Fault::Leak, || format!("{held:?} is still on the list"));
         }
     }
-    let left = scene.ledger.store().list("", None, 100).await.expect("the memory store answers");
-    if weather.flaw != Some(Flaw::ForgetsOwner) && !left.is_empty() {
-        scene.witness.fault(Fault::Orphan, || format!("{left:?}"));
+    let records = world.ledger.store().list("", None, 100).await.expect("the memory store answers");
+    if scenario.flaw != Some(Flaw::ForgetsOwner) && !records.is_empty() {
+        world.witness.fault(Fault::Orphan, || format!("{records:?}"));
     }
 }

@@ -1,4 +1,4 @@
-//! Everything that takes part in a run, and the checks that are made whenever a holder looks at its lock.
+//! All components of a run, and the checks that run whenever a holder uses its lock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,14 +32,14 @@ pub(super) struct Host {
     pub(super) locker: Locker,
     /// How often the process was shut down and started again.
     pub(super) generation: u64,
-    /// Whether the process is being shut down, or will be as soon as its machine goes on.
+    /// Whether the process is shutting down, or will as soon as its machine resumes.
     pub(super) closing: bool,
-    /// Whether its locker takes no new locks.
+    /// Whether its locker rejects new calls.
     pub(super) closed: bool,
     pub(super) crashed: bool,
 }
 
-/// The data under the locks: the last token written for each key, and how often an older one came after it.
+/// The data that the locks protect: the last token written for each key, and how often an older one followed it.
 #[derive(Default)]
 struct Registers {
     last: BTreeMap<String, u64>,
@@ -48,33 +48,33 @@ struct Registers {
 }
 
 impl Scene {
-    pub(super) fn new(weather: &Weather, chance: &mut Chance, traces: bool) -> Arc<Self> {
+    pub(super) fn new(scenario: &Weather, rng: &mut Chance, is_traced: bool) -> Arc<Self> {
         let clock = StoreClock::new();
-        let witness = Witness::new(clock.clone(), weather.clone(), traces);
-        let ledger = Arc::new(Ledger::new(clock.clone(), Arc::clone(&witness), weather.flaw));
-        let hosts = (0..weather.machines)
+        let history = Witness::new(clock.clone(), scenario.clone(), is_traced);
+        let oracle = Arc::new(Ledger::new(clock.clone(), Arc::clone(&history), scenario.flaw));
+        let hosts = (0..scenario.machines)
             .map(|_| {
-                let machine = SimMachine::new(chance.number());
-                let wire =
-                    Wire::new(Arc::clone(&ledger), Arc::clone(&witness), weather.clone(), chance.split());
-                let locker = start(weather, &wire, &machine);
-                machine.drift(drift(weather, chance));
-                Host { machine, wire, locker, generation: 0, closing: false, closed: false, crashed: false }
+                let machine = SimMachine::new(rng.number());
+                let network =
+                    Wire::new(Arc::clone(&oracle), Arc::clone(&history), scenario.clone(), rng.split());
+                let locker = start(scenario, &network, &machine);
+                machine.drift(drift(scenario, rng));
+                Host { machine, wire: network, locker, generation: 0, closing: false, closed: false, crashed: false }
             })
             .collect();
         Arc::new(Self {
-            weather: weather.clone(),
+            weather: scenario.clone(),
             clock,
-            witness,
-            ledger,
+            witness: history,
+            ledger: oracle,
             hosts: Mutex::new(hosts),
             registers: Mutex::default(),
         })
     }
 
-    /// Looks at one machine, or changes it.
-    pub(super) fn host<T>(&self, machine: usize, look: impl FnOnce(&mut Host) -> T) -> T {
-        look(&mut self.hosts()[machine])
+    /// Runs `f` on the host with index `machine`.
+    pub(super) fn host<T>(&self, machine: usize, f: impl FnOnce(&mut Host) -> T) -> T {
+        f(&mut self.hosts()[machine])
     }
 
     pub(super) fn hosts(&self) -> MutexGuard<'_, Vec<Host>> {
@@ -99,7 +99,7 @@ impl Scene {
         });
     }
 
-    /// `op` has got its lock.
+    /// Records that `op` has acquired its lock, and checks that this is allowed.
     pub(super) fn believes(&self, op: u64, held: &Held) {
         let tokens: Vec<_> =
             held.keys().filter_map(|key| Some((key.to_owned(), held.token_of(key)?.get()))).collect();
@@ -116,9 +116,9 @@ impl Scene {
     }
 
     /// The body of `op` is about to be polled.
-    pub(super) fn polled(&self, op: u64, stops: bool) {
+    pub(super) fn polled(&self, op: u64, stops_on_loss: bool) {
         let held = self.look(op);
-        if stops && !held {
+        if stops_on_loss && !held {
             self.witness.fault(Fault::PolledAfterLoss, || format!("the body of {op} is polled"));
         }
     }
@@ -127,7 +127,7 @@ impl Scene {
     pub(super) fn body_ended(&self, op: u64) {
         let checked = self.witness.op(op, |op| {
             op.body_alive = false;
-            op.belief.as_ref().map(|belief| belief.held.check())
+            op.belief.as_ref().map(|view| view.held.check())
         });
         if let Some(Some(Err(LockError::Lost { cause, .. }))) = checked
             && cause != LossCause::GivenBack
@@ -136,7 +136,7 @@ impl Scene {
         }
     }
 
-    /// Records the loss of a lock, which must have a reason.
+    /// Records the loss of a lock, which some event must explain.
     fn lost(&self, op: u64, cause: LossCause) {
         let is_explained = self.witness.op(op, |op| {
             op.lost = true;
@@ -147,35 +147,35 @@ impl Scene {
         }
     }
 
-    /// Whether `op` believes that it has its lock. If so, no other request may believe it, and the store must agree.
+    /// Whether the guard of `op` reports the lock as held. If so, no conflicting guard may, and the store must agree.
     fn look(&self, op: u64) -> bool {
-        let Some(Some(belief)) = self.witness.op(op, |op| op.belief.clone()) else { return false };
-        let held = belief.held.is_held();
+        let Some(Some(view)) = self.witness.op(op, |op| op.belief.clone()) else { return false };
+        let held = view.held.is_held();
         if !held {
-            self.witness.op(op, |op| op.belief.as_mut().map(|belief| belief.ended = true));
+            self.witness.op(op, |op| op.belief.as_mut().map(|view| view.ended = true));
             return false;
         }
-        if belief.ended {
+        if view.ended {
             self.witness.fault(Fault::StillBelieved, || format!("{op} says it is held after it was lost"));
         }
         if self.is_excused(op) {
             return true;
         }
-        for (key, token) in &belief.tokens {
+        for (key, token) in &view.tokens {
             if let Err(reason) = self.ledger.is_live(key, *token) {
                 self.witness
                     .fault(Fault::BeliefWithoutLease, || format!("{op} says it is held, but {reason}"));
             }
         }
-        let mut believers: Vec<_> = self.witness.rivals(op);
-        believers.retain(|(_, theirs)| theirs.is_held());
-        let beside = match self.witness.op(op, |op| op.wish.sharing) {
-            Some(Sharing::Permits(most)) => usize::try_from(most).unwrap_or(usize::MAX) - 1,
+        let mut holders: Vec<_> = self.witness.rivals(op);
+        holders.retain(|(_, theirs)| theirs.is_held());
+        let allowed_others = match self.witness.op(op, |op| op.wish.sharing) {
+            Some(Sharing::Permits(max)) => usize::try_from(max).unwrap_or(usize::MAX) - 1,
             _ => 0,
         };
-        if believers.len() > beside {
+        if holders.len() > allowed_others {
             self.witness.fault(Fault::TwoBelievers, || {
-                let others: Vec<_> = believers.iter().map(|(other, _)| other).collect();
+                let others: Vec<_> = holders.iter().map(|(other, _)| other).collect();
                 format!("{op} and {others:?} say they hold it")
             });
         }
@@ -187,7 +187,7 @@ impl Scene {
         self.witness.op(op, |op| op.is_excused(now)) == Some(true)
     }
 
-    /// A write at the very instant at which the lock was held.
+    /// A write made at an instant at which the guard reported the lock as held.
     pub(super) fn write(&self, op: u64, key: &str, token: u64) {
         let last = self.registers().last.insert(key.to_owned(), token);
         let forced = self.is_excused(op);
@@ -214,27 +214,27 @@ impl Scene {
         self.registers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The request `op` has ended. It must have ended in a declared way, and for a reason.
-    pub(super) fn ended(&self, op: u64, generation: u64, ended: &Ended) {
-        self.witness.note(|| format!("op {op} ends: {ended:?}"));
+    /// Records that `op` has ended. An error must be of an expected kind, and some event must explain it.
+    pub(super) fn ended(&self, op: u64, generation: u64, outcome: &Ended) {
+        self.witness.note(|| format!("op {op} ends: {outcome:?}"));
         self.look(op);
         let now = self.clock.elapsed();
-        let still = self.witness.op(op, |op| {
+        let still_held = self.witness.op(op, |op| {
             op.answered.get_or_insert(now);
-            op.belief.as_ref().is_some_and(|belief| belief.held.is_held())
+            op.belief.as_ref().is_some_and(|view| view.held.is_held())
         });
-        if still == Some(true) {
+        if still_held == Some(true) {
             self.witness
                 .fault(Fault::StillBelieved, || format!("{op} released its lock, but its handle says held"));
         }
-        let Some(Err(error)) = ended else { return };
-        let weather = &self.weather;
+        let Some(Err(error)) = outcome else { return };
+        let scenario = &self.weather;
         let explained = match error {
             LockError::Busy { locked, holder, .. } => {
                 self.check_busy(op, locked.key(), holder.is_some());
                 self.witness.op(op, |op| op.wish.wait != Wait::Forever)
             }
-            LockError::Store { .. } => Some(!weather.is_calm()),
+            LockError::Store { .. } => Some(!scenario.is_calm()),
             LockError::ShuttingDown { .. } => self.witness.op(op, |op| {
                 let host = |host: &mut Host| host.closing || host.generation != generation;
                 self.host(op.machine, host)
@@ -250,48 +250,48 @@ impl Scene {
         }
     }
 
-    /// A request may only be told "busy" if another had the key at some time while it waited.
-    fn check_busy(&self, op: u64, key: &str, told: bool) {
-        // Waiters behind the head of a line know only its last answer, which is at most one pause old.
-        let pause = Duration::from_millis(1_100) + self.weather.delay * 4;
-        let since = self.witness.op(op, |op| op.started.saturating_sub(pause)).unwrap_or_default();
-        // A request may have several owners, one after the other. A late message of an earlier one may block the
-        // next.
-        let others = told && !self.weather.is_belated() && !self.weather.back_steps;
-        if others && !self.ledger.was_held_by_another(key, op, since) {
+    /// A call may only fail as busy if another call held the key at some time while it waited.
+    fn check_busy(&self, op: u64, key: &str, has_holder: bool) {
+        // Waiters behind the front of a local queue only know its last response, which is at most one poll interval
+        // old.
+        let poll_interval = Duration::from_millis(1_100) + self.weather.delay * 4;
+        let since = self.witness.op(op, |op| op.started.saturating_sub(poll_interval)).unwrap_or_default();
+        // A call may use several owners in succession. A late request of an earlier one may block the next.
+        let is_checkable = has_holder && !self.weather.is_belated() && !self.weather.back_steps;
+        if is_checkable && !self.ledger.was_held_by_another(key, op, since) {
             self.witness.fault(Fault::FalseBusy, || format!("{op} was told that {key} is taken"));
         }
     }
 }
 
-fn start(weather: &Weather, wire: &Wire, machine: &SimMachine) -> Locker {
-    let locker = if weather.atomic_many {
-        Locker::simulated(wire.clone(), machine)
+fn start(scenario: &Weather, network: &Wire, machine: &SimMachine) -> Locker {
+    let locker = if scenario.atomic_many {
+        Locker::simulated(network.clone(), machine)
     } else {
-        Locker::simulated(OneByOne(wire.clone()), machine)
+        Locker::simulated(OneByOne(network.clone()), machine)
     };
-    locker.lock_delay(weather.lock_delay)
+    locker.lock_delay(scenario.lock_delay)
 }
 
-pub(super) fn drift(weather: &Weather, chance: &mut Chance) -> i64 {
-    if weather.flaw == Some(Flaw::SlowMachines) {
+pub(super) fn drift(scenario: &Weather, rng: &mut Chance) -> i64 {
+    if scenario.flaw == Some(Flaw::SlowMachines) {
         return -330_000;
     }
-    let most = i64::try_from(weather.drift).unwrap_or_default();
-    i64::try_from(chance.number() % (2 * weather.drift + 1)).unwrap_or_default() - most
+    let max = i64::try_from(scenario.drift).unwrap_or_default();
+    i64::try_from(rng.number() % (2 * scenario.drift + 1)).unwrap_or_default() - max
 }
 
-/// Whether something happened that explains a loss for this reason.
-fn explains(op: &Op, cause: LossCause, weather: &Weather, now: Duration) -> bool {
+/// Whether something happened that explains a loss with this cause.
+fn explains(op: &Op, cause: LossCause, scenario: &Weather, now: Duration) -> bool {
     match cause {
-        LossCause::NotOurs => op.forced.is_some() || (op.store_said_lost && !weather.is_calm()),
+        LossCause::NotOurs => op.forced.is_some() || (op.store_said_lost && !scenario.is_calm()),
         LossCause::Expired => {
-            !op.wish.renew || op.disturbed || (!op.unanswered_renewals.is_empty() && !weather.is_calm())
+            !op.wish.renew || op.disturbed || (!op.unanswered_renewals.is_empty() && !scenario.is_calm())
         }
         LossCause::MaxHold => op
             .wish
             .max_hold
-            .is_some_and(|most| op.disturbed || now.saturating_sub(op.started) + most / 50 >= most),
+            .is_some_and(|max| op.disturbed || now.saturating_sub(op.started) + max / 50 >= max),
         LossCause::ShutDown => op.disturbed,
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! The book's entries for keys that several hold at once: one for each holder.
+//! The oracle's model of keys that are held by a group: one entry per holder.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ pub(super) struct Share {
     pub(super) op: u64,
     pub(super) token: u64,
     granted: Duration,
-    /// Until this time, by the book's clock, the store may not grant the place to another.
+    /// Until this time, by the oracle's clock, the store may not grant this slot to another call.
     until: Duration,
     end: Option<End>,
-    /// When the place becomes free for others.
+    /// When the slot becomes free for others.
     free_at: Duration,
 }
 
@@ -33,19 +33,19 @@ impl Shares {
         self.0.get_mut(&lease.key)?.get_mut(&lease.owner).filter(|share| share.end.is_none())
     }
 
-    /// The leases that keep a place at `now`.
+    /// The leases that occupy a slot at `now`.
     pub(super) fn places(&self, key: &str, now: Duration) -> impl Iterator<Item = &Share> {
         self.of(key).filter(move |share| now < share.free_at)
     }
 
-    /// One holder has the key alone. Returns since when that was possible.
+    /// Ends all shares of `key`, which was granted exclusively. Returns when the last slot became free.
     pub(super) fn succeeded(&mut self, key: &str) -> Duration {
         let shares = self.0.get_mut(key).into_iter().flat_map(BTreeMap::values_mut);
-        let over = shares.map(|share| {
+        let free_times = shares.map(|share| {
             share.end.get_or_insert(End::Succeeded);
             share.free_at
         });
-        over.max().unwrap_or_default()
+        free_times.max().unwrap_or_default()
     }
 
     pub(super) fn last_token(&self, key: &str) -> u64 {
@@ -72,7 +72,7 @@ impl Shares {
         })
     }
 
-    /// Records a grant that lasts until `until`. An error says why the store should not have given it.
+    /// Records a grant that lasts until `until`. An error explains why the store should not have made it.
     pub(super) fn granted(
         &mut self,
         lease: &Lease,
@@ -80,7 +80,7 @@ impl Shares {
         now: Duration,
         until: Duration,
     ) -> Result<(), String> {
-        // The store may have forgotten a lease that expired before another holder had the key alone.
+        // The store may have forgotten a lease that expired before the key was granted exclusively.
         if let Some(share) = self.live(lease).filter(|share| now < share.until || share.token == token) {
             let before = share.token;
             self.extend(lease, until);
@@ -90,16 +90,16 @@ impl Shares {
                 Err(format!("{op} got {token} for its own {before}"))
             };
         }
-        let most = match lease.mode {
-            Mode::Permits(most) => most.get() as usize,
+        let max = match lease.mode {
+            Mode::Permits(max) => max.get() as usize,
             _ => usize::MAX,
         };
-        let (inside, last) = (self.places(&lease.key, now).count(), self.last_token(&lease.key));
+        let (occupied, last) = (self.places(&lease.key, now).count(), self.last_token(&lease.key));
         let free_at = until + lease.lock_delay;
         let share = Share { op, token, granted: now, until, end: None, free_at };
         self.0.entry(Arc::clone(&lease.key)).or_default().insert(lease.owner, share);
-        if inside >= most {
-            return Err(format!("{op} got one of {most} permits of {}, and {inside} were out", lease.key));
+        if occupied >= max {
+            return Err(format!("{op} got one of {max} permits of {}, and {occupied} were out", lease.key));
         }
         if token <= last {
             return Err(format!("{op} got {token} after {last}"));
@@ -123,12 +123,12 @@ impl Shares {
         }
     }
 
-    /// The request and the token of a lease that has not ended.
+    /// The op ID and the token of a lease that has not ended.
     pub(super) fn holder(&mut self, lease: &Lease) -> Option<(u64, u64)> {
         self.live(lease).map(|share| (share.op, share.token))
     }
 
-    /// Ends all leases of a key by force, and returns their requests.
+    /// Records a forced release of all leases of a key, and returns their op IDs.
     pub(super) fn forced(&mut self, key: &str, now: Duration) -> Vec<u64> {
         let shares = self.0.get_mut(key).into_iter().flat_map(BTreeMap::values_mut);
         let live = shares.filter(|share| now < share.free_at);

@@ -1,6 +1,6 @@
-//! The network between one machine and the store: delays, losses, repeats, cuts.
+//! The network between one machine and the store: delays, losses, duplicates and partitions.
 //!
-//! Invariant: a request that is on its way goes on, even if its sender is gone.
+//! Invariant: a request in flight continues even if its sender is dropped.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
@@ -47,7 +47,7 @@ struct Fate {
     refused: bool,
     lose_request: bool,
     lose_answer: bool,
-    /// If the request or its answer is lost, the caller hears nothing at all instead of an error.
+    /// If the request or its response is lost, the caller hangs instead of getting an error.
     silent: bool,
     /// The request fails for its caller at once, and arrives after this long.
     late: Option<Duration>,
@@ -56,9 +56,9 @@ struct Fate {
 }
 
 impl Wire {
-    pub(super) fn new(ledger: Arc<Ledger>, witness: Arc<Witness>, weather: Weather, chance: Chance) -> Self {
-        let state = Mutex::new(State { chance, healed: false, cut: false });
-        Self(Arc::new(Line { ledger, witness, weather, state }))
+    pub(super) fn new(oracle: Arc<Ledger>, history: Arc<Witness>, scenario: Weather, rng: Chance) -> Self {
+        let state = Mutex::new(State { chance: rng, healed: false, cut: false });
+        Self(Arc::new(Line { ledger: oracle, witness: history, weather: scenario, state }))
     }
 
     pub(super) fn cut(&self, cut: bool) {
@@ -69,8 +69,8 @@ impl Wire {
         self.with(|state| (state.healed, state.cut) = (true, false));
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        look(&mut self.0.state.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+        f(&mut self.0.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn is_cut(&self) -> bool {
@@ -78,72 +78,72 @@ impl Wire {
     }
 
     fn fate(&self) -> Fate {
-        let weather = &self.0.weather;
+        let scenario = &self.0.weather;
         self.with(|state| {
-            let chance = &mut state.chance;
-            let delay = if state.healed { weather.small_delay() } else { weather.delay };
-            let (there, back) = (chance.up_to(delay), chance.up_to(delay));
-            let mut fate = Fate { there, back, ..Fate::default() };
+            let rng = &mut state.chance;
+            let delay = if state.healed { scenario.small_delay() } else { scenario.delay };
+            let (request_delay, response_delay) = (rng.up_to(delay), rng.up_to(delay));
+            let mut plan = Fate { there: request_delay, back: response_delay, ..Fate::default() };
             if state.healed {
-                return fate;
+                return plan;
             }
-            fate.silent = chance.percent(50);
-            fate.refused = chance.percent(weather.refused);
-            let lost = chance.percent(weather.lost);
-            fate.lose_request = lost && chance.percent(50);
-            fate.lose_answer = lost && !fate.lose_request;
-            if chance.percent(weather.late) {
-                fate.late = Some(chance.up_to(weather.belated));
+            plan.silent = rng.percent(50);
+            plan.refused = rng.percent(scenario.refused);
+            let lost = rng.percent(scenario.lost);
+            plan.lose_request = lost && rng.percent(50);
+            plan.lose_answer = lost && !plan.lose_request;
+            if rng.percent(scenario.late) {
+                plan.late = Some(rng.up_to(scenario.belated));
             }
-            if chance.percent(weather.repeated) {
-                fate.again = Some(chance.up_to(weather.belated));
+            if rng.percent(scenario.repeated) {
+                plan.again = Some(rng.up_to(scenario.belated));
             }
-            fate
+            plan
         })
     }
 
-    /// Carries one request to the store and its answer back.
+    /// Carries one request to the store and its response back.
     async fn send<T: Send + 'static>(
         &self,
         request: impl Fn(&Ledger) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let fate = self.fate();
-        let (reply, answer) = oneshot::channel();
-        let wire = self.clone();
+        let plan = self.fate();
+        let (reply, response) = oneshot::channel();
+        let network = self.clone();
         tokio::spawn(async move {
-            let ledger = &*wire.0.ledger;
-            sleep(fate.there).await;
+            let oracle = &*network.0.ledger;
+            sleep(plan.there).await;
             let lost = |reply: oneshot::Sender<_>| {
-                if fate.silent {
+                if plan.silent {
                     return;
                 }
                 let _ = reply.send(Err(StoreError::unknown("the connection broke")));
             };
-            if let Some(late) = fate.late {
+            if let Some(late) = plan.late {
                 lost(reply);
                 sleep(late).await;
-                let _ = request(ledger);
-            } else if fate.lose_request || wire.is_cut() {
-                sleep(fate.back).await;
+                let _ = request(oracle);
+            } else if plan.lose_request || network.is_cut() {
+                sleep(plan.back).await;
                 lost(reply);
-            } else if fate.refused {
+            } else if plan.refused {
                 let _ = reply.send(Err(StoreError::refused("not now")));
             } else {
-                let result = request(ledger);
-                sleep(fate.back).await;
-                if fate.lose_answer || wire.is_cut() {
+                let result = request(oracle);
+                sleep(plan.back).await;
+                if plan.lose_answer || network.is_cut() {
                     lost(reply);
                 } else {
                     let _ = reply.send(result);
                 }
-                if let Some(again) = fate.again {
-                    sleep(again).await;
-                    let _ = request(ledger);
+                if let Some(delay) = plan.again {
+                    sleep(delay).await;
+                    let _ = request(oracle);
                 }
             }
         });
-        match answer.await {
-            Ok(answer) => answer,
+        match response.await {
+            Ok(response) => response,
             Err(_) => std::future::pending().await,
         }
     }
@@ -169,7 +169,7 @@ impl Store for Wire {
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let lease = lease.clone();
-        self.send(move |ledger| ledger.acquire(&lease)).await
+        self.send(move |oracle| oracle.acquire(&lease)).await
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
@@ -177,7 +177,7 @@ impl Store for Wire {
             return self.acquire(lease).await;
         }
         let lease = lease.clone();
-        self.send(move |ledger| ledger.join(&lease, waiting)).await
+        self.send(move |oracle| oracle.join(&lease, waiting)).await
     }
 
     fn has_waitlist(&self) -> bool {
@@ -186,28 +186,28 @@ impl Store for Wire {
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.send(move |ledger| ledger.waitlist(&lease, request)).await
+        self.send(move |oracle| oracle.waitlist(&lease, request)).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let (op, key) = (self.0.ledger.op_of(lease), Arc::clone(&lease.key));
         self.0.witness.renewing(op, &key, false);
         let lease = lease.clone();
-        let answer = self.send(move |ledger| ledger.renew(&lease)).await;
-        if answer.is_ok() {
+        let response = self.send(move |oracle| oracle.renew(&lease)).await;
+        if response.is_ok() {
             self.0.witness.renewing(op, &key, true);
         }
-        answer
+        response
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let lease = lease.clone();
-        self.send(move |ledger| ledger.release(&lease, keep)).await
+        self.send(move |oracle| oracle.release(&lease, keep)).await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         let leases: Arc<[Lease]> = leases.into();
-        self.send(move |ledger| ledger.acquire_many(&leases)).await
+        self.send(move |oracle| oracle.acquire_many(&leases)).await
     }
 
     async fn release_many(
@@ -216,7 +216,7 @@ impl Store for Wire {
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
         let leases: Arc<[Lease]> = leases.into();
-        self.send(move |ledger| ledger.release_many(&leases, keep)).await
+        self.send(move |oracle| oracle.release_many(&leases, keep)).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -229,34 +229,34 @@ impl Store for Wire {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = key.into();
-        self.send(move |ledger| ledger.force_release(&key, token)).await
+        self.send(move |oracle| oracle.force_release(&key, token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         self.0.ledger.store().collect(retention, limit).await
     }
 
-    /// Hints may get lost, or arrive as `Missed`.
+    /// Wakeups may be lost, or arrive as `Missed`.
     fn watch(&self) -> Option<Watch> {
-        let wire = self.clone();
+        let network = self.clone();
         let mut inner = self.0.ledger.store().watch().filter(|_| self.0.weather.hints)?;
-        let (mut turns, number) = self.0.ledger.listen();
+        let (mut queue_grants, watch_id) = self.0.ledger.listen();
         let watch = Watch::new(move |cx| {
             loop {
-                let mut next = turns.poll_recv(cx);
+                let mut next = queue_grants.poll_recv(cx);
                 if !matches!(next, Poll::Ready(Some(_))) {
                     next = std::pin::pin!(inner.next()).poll(cx);
                 }
                 let Poll::Ready(Some(wake)) = next else { return next };
-                let calm = wire.0.weather.is_calm();
-                match wire.with(|state| state.chance.below(10)) {
-                    0 | 1 if !calm => {}
+                let is_fault_free = network.0.weather.is_calm();
+                match network.with(|state| state.chance.below(10)) {
+                    0 | 1 if !is_fault_free => {}
                     2 => return Poll::Ready(Some(Wake::Missed)),
                     _ => return Poll::Ready(Some(wake)),
                 }
             }
         });
-        Some(watch.numbered(number))
+        Some(watch.numbered(watch_id))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -1,4 +1,4 @@
-//! A request for a lock, and what its holder does with the lock.
+//! A randomly generated lock call: its options, and what its holder does with the lock.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) struct Wish {
     pub(super) cancel: Option<Cancel>,
 }
 
-/// How the lock is taken and given back.
+/// How the lock is acquired and released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
     /// A guard that is released.
@@ -34,13 +34,13 @@ pub(super) enum Way {
     Run,
     /// A body that continues without the lock.
     RunOn,
-    /// A body that asks for its own key again.
+    /// A body that locks its own key again, which must fail.
     Again,
-    /// A body that enters again under its own lock, works there, and continues afterwards.
+    /// A body that reenters its own lock, works there, and continues afterwards.
     Reentrant,
 }
 
-/// When to give up the request, or the work that followed it, by dropping its future.
+/// When to cancel the call, or its body, by dropping its future.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cancel {
     Polls(usize),
@@ -48,32 +48,32 @@ pub(super) enum Cancel {
 }
 
 impl Wish {
-    pub(super) fn draw(weather: &Weather, chance: &mut Chance) -> Self {
-        let has_permits = matches!(weather.sharing, Sharing::Permits(_));
-        let many = if weather.brief || has_permits || chance.percent(70) { 1 } else { 2 + chance.below(2) };
-        let keys = (0..many).map(|_| format!("key-{}", chance.below(weather.keys))).collect();
-        let expires = chance.pick(weather.ttls);
-        let wait = match chance.below(5) {
-            _ if weather.brief => Wait::Forever,
+    pub(super) fn draw(scenario: &Weather, rng: &mut Chance) -> Self {
+        let has_permits = matches!(scenario.sharing, Sharing::Permits(_));
+        let key_count = if scenario.brief || has_permits || rng.percent(70) { 1 } else { 2 + rng.below(2) };
+        let keys = (0..key_count).map(|_| format!("key-{}", rng.below(scenario.keys))).collect();
+        let expires = rng.pick(scenario.ttls);
+        let wait = match rng.below(5) {
+            _ if scenario.brief => Wait::Forever,
             0 => Wait::AtMost(Duration::ZERO),
-            1 => Wait::AtMost(chance.up_to(expires / 2)),
-            2 => Wait::AtMost(chance.up_to(expires * 3)),
+            1 => Wait::AtMost(rng.up_to(expires / 2)),
+            2 => Wait::AtMost(rng.up_to(expires * 3)),
             _ => Wait::Forever,
         };
-        let steps = if weather.brief { 0 } else { chance.below(4) };
-        let is_alone = weather.sharing == Sharing::Nothing || chance.percent(25);
-        let min_hold = chance.percent(12).then(|| chance.up_to(expires));
+        let steps = if scenario.brief { 0 } else { rng.below(4) };
+        let is_exclusive = scenario.sharing == Sharing::Nothing || rng.percent(25);
+        let min_hold = rng.percent(12).then(|| rng.up_to(expires));
         Self {
             keys,
             expires,
             wait,
-            renew: chance.percent(88),
+            renew: rng.percent(88),
             min_hold,
-            max_hold: chance
+            max_hold: rng
                 .percent(10)
-                .then(|| min_hold.unwrap_or_default() + chance.up_to(expires) + MOMENT),
-            sharing: if is_alone { Sharing::Nothing } else { weather.sharing },
-            way: chance.pick(&[
+                .then(|| min_hold.unwrap_or_default() + rng.up_to(expires) + MOMENT),
+            sharing: if is_exclusive { Sharing::Nothing } else { scenario.sharing },
+            way: rng.pick(&[
                 Way::Release,
                 Way::Drop,
                 Way::Run,
@@ -84,18 +84,18 @@ impl Wish {
                 Way::Reentrant,
             ]),
             steps,
-            panics: chance.percent(weather.panics).then(|| chance.below(steps + 1)),
-            cancel: chance.percent(weather.cancelled).then(|| {
-                if chance.percent(50) {
-                    Cancel::Polls(chance.below(12))
+            panics: rng.percent(scenario.panics).then(|| rng.below(steps + 1)),
+            cancel: rng.percent(scenario.cancelled).then(|| {
+                if rng.percent(50) {
+                    Cancel::Polls(rng.below(12))
                 } else {
-                    Cancel::After(chance.up_to(expires * 2))
+                    Cancel::After(rng.up_to(expires * 2))
                 }
             }),
         }
     }
 
-    /// A request for these keys, which shares them like this one.
+    /// A request for `keys` in the same sharing mode as this call.
     pub(super) fn lock<K: AsRef<str>>(
         &self,
         locker: &Locker,
@@ -105,7 +105,7 @@ impl Wish {
         match self.sharing {
             Sharing::Nothing => builder,
             Sharing::Readers => builder.read(true),
-            Sharing::Permits(most) => builder.permits(most),
+            Sharing::Permits(max) => builder.permits(max),
         }
     }
 
@@ -117,21 +117,21 @@ impl Wish {
             .wait(self.wait)
             .renew(self.renew)
             .on_lost(if self.way == Way::RunOn { OnLost::Continue } else { OnLost::Cancel });
-        if let Some(least) = self.min_hold {
-            builder = builder.min_hold(least);
+        if let Some(min) = self.min_hold {
+            builder = builder.min_hold(min);
         }
-        if let Some(most) = self.max_hold {
-            builder = builder.max_hold(most);
+        if let Some(max) = self.max_hold {
+            builder = builder.max_hold(max);
         }
         builder
     }
 
-    /// Whether this request waits for `key` and no other.
+    /// Whether this call waits for `key` and no other.
     pub(super) fn waits_only_for(&self, key: &str) -> bool {
         self.wait != Wait::AtMost(Duration::ZERO) && self.keys.iter().all(|mine| mine == key)
     }
 
-    /// Whether this request waits for `key` and others.
+    /// Whether this call waits for `key` and others.
     pub(super) fn waits_for_more_than(&self, key: &str) -> bool {
         let waits = self.wait != Wait::AtMost(Duration::ZERO);
         waits && self.keys.iter().any(|mine| mine == key) && !self.waits_only_for(key)

@@ -1,4 +1,4 @@
-//! The record of a run: its trace, the requests of the program, and the promises that were broken.
+//! The history of a run: its trace, the program's lock calls, and the violations found.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,37 +12,37 @@ use super::op::{Belief, Op};
 use super::weather::{Sharing, Weather};
 use super::wish::Wish;
 
-/// How long a request for several keys reserves some of them at first.
+/// How long a call for several keys initially reserves some of them.
 pub(super) const FIRST_RESERVATION: Duration = Duration::from_millis(250);
 
-/// A promise that was broken.
+/// A guarantee that was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
     /// The store had two leases of a key at once, by its own clock.
     TwoGrants,
-    /// Two guards said "held" at the same instant.
+    /// Two conflicting guards reported "held" at the same instant.
     TwoBelievers,
-    /// A guard said "held", but the store had no lease for it.
+    /// A guard reported "held", but the store had no lease for it.
     BeliefWithoutLease,
-    /// A guard said "held" again after it was lost, or after it was released.
+    /// A guard reported "held" after its lock was lost or released.
     StillBelieved,
     TokenOrder,
-    /// A write under a lock that said "held" came after a write of a later holder.
+    /// A write under a guard that reported "held" came after a write of a later holder.
     StaleWrite,
     PolledAfterLoss,
     ReleasedUnderBody,
     /// A lock was lost, or a key was busy, and no event explains it.
     FalseLoss,
     FalseBusy,
-    /// A request ended in a way that is not allowed.
+    /// A call ended in a way that is not allowed.
     Undeclared,
     AfterShutdown,
     Stuck,
     /// A lease was left behind.
     Orphan,
-    /// Something went on after everything had ended.
+    /// Requests were still sent, or a lock was still listed, after all calls had ended.
     Leak,
-    /// A key was free although a request waited for it.
+    /// A key was free although a call waited for it.
     IdleKey,
     MinHold,
 }
@@ -65,8 +65,8 @@ struct Seen {
 }
 
 impl Witness {
-    pub(super) fn new(clock: StoreClock, weather: Weather, traces: bool) -> Arc<Self> {
-        Arc::new(Self { clock, weather, traces, seen: Mutex::default() })
+    pub(super) fn new(clock: StoreClock, scenario: Weather, is_traced: bool) -> Arc<Self> {
+        Arc::new(Self { clock, weather: scenario, traces: is_traced, seen: Mutex::default() })
     }
 
     pub(super) fn note(&self, text: impl FnOnce() -> String) {
@@ -76,19 +76,19 @@ impl Witness {
         }
     }
 
-    pub(super) fn fault(&self, fault: Fault, text: impl FnOnce() -> String) {
+    pub(super) fn fault(&self, violation: Fault, text: impl FnOnce() -> String) {
         let text = text();
-        self.note(|| format!("!! {fault:?}: {text}"));
-        self.seen().faults.push((fault, text));
+        self.note(|| format!("!! {violation:?}: {text}"));
+        self.seen().faults.push((violation, text));
     }
 
-    pub(super) fn begin(&self, machine: usize, wish: &Wish) -> u64 {
+    pub(super) fn begin(&self, machine: usize, spec: &Wish) -> u64 {
         let started = self.clock.elapsed();
-        let mut seen = self.seen();
-        let op = u64::try_from(seen.ops.len()).unwrap_or_default() + 1;
+        let mut state = self.seen();
+        let op = u64::try_from(state.ops.len()).unwrap_or_default() + 1;
         let entry = Op {
             machine,
-            wish: wish.clone(),
+            wish: spec.clone(),
             started,
             answered: None,
             forced: None,
@@ -99,73 +99,72 @@ impl Witness {
             lost: false,
             belief: None,
         };
-        seen.ops.insert(op, entry);
-        drop(seen);
-        self.note(|| format!("op {op} on machine {machine}: {wish:?}"));
+        state.ops.insert(op, entry);
+        drop(state);
+        self.note(|| format!("op {op} on machine {machine}: {spec:?}"));
         op
     }
 
-    /// Looks at one request, or changes it.
-    pub(super) fn op<T>(&self, op: u64, look: impl FnOnce(&mut Op) -> T) -> Option<T> {
-        self.seen().ops.get_mut(&op).map(look)
+    /// Runs `f` on the state of call `op`, if it exists.
+    pub(super) fn op<T>(&self, op: u64, f: impl FnOnce(&mut Op) -> T) -> Option<T> {
+        self.seen().ops.get_mut(&op).map(f)
     }
 
-    /// The guards of other requests that have one of the keys of `op`.
+    /// The guards of other calls that conflict with `op` on one of its keys.
     pub(super) fn rivals(&self, op: u64) -> Vec<(u64, Held)> {
-        let seen = self.seen();
-        let Some(mine) = seen.ops.get(&op).and_then(|mine| mine.belief.as_ref()) else { return Vec::new() };
+        let state = self.seen();
+        let Some(mine) = state.ops.get(&op).and_then(|mine| mine.belief.as_ref()) else { return Vec::new() };
         let shares =
             |theirs: &Belief| theirs.tokens.iter().any(|(key, _)| mine.tokens.iter().any(|(k, _)| k == key));
         let now = self.clock.elapsed();
-        let sharing = seen.ops.get(&op).map_or(Sharing::Nothing, |mine| mine.wish.sharing);
-        let others = seen.ops.iter().filter(|(other, theirs)| **other != op && !theirs.is_excused(now));
+        let sharing = state.ops.get(&op).map_or(Sharing::Nothing, |mine| mine.wish.sharing);
+        let others = state.ops.iter().filter(|(other, theirs)| **other != op && !theirs.is_excused(now));
         others
             .filter(|(_, theirs)| theirs.wish.sharing != Sharing::Readers || sharing != Sharing::Readers)
             .filter_map(|(other, theirs)| Some((*other, theirs.belief.as_ref()?)))
-            .filter(|(_, belief)| !belief.ended && shares(belief))
-            .map(|(other, belief)| (other, belief.held.clone()))
+            .filter(|(_, view)| !view.ended && shares(view))
+            .map(|(other, view)| (other, view.held.clone()))
             .collect()
     }
 
-    pub(super) fn entered(&self, op: u64, belief: Belief) {
+    pub(super) fn entered(&self, op: u64, view: Belief) {
         let now = self.clock.elapsed();
-        let mut seen = self.seen();
-        seen.entered += 1;
-        if let Some(entry) = seen.ops.get_mut(&op) {
+        let mut state = self.seen();
+        state.entered += 1;
+        if let Some(entry) = state.ops.get_mut(&op) {
             entry.answered = Some(now);
             // Timers fire at whole milliseconds, which is too late to renew this.
-            if belief.held.remaining() <= Duration::from_millis(2) {
-                entry.unanswered_renewals.extend(belief.tokens.iter().map(|(key, _)| key.as_str().into()));
+            if view.held.remaining() <= Duration::from_millis(2) {
+                entry.unanswered_renewals.extend(view.tokens.iter().map(|(key, _)| key.as_str().into()));
             }
-            entry.belief = Some(belief);
+            entry.belief = Some(view);
         }
     }
 
-    /// The store has granted `key`, which was free since `free_since`. No request may have waited for it all that
-    /// time.
+    /// Checks a grant of `key`, which had been free since `free_since`: no call may have waited for it for too long.
     pub(super) fn taken(&self, key: &str, free_since: Duration, now: Duration) {
         if !self.weather.is_calm() {
             return;
         }
-        let mut most = Duration::from_millis(1_100) + self.weather.delay * 6;
+        let mut max_idle = Duration::from_millis(1_100) + self.weather.delay * 6;
         if self.weather.sharing != Sharing::Nothing {
-            // A request that wanted the key alone, and gave up, still keeps the others out for so long.
-            most += Duration::from_millis(2_500);
+            // An exclusive call that gave up still blocks readers and permit holders for this long.
+            max_idle += Duration::from_millis(2_500);
         }
         let idle: Vec<_> = {
-            let seen = self.seen();
-            // A request for several keys may reserve this one, for a moment longer than it has waited already.
-            let reserving = seen.ops.values().filter(|op| op.wish.waits_for_more_than(key));
+            let state = self.seen();
+            // A call for several keys may reserve this one, for slightly longer than it has already waited.
+            let reserving = state.ops.values().filter(|op| op.wish.waits_for_more_than(key));
             let since = reserving.fold(free_since, |since, op| {
                 let end = since.max(op.started) + since.saturating_sub(op.started) + FIRST_RESERVATION;
                 since.max(end.min(op.answered.unwrap_or(now)))
             });
             let waiting =
-                seen.ops.iter().filter(|(_, op)| op.answered.is_none() && op.wish.waits_only_for(key));
+                state.ops.iter().filter(|(_, op)| op.answered.is_none() && op.wish.waits_only_for(key));
             waiting.map(|(op, entry)| (*op, now.saturating_sub(entry.started.max(since)))).collect()
         };
         for (op, idle) in idle {
-            if idle > most {
+            if idle > max_idle {
                 self.fault(Fault::IdleKey, || {
                     format!("{key} was free for {idle:?} while {op} waited for it")
                 });
@@ -177,13 +176,13 @@ impl Witness {
         self.op(op, |op| op.store_said_lost = true);
     }
 
-    /// A request has a key together with others.
+    /// Counts a grant of a key that others hold too.
     pub(super) fn together(&self) {
         self.seen().together += 1;
     }
 
-    /// The lease of `op` has passed on to another request. So its body must be gone, and its handle must not say
-    /// held.
+    /// Records that the lease of `op` was handed off. Its body must have been dropped, and its handle must not report
+    /// "held".
     pub(super) fn passed_on(&self, op: u64) {
         self.seen().passed_on += 1;
         let under_body = self.op(op, |op| op.body_alive) == Some(true);
@@ -192,8 +191,8 @@ impl Witness {
                 format!("the lease of {op} passed on while its body was there")
             });
         }
-        let belief = self.op(op, |op| op.belief.clone()).flatten();
-        if belief.is_some_and(|belief| belief.held.is_held()) {
+        let view = self.op(op, |op| op.belief.clone()).flatten();
+        if view.is_some_and(|view| view.held.is_held()) {
             self.fault(Fault::StillBelieved, || {
                 format!("{op} passed its lease on, but its handle says held")
             });
@@ -205,17 +204,17 @@ impl Witness {
         self.op(op, |op| op.forced = Some(now));
     }
 
-    /// All tasks of this machine were held up, or ended early.
+    /// Records that all tasks of this machine were delayed, or ended early.
     pub(super) fn disturbed(&self, machine: usize) {
         for op in self.seen().ops.values_mut().filter(|op| op.machine == machine) {
             op.disturbed = true;
         }
     }
 
-    /// The store is about to end a lease for its holder.
+    /// Checks that the body of `op` is gone when the store is about to release its lease.
     pub(super) fn releasing(&self, op: u64, key: &str, token: u64) {
         let under_body = self
-            .op(op, |op| op.body_alive && op.belief.as_ref().is_some_and(|belief| belief.has(key, token)));
+            .op(op, |op| op.body_alive && op.belief.as_ref().is_some_and(|view| view.has(key, token)));
         if under_body == Some(true) {
             self.fault(Fault::ReleasedUnderBody, || {
                 format!("{key} of {op} was released while its body was there")
@@ -228,23 +227,23 @@ impl Witness {
         if !self.weather.is_calm() {
             return;
         }
-        let least = self.op(op, |op| {
-            let entered = op.belief.as_ref().is_some_and(|belief| belief.has(key, token));
+        let min_hold = self.op(op, |op| {
+            let entered = op.belief.as_ref().is_some_and(|view| view.has(key, token));
             op.wish.min_hold.filter(|_| entered && !op.lost && op.forced.is_none() && !op.disturbed)
         });
-        // If the keeper enforces the minimum hold, it counts from the sending of the request, by its own clock.
+        // If the keeper enforces the minimum hold, it counts from when the request was sent, by its own clock.
         let slack = self.weather.delay * 2 + Duration::from_millis(5);
-        if let Some(Some(least)) = least
-            && held_for + slack + least / 50 < least
+        if let Some(Some(min_hold)) = min_hold
+            && held_for + slack + min_hold / 50 < min_hold
         {
-            self.fault(Fault::MinHold, || format!("{key} of {op} was kept for {held_for:?} of {least:?}"));
+            self.fault(Fault::MinHold, || format!("{key} of {op} was kept for {held_for:?} of {min_hold:?}"));
         }
     }
 
-    /// A renewal of `key` is on its way, or has ended `well`.
-    pub(super) fn renewing(&self, op: u64, key: &Arc<str>, well: bool) {
+    /// Records that a renewal of `key` was sent or, if `succeeded`, got a response.
+    pub(super) fn renewing(&self, op: u64, key: &Arc<str>, succeeded: bool) {
         self.op(op, |op| {
-            if well && op.belief.as_ref().is_none_or(|belief| belief.held.is_held()) {
+            if succeeded && op.belief.as_ref().is_none_or(|view| view.held.is_held()) {
                 op.unanswered_renewals.remove(key);
             } else {
                 op.unanswered_renewals.insert(Arc::clone(key));
@@ -253,15 +252,16 @@ impl Witness {
     }
 
     pub(super) fn report(&self) -> Report {
-        let seen = &mut *self.seen();
-        // Their handles refer to the store, and that to this witness, so a long search would run out of memory.
-        seen.ops.clear();
+        let state = &mut *self.seen();
+        // The ops' handles refer to the store, which refers to this history. That cycle would exhaust memory in a long
+        // search.
+        state.ops.clear();
         Report {
-            faults: std::mem::take(&mut seen.faults),
-            trace: std::mem::take(&mut seen.trace),
-            entered: seen.entered,
-            passed_on: seen.passed_on,
-            together: seen.together,
+            faults: std::mem::take(&mut state.faults),
+            trace: std::mem::take(&mut state.trace),
+            entered: state.entered,
+            passed_on: state.passed_on,
+            together: state.together,
             stale: 0,
         }
     }
@@ -276,12 +276,12 @@ impl Witness {
 pub(super) struct Report {
     pub(super) faults: Vec<(Fault, String)>,
     pub(super) trace: String,
-    /// How many locks were taken.
+    /// How many locks were acquired.
     pub(super) entered: u64,
-    /// How often a lease passed from one request of a process to the next.
+    /// How often a lease was handed off between calls of one process.
     pub(super) passed_on: u64,
-    /// How many locks were taken while others had the key as well.
+    /// How many locks were acquired while others held the key as well.
     pub(super) together: u64,
-    /// How many stale writes a register took because it does not check tokens.
+    /// How many stale writes a register accepted because it does not check tokens.
     pub(super) stale: u64,
 }

@@ -1,4 +1,4 @@
-//! The entries of the book: what the store granted, to which request, and until when.
+//! The oracle's model of the store: what it granted, to which call, and until when.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use lockattr::lease::{FencingToken, Lease, Mode, Owner};
 use super::{Ledger, op_of};
 use crate::simulation::witness::Fault;
 
-/// The book's entry for one key.
+/// The latest exclusive lease of one key.
 #[derive(Clone, Debug)]
 pub(in crate::simulation) struct Page {
-    /// The request of the program that has the lease.
+    /// The call that holds the lease.
     pub(in crate::simulation) op: u64,
     pub(super) owner: Owner,
-    /// The token of the section that runs under the lease.
+    /// The token of the critical section that runs under the lease.
     pub(in crate::simulation) token: u64,
-    /// The first and the last token of the lease's block.
+    /// The first and the last of the tokens that were reserved with the lease.
     pub(super) block: (u64, u64),
     pub(in crate::simulation) granted: Duration,
-    /// Until this time, by the book's clock, the store may not grant the key to another.
+    /// Until this time, by the oracle's clock, the store may not grant the key to another call.
     pub(in crate::simulation) until: Duration,
     pub(in crate::simulation) end: Option<End>,
     /// When the key becomes free for others.
     pub(in crate::simulation) free_at: Duration,
-    /// When the last lease of another request ended.
+    /// When the last lease of another call ended.
     pub(super) others_free_at: Duration,
 }
 
@@ -46,40 +46,40 @@ impl Ledger {
         self.book().pages.get(key).cloned()
     }
 
-    /// The keys that are held now, each with its request.
+    /// The keys that are held now, each with its op ID.
     pub(in crate::simulation) fn held(&self) -> Vec<(Arc<str>, u64)> {
         let now = self.clock.book();
-        let book = self.book();
-        let live = book.pages.iter().filter(|(_, page)| page.end.is_none() && now < page.until);
-        live.map(|(key, page)| (Arc::clone(key), page.op)).chain(book.shares.held(now)).collect()
+        let model = self.book();
+        let live = model.pages.iter().filter(|(_, exclusive)| exclusive.end.is_none() && now < exclusive.until);
+        live.map(|(key, exclusive)| (Arc::clone(key), exclusive.op)).chain(model.shares.held(now)).collect()
     }
 
     /// The last token that the store granted, if any.
     pub(in crate::simulation) fn last_token(&self, key: &str) -> Option<u64> {
-        let book = self.book();
-        let token = book.pages.get(key).map_or(0, |page| page.token).max(book.shares.last_token(key));
+        let model = self.book();
+        let token = model.pages.get(key).map_or(0, |exclusive| exclusive.token).max(model.shares.last_token(key));
         (token > 0).then_some(token)
     }
 
-    /// Whether another request had `key` at some time after `since`.
+    /// Whether another call held `key` at some time after `since`.
     pub(in crate::simulation) fn was_held_by_another(&self, key: &str, op: u64, since: Duration) -> bool {
-        let alone = self.page(key).is_some_and(|page| {
-            let over = if page.op == op { page.others_free_at } else { page.free_at };
-            over >= since && over > Duration::ZERO
+        let exclusively = self.page(key).is_some_and(|exclusive| {
+            let free_at = if exclusive.op == op { exclusive.others_free_at } else { exclusive.free_at };
+            free_at >= since && free_at > Duration::ZERO
         });
-        alone || self.book().shares.was_held_by_another(key, op, since)
+        exclusively || self.book().shares.was_held_by_another(key, op, since)
     }
 
-    /// Whether the holder of this token still has the lease. An error says why not.
+    /// Checks that the holder of this token still has the lease. An error explains why not.
     pub(in crate::simulation) fn is_live(&self, key: &str, token: u64) -> Result<(), String> {
         let now = self.clock.book();
-        if let Some(answer) = self.book().shares.is_live(key, token, now) {
-            return answer;
+        if let Some(result) = self.book().shares.is_live(key, token, now) {
+            return result;
         }
         match self.page(key) {
-            Some(page) if page.token != token => Err(format!("{key} was granted again, to {}", page.op)),
+            Some(exclusive) if exclusive.token != token => Err(format!("{key} was granted again, to {}", exclusive.op)),
             Some(Page { end: Some(end), .. }) => Err(format!("{key} was ended: {end:?}")),
-            Some(page) if now >= page.until => Err(format!("{key} ran out at {:?}", page.until)),
+            Some(exclusive) if now >= exclusive.until => Err(format!("{key} ran out at {:?}", exclusive.until)),
             Some(_) => Ok(()),
             None => Err(format!("{key} was never granted")),
         }
@@ -96,36 +96,36 @@ impl Ledger {
             let text = format!("{} went to {op} alone, and {} shares it", lease.key, share.op);
             self.witness.fault(Fault::TwoGrants, || text);
         }
-        if let Some(page) = &before {
-            // If the store's clock was set back, the lease may last longer than the book says.
-            if page.owner == lease.owner
-                && page.end.is_none()
-                && (now < page.until || self.clock.was_set_back())
+        if let Some(exclusive) = &before {
+            // If the store's clock was set back, the lease may last longer than the model expects.
+            if exclusive.owner == lease.owner
+                && exclusive.end.is_none()
+                && (now < exclusive.until || self.clock.was_set_back())
             {
-                if page.block.0 != token.get() {
+                if exclusive.block.0 != token.get() {
                     self.witness
                         .fault(Fault::TokenOrder, || format!("{op} got another token for its own lease"));
                 }
                 self.extend(lease, now + remaining);
                 return;
             }
-            if now < page.free_at {
-                let fault = if page.end == Some(End::Released) { Fault::MinHold } else { Fault::TwoGrants };
-                let (key, left) = (&lease.key, page.free_at.saturating_sub(now));
+            if now < exclusive.free_at {
+                let violation = if exclusive.end == Some(End::Released) { Fault::MinHold } else { Fault::TwoGrants };
+                let (key, left) = (&lease.key, exclusive.free_at.saturating_sub(now));
                 self.witness
-                    .fault(fault, || format!("{key} went to {op}, {} had it for {left:?} more", page.op));
+                    .fault(violation, || format!("{key} went to {op}, {} had it for {left:?} more", exclusive.op));
             }
-            self.witness.check_min_hold(page.op, &lease.key, page.token, now.saturating_sub(page.granted));
-            if token.get() <= page.block.1 {
-                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", page.block.1));
+            self.witness.check_min_hold(exclusive.op, &lease.key, exclusive.token, now.saturating_sub(exclusive.granted));
+            if token.get() <= exclusive.block.1 {
+                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.block.1));
             }
         }
-        let free_since = before.as_ref().map_or(Duration::ZERO, |page| page.free_at);
+        let free_since = before.as_ref().map_or(Duration::ZERO, |exclusive| exclusive.free_at);
         let free_since = free_since.max(self.book().shares.succeeded(&lease.key));
-        let others_free_at = before.as_ref().map_or(Duration::ZERO, |page| {
-            if page.op == op { page.others_free_at } else { page.free_at.min(now) }
+        let others_free_at = before.as_ref().map_or(Duration::ZERO, |exclusive| {
+            if exclusive.op == op { exclusive.others_free_at } else { exclusive.free_at.min(now) }
         });
-        let page = Page {
+        let exclusive = Page {
             op,
             owner: lease.owner,
             token: token.get(),
@@ -136,11 +136,11 @@ impl Ledger {
             free_at: now + remaining + lease.lock_delay,
             others_free_at,
         };
-        self.book().pages.insert(Arc::clone(&lease.key), page);
+        self.book().pages.insert(Arc::clone(&lease.key), exclusive);
         self.witness.taken(&lease.key, free_since, now);
     }
 
-    /// Records a grant of a key that others may hold too. `before` is the last holder that had the key alone.
+    /// Records a grant of a key that others may hold too. `before` is the key's last exclusive lease.
     pub(super) fn shared(
         &self,
         lease: &Lease,
@@ -150,49 +150,49 @@ impl Ledger {
         before: Option<&Page>,
     ) {
         let (key, op) = (&lease.key, op_of(lease));
-        if let Some(page) = before {
-            if now < page.free_at {
+        if let Some(exclusive) = before {
+            if now < exclusive.free_at {
                 self.witness
-                    .fault(Fault::TwoGrants, || format!("{op} shares {key}, and {} has it alone", page.op));
+                    .fault(Fault::TwoGrants, || format!("{op} shares {key}, and {} has it alone", exclusive.op));
             }
-            if token.get() <= page.block.1 {
-                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", page.block.1));
+            if token.get() <= exclusive.block.1 {
+                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.block.1));
             }
         }
-        if let Some(page) = self.book().pages.get_mut(key) {
-            page.end.get_or_insert(End::Succeeded);
+        if let Some(exclusive) = self.book().pages.get_mut(key) {
+            exclusive.end.get_or_insert(End::Succeeded);
         }
         if self.book().shares.places(key, now).any(|share| share.op != op) {
             self.witness.together();
         }
-        let wrong = self.book().shares.granted(lease, (op, token.get()), now, until);
-        if let Err(wrong) = wrong {
-            self.witness.fault(Fault::TwoGrants, || wrong);
+        let checked = self.book().shares.granted(lease, (op, token.get()), now, until);
+        if let Err(reason) = checked {
+            self.witness.fault(Fault::TwoGrants, || reason);
         }
     }
 
     pub(super) fn extend(&self, lease: &Lease, until: Duration) {
         self.book().shares.extend(lease, until);
-        if let Some(page) = self.book().pages.get_mut(&lease.key)
-            && page.owner == lease.owner
-            && page.end.is_none()
+        if let Some(exclusive) = self.book().pages.get_mut(&lease.key)
+            && exclusive.owner == lease.owner
+            && exclusive.end.is_none()
         {
-            page.until = page.until.max(until);
-            page.free_at = page.until + lease.lock_delay;
+            exclusive.until = exclusive.until.max(until);
+            exclusive.free_at = exclusive.until + lease.lock_delay;
         }
     }
 
     pub(super) fn ended(&self, lease: &Lease, keep: Option<Duration>) {
         let now = self.clock.book();
         self.book().shares.ended(lease, keep, now);
-        if let Some(page) = self.book().pages.get_mut(&lease.key)
-            && page.owner == lease.owner
-            && page.end.is_none()
+        if let Some(exclusive) = self.book().pages.get_mut(&lease.key)
+            && exclusive.owner == lease.owner
+            && exclusive.end.is_none()
         {
-            page.end = Some(End::Released);
-            let kept = keep.map_or(now, |keep| page.granted + keep);
-            page.free_at = if now < page.until { kept.max(now) } else { page.free_at.min(now) };
-            page.until = page.until.min(now);
+            exclusive.end = Some(End::Released);
+            let kept = keep.map_or(now, |keep| exclusive.granted + keep);
+            exclusive.free_at = if now < exclusive.until { kept.max(now) } else { exclusive.free_at.min(now) };
+            exclusive.until = exclusive.until.min(now);
         }
     }
 }

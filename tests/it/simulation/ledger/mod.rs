@@ -1,6 +1,6 @@
-//! The store under test, and a book that records its answers.
+//! The store under test, and a model against which its responses are checked.
 //!
-//! Invariant: the book believes the store's answers only as far as the contract allows.
+//! Invariant: the model trusts the store's responses only as far as the contract allows.
 
 mod book;
 
@@ -29,14 +29,14 @@ pub(super) struct Ledger {
     witness: Arc<Witness>,
     book: Mutex<Book>,
     flaw: Option<Flaw>,
-    /// The grants of the store's queue. The book must record them before anybody else learns of them.
+    /// The store's queue grants. The model must record them before any machine is notified.
     turns: Mutex<Watch>,
 }
 
 #[derive(Default)]
 struct Book {
     pages: BTreeMap<Arc<str>, Page>,
-    /// The requests with a place in a queue, and the machine that is told of their turn.
+    /// The queued lease requests, each with the ID of the watch to notify of its grant.
     waiting: BTreeMap<Owner, (Lease, u64)>,
     machines: Vec<UnboundedSender<Wake>>,
     shares: Shares,
@@ -44,13 +44,13 @@ struct Book {
 }
 
 impl Ledger {
-    pub(super) fn new(clock: StoreClock, witness: Arc<Witness>, flaw: Option<Flaw>) -> Self {
+    pub(super) fn new(clock: StoreClock, history: Arc<Witness>, flaw: Option<Flaw>) -> Self {
         let store = clock.store();
-        let turns = Mutex::new(store.watch().expect("the memory store can be watched"));
-        Self { store, clock, witness, book: Mutex::default(), flaw, turns }
+        let queue_grants = Mutex::new(store.watch().expect("the memory store can be watched"));
+        Self { store, clock, witness: history, book: Mutex::default(), flaw, turns: queue_grants }
     }
 
-    /// The channel that tells a machine of its turns, and the number of the machine's watch.
+    /// Returns the channel that delivers a machine's queue grants, and the ID of the machine's watch.
     pub(super) fn listen(&self) -> (UnboundedReceiver<Wake>, u64) {
         let (sender, receiver) = unbounded_channel();
         let machines = &mut self.book().machines;
@@ -58,16 +58,16 @@ impl Ledger {
         (receiver, machines.len() as u64)
     }
 
-    /// Records the grants of the queue, and passes them on.
+    /// Records the pending queue grants, and forwards them to their machines.
     fn take_turns(&self) {
         loop {
             let next = pin!(self.turns.lock().unwrap_or_else(PoisonError::into_inner).next())
                 .poll(&mut Context::from_waker(Waker::noop()));
             let Poll::Ready(Some(wake)) = next else { return };
-            let Wake::Granted(turn) = &wake else { continue };
-            let Some((lease, machine)) = self.book().waiting.remove(&turn.owner) else { continue };
-            self.granted(&lease, turn.token, lease.ttl);
-            self.witness.note(|| format!("it is the turn of {}: {turn:?}", op_of(&lease)));
+            let Wake::Granted(queue_grant) = &wake else { continue };
+            let Some((lease, machine)) = self.book().waiting.remove(&queue_grant.owner) else { continue };
+            self.granted(&lease, queue_grant.token, lease.ttl);
+            self.witness.note(|| format!("it is the turn of {}: {queue_grant:?}", op_of(&lease)));
             let index = usize::try_from(machine).unwrap_or_default().wrapping_sub(1);
             if let Some(machine) = self.book().machines.get(index) {
                 let _ = machine.send(wake);
@@ -79,55 +79,56 @@ impl Ledger {
         &self.store
     }
 
-    /// `op` has `key` with `token`. If the token was granted for another request of its process, the lease has passed
-    /// on.
+    /// Called when `op` holds `key` with `token`. Records a handoff if the token was granted to another call of its
+    /// process.
     pub(super) fn passed_on(&self, key: &str, token: u64, op: u64) {
         let now = self.clock.book();
-        let Some(page) = self.book().pages.get_mut(key).map(|page| {
-            let before = page.clone();
-            let (first, last) = page.block;
-            if page.op != op && (first + 1..=last).contains(&token) {
-                (page.op, page.token, page.others_free_at) = (op, token, now);
+        let Some(exclusive) = self.book().pages.get_mut(key).map(|exclusive| {
+            let before = exclusive.clone();
+            let (first, last) = exclusive.block;
+            if exclusive.op != op && (first + 1..=last).contains(&token) {
+                (exclusive.op, exclusive.token, exclusive.others_free_at) = (op, token, now);
             }
             before
         }) else {
             return;
         };
-        let (first, last) = page.block;
-        if page.op != op && (first..=last).contains(&token) {
-            self.witness.note(|| format!("{key} passes from op {} to op {op}", page.op));
-            self.witness.passed_on(page.op);
-            if token <= page.token {
-                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", page.token));
+        let (first, last) = exclusive.block;
+        if exclusive.op != op && (first..=last).contains(&token) {
+            self.witness.note(|| format!("{key} passes from op {} to op {op}", exclusive.op));
+            self.witness.passed_on(exclusive.op);
+            if token <= exclusive.token {
+                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.token));
             }
         }
     }
 
-    /// The request that has this lease now, or that asked for it.
+    /// The call that holds this lease now, or that requested it.
     pub(super) fn op_of(&self, lease: &Lease) -> u64 {
-        let page = self.page(&lease.key).filter(|page| page.owner == lease.owner);
-        page.map_or_else(|| op_of(lease), |page| page.op)
+        let exclusive = self.page(&lease.key).filter(|exclusive| exclusive.owner == lease.owner);
+        exclusive.map_or_else(|| op_of(lease), |exclusive| exclusive.op)
     }
 
     pub(super) fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
         if self.flaw.is_some() {
             return self.acquire(lease);
         }
-        // The book hears of all turns first. A waiter without a watch cannot be told, so it gets no turn.
-        let number = match waiting.watch {
+        // All queue grants go to the oracle's watch first. A waiter without a watch cannot be notified, so it gets
+        // none.
+        let watch_id = match waiting.watch {
             0 => 0,
             _ => self.turns.lock().unwrap_or_else(PoisonError::into_inner).number(),
         };
-        let answer = now(self.store.join(lease, Waiting::new(number, waiting.asked, waiting.stays)));
-        match answer {
+        let response = now(self.store.join(lease, Waiting::new(watch_id, waiting.asked, waiting.stays)));
+        match response {
             Ok(Acquired::Granted { token, remaining }) => self.granted(lease, token, remaining),
             Ok(Acquired::Taken { queued: true, .. }) => {
                 self.book().waiting.insert(lease.owner, (lease.clone(), waiting.watch));
             }
             _ => {}
         }
-        self.called(|| format!("join {} for {}: {answer:?}", lease.key, op_of(lease)));
-        answer
+        self.called(|| format!("join {} for {}: {response:?}", lease.key, op_of(lease)));
+        response
     }
 
     pub(super) fn waitlist(
@@ -147,34 +148,34 @@ impl Ledger {
         {
             self.free_whatever(&lease.key);
         }
-        let mut asked = lease.clone();
+        let mut request = lease.clone();
         if self.flaw == Some(Flaw::ForgetsOwner) {
-            asked.owner = Owner::random();
+            request.owner = Owner::random();
         }
-        let mut answer = if self.lies() {
+        let mut response = if self.lies() {
             Ok(Acquired::Taken {
                 remaining: lease.ttl,
                 holder: Some(Arc::clone(&lease.holder)),
                 queued: false,
             })
         } else {
-            now(self.store.acquire(&asked))
+            now(self.store.acquire(&request))
         };
         if self.flaw == Some(Flaw::CountsFromOne)
-            && let Ok(Acquired::Granted { token, .. }) = &mut answer
+            && let Ok(Acquired::Granted { token, .. }) = &mut response
         {
             *token = FencingToken::new(self.calls() % 7);
         }
-        if let Ok(Acquired::Granted { token, remaining }) = answer {
+        if let Ok(Acquired::Granted { token, remaining }) = response {
             self.granted(lease, token, remaining);
         }
-        self.called(|| format!("acquire {} for {}: {answer:?}", lease.key, op_of(lease)));
-        answer
+        self.called(|| format!("acquire {} for {}: {response:?}", lease.key, op_of(lease)));
+        response
     }
 
     pub(super) fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let answer = now(self.store.acquire_many(leases));
-        match &answer {
+        let response = now(self.store.acquire_many(leases));
+        match &response {
             Ok(AcquiredMany::Granted { tokens, remaining }) => {
                 for (lease, token) in leases.iter().zip(tokens) {
                     self.granted(lease, *token, *remaining);
@@ -189,35 +190,35 @@ impl Ledger {
             }
             _ => {}
         }
-        self.called(|| format!("acquire {} keys for {}: {answer:?}", leases.len(), op_of(&leases[0])));
-        answer
+        self.called(|| format!("acquire {} keys for {}: {response:?}", leases.len(), op_of(&leases[0])));
+        response
     }
 
     pub(super) fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        let mut answer = now(self.store.renew(lease));
+        let mut response = now(self.store.renew(lease));
         if self.flaw == Some(Flaw::RenewsForeign) {
-            answer = Ok(Renewed::Renewed { remaining: lease.ttl });
+            response = Ok(Renewed::Renewed { remaining: lease.ttl });
         } else if self.lies() {
-            answer = Ok(Renewed::Lost);
+            response = Ok(Renewed::Lost);
         }
         let now = self.clock.book();
-        match answer {
+        match response {
             Ok(Renewed::Renewed { remaining }) => {
                 self.extend(lease, now + remaining);
             }
             Ok(Renewed::Lost) => self.witness.store_said_lost(self.op_of(lease)),
             _ => {}
         }
-        self.called(|| format!("renew {} for {}: {answer:?}", lease.key, self.op_of(lease)));
-        answer
+        self.called(|| format!("renew {} for {}: {response:?}", lease.key, self.op_of(lease)));
+        response
     }
 
     pub(super) fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        if let Some(page) = self.page(&lease.key)
-            && page.owner == lease.owner
-            && page.end.is_none()
+        if let Some(exclusive) = self.page(&lease.key)
+            && exclusive.owner == lease.owner
+            && exclusive.end.is_none()
         {
-            self.witness.releasing(page.op, &lease.key, page.token);
+            self.witness.releasing(exclusive.op, &lease.key, exclusive.token);
         }
         let share = self.book().shares.holder(lease);
         if let Some((op, token)) = share {
@@ -227,8 +228,8 @@ impl Ledger {
             self.free_whatever(&lease.key);
         }
         let kept = keep.filter(|_| self.flaw != Some(Flaw::ForgetsKeep));
-        let answer = now(self.store.release(lease, kept));
-        match answer {
+        let response = now(self.store.release(lease, kept));
+        match response {
             Ok(Released::Released) => {
                 self.ended(lease, keep);
                 self.take_turns();
@@ -236,8 +237,8 @@ impl Ledger {
             Ok(_) => self.witness.store_said_lost(self.op_of(lease)),
             Err(_) => {}
         }
-        self.called(|| format!("release {} for {}, keep {keep:?}: {answer:?}", lease.key, self.op_of(lease)));
-        answer
+        self.called(|| format!("release {} for {}, keep {keep:?}: {response:?}", lease.key, self.op_of(lease)));
+        response
     }
 
     pub(super) fn release_many(
@@ -249,22 +250,22 @@ impl Ledger {
     }
 
     pub(super) fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let answer = now(self.store.force_release(key, token));
-        if matches!(answer, Ok(Forced::Released)) {
+        let response = now(self.store.force_release(key, token));
+        if matches!(response, Ok(Forced::Released)) {
             let now = self.clock.book();
             let shared_by = self.book().shares.forced(key, now);
             for op in &shared_by {
                 self.witness.forced(*op);
             }
-            if let Some(page) = self.book().pages.get_mut(key).filter(|_| shared_by.is_empty()) {
-                page.end = Some(End::Forced);
-                page.until = now;
-                page.free_at = now;
-                self.witness.forced(page.op);
+            if let Some(exclusive) = self.book().pages.get_mut(key).filter(|_| shared_by.is_empty()) {
+                exclusive.end = Some(End::Forced);
+                exclusive.until = now;
+                exclusive.free_at = now;
+                self.witness.forced(exclusive.op);
             }
         }
-        self.called(|| format!("force {key} {token}: {answer:?}"));
-        answer
+        self.called(|| format!("force {key} {token}: {response:?}"));
+        response
     }
 
     /// Deletes every record.
@@ -294,15 +295,15 @@ impl Ledger {
     }
 }
 
-/// The request that asked for a lease. The actors write its number into the label.
+/// The ID of the call that requested a lease. The actors write it into the label.
 fn op_of(lease: &Lease) -> u64 {
     lease.holder.label.parse().unwrap_or_default()
 }
 
-/// The answer of the memory store, which never waits.
-fn now<T>(asked: impl Future<Output = T>) -> T {
-    match pin!(asked).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(answer) => answer,
+/// Polls a future of the memory store, which is always ready.
+fn now<T>(future: impl Future<Output = T>) -> T {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(response) => response,
         Poll::Pending => panic!("the memory store answers at once"),
     }
 }

@@ -19,7 +19,7 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const RUN: Duration = Duration::from_secs(3);
 const LONG_WAIT: Duration = Duration::from_secs(30);
-/// A writer that has given up keeps sharers out for this long.
+/// A writer that has given up blocks readers and permit holders for this long.
 const WRITER_RESERVATION: Duration = Duration::from_millis(2_500);
 const KEY_SETS: [&[&str]; 8] =
     [&["a"], &["a"], &["a"], &["b"], &["b"], &["a", "b"], &["b", "c"], &["a", "b", "c"]];
@@ -33,11 +33,11 @@ enum Store {
 }
 
 impl Store {
-    fn database(self, seed: u64, chance: &mut Chance) -> Database {
-        let hints = self == Self::Queue || chance.percent(50);
-        Database::with(seed, |weather| {
-            (weather.hints, weather.queue, weather.waitlist) =
-                (hints, self == Self::Queue, self == Self::Waitlist);
+    fn database(self, seed: u64, rng: &mut Chance) -> Database {
+        let wakeups = self == Self::Queue || rng.percent(50);
+        Database::with(seed, |scenario| {
+            (scenario.hints, scenario.queue, scenario.waitlist) =
+                (wakeups, self == Self::Queue, self == Self::Waitlist);
         })
     }
 }
@@ -97,53 +97,53 @@ async fn task(
     locker: Locker,
     process: usize,
     mix: Mix,
-    mut chance: Chance,
+    mut rng: Chance,
     log: Arc<Mutex<Vec<Call>>>,
     start: Instant,
 ) {
     while start.elapsed() < RUN {
-        let keys = if mix == Mix::OneExclusiveKey { KEY_SETS[0] } else { chance.pick(&KEY_SETS) };
+        let keys = if mix == Mix::OneExclusiveKey { KEY_SETS[0] } else { rng.pick(&KEY_SETS) };
         let may_share = mix == Mix::Readers || mix == Mix::ReadersAndPermits && keys.len() == 1;
-        let is_shared = may_share && chance.percent(30);
+        let is_shared = may_share && rng.percent(30);
         let request = if is_shared && mix == Mix::ReadersAndPermits && keys == ["b"] {
             locker.lock("b").permits(2)
         } else {
             locker.lock_many(keys.iter().copied()).read(is_shared)
         };
-        let wait = chance.pick(&[MS * 50, MS * 500, LONG_WAIT, LONG_WAIT]);
-        let cancel_after = if chance.percent(15) { chance.up_to(MS * 100) } else { LONG_WAIT * 2 };
+        let wait = rng.pick(&[MS * 50, MS * 500, LONG_WAIT, LONG_WAIT]);
+        let cancel_after = if rng.percent(15) { rng.up_to(MS * 100) } else { LONG_WAIT * 2 };
         let started = start.elapsed();
         let result = timeout(cancel_after, request.wait(wait).acquire()).await;
         let mut call =
             Call { process, keys, is_shared, wait, started, answered: start.elapsed(), released: None };
         if let Ok(Ok(guard)) = result {
-            sleep(chance.up_to(MS * 20)).await;
+            sleep(rng.up_to(MS * 20)).await;
             call.released = Some(start.elapsed());
             guard.release().await.unwrap();
         }
         log.lock().unwrap().push(call);
-        sleep(chance.up_to(MS * 5)).await;
+        sleep(rng.up_to(MS * 5)).await;
     }
 }
 
 /// Returns the calls in the order of their results, the number of tasks, and the keys at which dead processes wait.
 async fn play(seed: u64, store: Store) -> (Vec<Call>, usize, Vec<&'static str>) {
-    let mut chance = Chance::new(seed);
-    let mut database = store.database(seed, &mut chance);
+    let mut rng = Chance::new(seed);
+    let mut database = store.database(seed, &mut rng);
     // A dead waiter in a granting queue is a crashed holder, which costs `expires`.
-    let dead = if store == Store::Queue { 0 } else { chance.below(3) };
+    let dead = if store == Store::Queue { 0 } else { rng.below(3) };
     let guard = database.process().0.lock_many(["a", "b"]).acquire().await.unwrap();
     let mut blocked = Vec::new();
     for _ in 0..dead {
-        let ((locker, wire), keys) = (database.process(), chance.pick(&KEY_SETS));
+        let ((locker, network), keys) = (database.process(), rng.pick(&KEY_SETS));
         blocked.push(keys[0]);
         tokio::spawn(locker.lock_many(keys.iter().copied()).wait(Wait::Forever).acquire());
         sleep(MS * 300).await;
-        wire.cut(true);
+        network.cut(true);
     }
-    let (processes, tasks) = (1 + chance.below(3), chance.pick(&[1, 3, 10]));
-    let mix = if chance.percent(80) {
-        chance.pick(&[Mix::Readers, Mix::ReadersAndPermits])
+    let (processes, tasks) = (1 + rng.below(3), rng.pick(&[1, 3, 10]));
+    let mix = if rng.percent(80) {
+        rng.pick(&[Mix::Readers, Mix::ReadersAndPermits])
     } else {
         Mix::OneExclusiveKey
     };
@@ -151,7 +151,7 @@ async fn play(seed: u64, store: Store) -> (Vec<Call>, usize, Vec<&'static str>) 
     for process in 0..processes {
         let (locker, _) = database.process();
         for _ in 0..tasks {
-            running.spawn(task(locker.clone(), process, mix, chance.split(), Arc::clone(&log), start));
+            running.spawn(task(locker.clone(), process, mix, rng.split(), Arc::clone(&log), start));
         }
     }
     guard.release().await.unwrap();
@@ -173,7 +173,7 @@ fn check(store: Store) {
             let bound = SECOND * 11 / 10 + if has_sharers { WRITER_RESERVATION } else { Duration::ZERO };
             assert!(idle <= bound, "seed {seed}: the keys were free for {idle:?} during {call:?}");
 
-            // A last attempt is made out of turn.
+            // A call's last attempt, at its deadline, bypasses the queue.
             let in_turn =
                 || call.overtakers(&calls).filter(|other| other.answered < other.started + other.wait);
             let local =
@@ -181,7 +181,7 @@ fn check(store: Store) {
             assert!(local == 0 || call.keys.len() > 1, "seed {seed}: {local} local calls overtook {call:?}");
 
             let is_ordered = store == Store::Waitlist || store == Store::Queue && !is_mixed;
-            // While this call waits for a dead waiter's place to expire, a process without a place finds the key free.
+            // While this call waits for a dead waiter's entry to expire, a process without an entry finds the key free.
             let is_blocked = call.keys.iter().any(|key| blocked.contains(key));
             let ordered_from = call.started + if is_blocked { SECOND } else { Duration::ZERO };
             let counts =
@@ -216,8 +216,8 @@ fn calls_make_progress_without_order_in_the_store() {
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_no_longer_in_front_learns_of_a_grant_without_its_notification() {
     for seed in 0..100 {
-        let mut database = Database::with(seed, |weather| {
-            (weather.hints, weather.queue, weather.waitlist) = (true, true, false);
+        let mut database = Database::with(seed, |scenario| {
+            (scenario.hints, scenario.queue, scenario.waitlist) = (true, true, false);
         });
         let (locker, _) = database.process();
         let mut calls = JoinSet::new();

@@ -1,5 +1,5 @@
-//! Calls for several keys beside tasks that nest the same keys in one order, which need not be byte order. Such a program
-//! cannot deadlock, so some task is nearly always at work, and the calls for several keys are served.
+//! Calls for several keys compete with tasks that nest the same keys in one order, which need not be byte order. Such a
+//! program cannot deadlock, so some task is nearly always working, and the calls for several keys are served.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::simulation::chance::Chance;
 use crate::simulation::seeds;
 use crate::simulation::witness::FIRST_RESERVATION;
 
-/// How long a writer of several keys may keep sharers out of one while it waits for another.
+/// How long a writer of several keys may block readers and permit holders of one while it waits for another.
 const SHARER_RESERVATION: Duration = Duration::from_secs(10).saturating_add(WRITER_RESERVATION);
 
-/// How the outer lock is held while the inner one is requested. The locker can only see through a body.
+/// How the outer lock is held while the inner one is requested. The locker can only detect nesting in a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Nesting {
     Body,
@@ -59,9 +59,9 @@ struct Activity {
 }
 
 impl Workload {
-    fn draw(chance: &mut Chance) -> Self {
+    fn draw(rng: &mut Chance) -> Self {
         use Kind::{Exclusive, OncePer, Permits, Read, ShortWait};
-        let kinds: &[_] = chance.pick(&[
+        let kinds: &[_] = rng.pick(&[
             &[Exclusive][..],
             &[Exclusive],
             &[Read],
@@ -69,14 +69,14 @@ impl Workload {
             &[Exclusive, OncePer, ShortWait],
         ]);
         let mut keys = Vec::new();
-        for key in ["a", "b", "c"].into_iter().take(chance.pick(&[2, 2, 3])) {
-            keys.insert(chance.below(keys.len() + 1), (key, chance.pick(kinds)));
+        for key in ["a", "b", "c"].into_iter().take(rng.pick(&[2, 2, 3])) {
+            keys.insert(rng.below(keys.len() + 1), (key, rng.pick(kinds)));
         }
-        let (crowd, work) = chance.pick(&[(1_u32, MS * 20), (1, MS * 20), (10, MS * 20), (1, SECOND)]);
-        // The outermost hold includes a turn of the whole crowd at each further level.
+        let (crowd, work) = rng.pick(&[(1_u32, MS * 20), (1, MS * 20), (10, MS * 20), (1, SECOND)]);
+        // The outermost hold includes waiting for all other tasks at each inner level.
         let crowd = if keys.len() > 2 { crowd.min(2) } else { crowd };
-        let nesting = chance.pick(&[Nesting::Body, Nesting::Guard, Nesting::Task]);
-        Self { keys, nesting, processes: chance.pick(&[1, 1, 2, 3]), crowd, work }
+        let nesting = rng.pick(&[Nesting::Body, Nesting::Guard, Nesting::Task]);
+        Self { keys, nesting, processes: rng.pick(&[1, 1, 2, 3]), crowd, work }
     }
 
     fn request(&self, locker: &Locker, level: usize) -> LockBuilder {
@@ -91,7 +91,7 @@ impl Workload {
         }
     }
 
-    /// The longest time in which no task may be at work.
+    /// The longest time for which all tasks may be idle at once.
     fn allowed_stall(&self) -> Duration {
         let has = |kind| self.keys.iter().any(|(_, other)| *other == kind);
         // A reservation may grow to twice the wait for an outer key, whose holders each queue for an inner one.
@@ -107,13 +107,13 @@ impl Workload {
 }
 
 impl Run {
-    async fn work(&self, chance: &mut Chance) {
+    async fn work(&self, rng: &mut Chance) {
         self.count(|working| working + 1);
-        sleep(self.workload.work / 2 + chance.up_to(self.workload.work / 2)).await;
+        sleep(self.workload.work / 2 + rng.up_to(self.workload.work / 2)).await;
         self.count(|working| working - 1);
     }
 
-    /// Changes the number of tasks at work, and returns the longest stall so far.
+    /// Changes the number of working tasks, and returns the longest stall so far.
     fn count(&self, change: impl FnOnce(usize) -> usize) -> Duration {
         let mut activity = self.activity.lock().unwrap();
         if activity.working == 0 {
@@ -128,23 +128,23 @@ fn allow_busy(result: Result<(), LockError>) {
     assert!(result.as_ref().err().is_none_or(LockError::is_busy), "{result:?}");
 }
 
-async fn lock_one(run: Arc<Run>, locker: Locker, level: usize, mut chance: Chance) {
-    allow_busy(run.workload.request(&locker, level).run(async |_| run.work(&mut chance).await).await);
+async fn lock_one(run: Arc<Run>, locker: Locker, level: usize, mut rng: Chance) {
+    allow_busy(run.workload.request(&locker, level).run(async |_| run.work(&mut rng).await).await);
 }
 
-async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut chance: Chance) {
+async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut rng: Chance) {
     let Workload { keys, nesting, .. } = &run.workload;
-    let inner_level = level + 1 + chance.below(keys.len() - level - 1);
-    let inner = lock_one(Arc::clone(&run), locker.clone(), inner_level, chance.split());
+    let inner_level = level + 1 + rng.below(keys.len() - level - 1);
+    let inner = lock_one(Arc::clone(&run), locker.clone(), inner_level, rng.split());
     let section = async {
-        run.work(&mut chance).await;
+        run.work(&mut rng).await;
         if *nesting == Nesting::Task {
             // Unlike a bare handle, it aborts the task at the end of the run.
             JoinSet::from_iter([inner]).join_all().await;
         } else {
             inner.await;
         }
-        run.work(&mut chance).await;
+        run.work(&mut rng).await;
     };
     let outer = run.workload.request(&locker, level);
     allow_busy(if *nesting == Nesting::Guard {
@@ -163,8 +163,8 @@ async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut chance: Ch
 async fn play(
     run: Arc<Run>,
     lockers: Vec<Locker>,
-    patience: Duration,
-    mut chance: Chance,
+    max_wait: Duration,
+    mut rng: Chance,
 ) -> (Duration, bool) {
     let Workload { keys, crowd, .. } = &run.workload;
     let (mut contenders, mut calls) = (JoinSet::new(), JoinSet::new());
@@ -172,26 +172,26 @@ async fn play(
         let singles = (0..keys.len()).map(|level| (level, false));
         let nested = (0..keys.len() - 1).map(|level| (level, true));
         for (level, nests) in singles.chain(nested).flat_map(|role| [role; 2]) {
-            let (run, locker) = (Arc::clone(&run), lockers[chance.below(lockers.len())].clone());
-            let mut chance = chance.split();
+            let (run, locker) = (Arc::clone(&run), lockers[rng.below(lockers.len())].clone());
+            let mut rng = rng.split();
             contenders.spawn(async move {
                 loop {
                     let (run, locker) = (Arc::clone(&run), locker.clone());
                     if nests {
-                        Box::pin(lock_nested(run, locker, level, chance.split())).await;
+                        Box::pin(lock_nested(run, locker, level, rng.split())).await;
                     } else {
-                        lock_one(run, locker, level, chance.split()).await;
+                        lock_one(run, locker, level, rng.split()).await;
                     }
                 }
             });
         }
-        let request = lockers[chance.below(lockers.len())].lock_many(keys.iter().map(|(key, _)| key));
-        let request = request.wait(patience);
-        let (run, mut chance) = (Arc::clone(&run), chance.split());
+        let request = lockers[rng.below(lockers.len())].lock_many(keys.iter().map(|(key, _)| key));
+        let request = request.wait(max_wait);
+        let (run, mut rng) = (Arc::clone(&run), rng.split());
         calls.spawn(async move {
             for _ in 0..2 {
-                sleep(chance.up_to(run.workload.work * 10)).await;
-                request.clone().run(async |_| run.work(&mut chance).await).await?;
+                sleep(rng.up_to(run.workload.work * 10)).await;
+                request.clone().run(async |_| run.work(&mut rng).await).await?;
             }
             Ok::<_, LockError>(())
         });
@@ -205,11 +205,11 @@ fn check(store: Store) {
     for seed in seeds(80) {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _context = runtime.enter();
-        let mut chance = Chance::new(seed);
-        let (mut database, workload) = (store.database(seed, &mut chance), Workload::draw(&mut chance));
+        let mut rng = Chance::new(seed);
+        let (mut database, workload) = (store.database(seed, &mut rng), Workload::draw(&mut rng));
         let is_ordered = store == Store::Waitlist || workload.processes == 1;
         let round = workload.work * workload.crowd;
-        let patience = if is_ordered {
+        let max_wait = if is_ordered {
             LONG_WAIT * 2 + round * (50 << workload.keys.len())
         } else {
             SECOND * 6 + round * 20
@@ -217,7 +217,7 @@ fn check(store: Store) {
         let lockers = (0..workload.processes).map(|_| database.process().0).collect();
         let activity = Activity { working: 0, idle_since: Instant::now(), longest_stall: Duration::ZERO };
         let run = Arc::new(Run { workload, activity: Mutex::new(activity) });
-        let (stall, is_served) = runtime.block_on(play(Arc::clone(&run), lockers, patience, chance));
+        let (stall, is_served) = runtime.block_on(play(Arc::clone(&run), lockers, max_wait, rng));
         let workload = &run.workload;
         assert!(stall <= workload.allowed_stall(), "seed {seed}: no work for {stall:?} in {workload:?}");
         assert!(is_served || !is_ordered, "seed {seed}: a call for all keys has starved in {workload:?}");
@@ -239,7 +239,7 @@ fn reservations_form_no_cycle_without_order_in_the_store() {
     check(Store::Unordered);
 }
 
-/// The writer keeps new readers out of `a` through its record, which no local queue shows.
+/// The writer blocks new readers of `a` through the store's record, which no local queue shows.
 #[tokio::test(start_paused = true)]
 async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other() {
     for seed in 0..10 {
@@ -257,11 +257,11 @@ async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other()
 
 #[tokio::test(start_paused = true)]
 async fn a_call_for_two_keys_is_served_between_long_holds_that_never_end_together() {
-    for (is_read, is_apart) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (is_read, is_remote) in [(false, false), (false, true), (true, false), (true, true)] {
         let (hold, mut database) = (SECOND * 8, Store::Waitlist.database(1, &mut Chance::new(1)));
         let (locker, mut holders) = (database.process().0, JoinSet::new());
         for key in ["a", "b", "a", "b"] {
-            let locker = if is_apart { database.process().0 } else { locker.clone() };
+            let locker = if is_remote { database.process().0 } else { locker.clone() };
             holders.spawn(async move {
                 let request = locker.lock(key).read(is_read).wait(Wait::Forever);
                 while request.clone().run(async |_| sleep(hold).await).await.is_ok() {}
@@ -269,7 +269,7 @@ async fn a_call_for_two_keys_is_served_between_long_holds_that_never_end_togethe
             sleep(hold / 4).await;
         }
         let both = locker.lock_many(["a", "b"]).wait(hold * 12).acquire().await;
-        assert!(both.is_ok(), "readers: {is_read}, other processes: {is_apart}: {both:?}");
+        assert!(both.is_ok(), "readers: {is_read}, other processes: {is_remote}: {both:?}");
         assert!(holders.try_join_next().is_none(), "a holder has failed");
     }
 }
