@@ -42,9 +42,8 @@ pub(crate) fn hide(args: &[OsString], arguments: &Arguments) -> Result<(), Failu
 
 /// Returns the arguments without `--url`, and that option's value.
 fn taken_out(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
-    let at = args
-        .iter()
-        .position(|argument| argument == "--url" || argument.as_bytes().starts_with(b"--url="))?;
+    let at =
+        args.iter().position(|argument| argument == "--url" || argument.as_bytes().starts_with(b"--url="))?;
     let (url, next) = match args[at].as_bytes().strip_prefix(b"--url=") {
         Some(url) => (OsStr::from_bytes(url), at + 1),
         None => (args.get(at + 1)?.as_os_str(), at + 2),

@@ -147,7 +147,9 @@ impl Server {
                 program.prepare(&endpoint)?;
             }
             match run(program.as_ref(), &endpoint) {
-                Ok(running) => return Ok(Self { program, running: Some(running), place: endpoint, is_own: false }),
+                Ok(running) => {
+                    return Ok(Self { program, running: Some(running), place: endpoint, is_own: false });
+                }
                 Err(error) => failure = Some(error),
             }
         }

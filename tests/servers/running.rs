@@ -44,7 +44,8 @@ impl Running {
                 None => supervisor.env_remove(name),
             };
         }
-        let mut supervisor = supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let mut supervisor =
+            supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let mut pid = String::new();
         BufReader::new(supervisor.stdout.take().ok_or("no output")?).read_line(&mut pid)?;
         let pid = Pid::from_raw(pid.trim().parse()?).ok_or("no process id")?;

@@ -77,7 +77,9 @@ impl<S: Store> Broken<S> {
         match (self.fault, lease.mode) {
             (Fault::EndsEarly, _) => lease.ttl /= 2,
             (Fault::EndsLate, _) => lease.lock_delay += Duration::from_secs(3),
-            (Fault::CountsWrong, Mode::Permits(permits)) => lease.mode = Mode::Permits(permits.saturating_add(1)),
+            (Fault::CountsWrong, Mode::Permits(permits)) => {
+                lease.mode = Mode::Permits(permits.saturating_add(1))
+            }
             _ => {}
         }
         lease

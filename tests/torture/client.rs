@@ -174,7 +174,9 @@ impl Worker {
             Nemesis::ClockForwardDelay if random.percent(30) => random.share(ttl, 5..60),
             Nemesis::Kill if random.percent(30) && !blocking => random.share(ttl, 5..60),
             // Hold the lock across a few renewals. Some of the broken stores only fail there.
-            Nemesis::Calm | Nemesis::Kill if random.percent(long_hold_percent) && !blocking => random.share(ttl, 100..130),
+            Nemesis::Calm | Nemesis::Kill if random.percent(long_hold_percent) && !blocking => {
+                random.share(ttl, 100..130)
+            }
             nemesis if nemesis.is_of_servers() && random.percent(1) && !blocking => {
                 random.share(ttl, 100..130)
             }
@@ -183,7 +185,16 @@ impl Worker {
             _ => random.micros(0..8_000),
         };
         let panics = self.part.nemesis == Nemesis::Panic && random.percent(40);
-        Call { op: self.tools.recorder.next_op(), keys, way: api, share: mode, wait, think: work_time, blocking, panics }
+        Call {
+            op: self.tools.recorder.next_op(),
+            keys,
+            way: api,
+            share: mode,
+            wait,
+            think: work_time,
+            blocking,
+            panics,
+        }
     }
 
     fn draw_cut(&mut self) -> Option<Cut> {

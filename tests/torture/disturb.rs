@@ -40,7 +40,16 @@ impl<'a> Field<'a> {
         fixture: &'a mut Ground,
         random: Random,
     ) -> Self {
-        Self { part: config, register, history, ground: fixture, random, clients: Vec::new(), stopped: Vec::new(), started: 0 }
+        Self {
+            part: config,
+            register,
+            history,
+            ground: fixture,
+            random,
+            clients: Vec::new(),
+            stopped: Vec::new(),
+            started: 0,
+        }
     }
 
     pub(crate) fn start(&mut self) -> Result<(), Failure> {

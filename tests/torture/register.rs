@@ -132,13 +132,7 @@ impl State {
         format!("{} {}\n", registers.checked, registers.unchecked)
     }
 
-    fn write(
-        &mut self,
-        call: (u32, u64),
-        key: &str,
-        token: u64,
-        (checked, unchecked): (u64, u64),
-    ) -> String {
+    fn write(&mut self, call: (u32, u64), key: &str, token: u64, (checked, unchecked): (u64, u64)) -> String {
         let registers = self.keys.entry(key.to_owned()).or_default();
         let effects = &mut self.effects;
         effects.writes += 1;

@@ -33,7 +33,12 @@ pub(crate) fn race(
 ) -> Result<Vec<Hold>, Failure> {
     let start = |worker: &&Path| {
         let mut command = Command::new(worker);
-        command.args([url, key, scenario]).env(IS_WORKER, "").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
+        command
+            .args([url, key, scenario])
+            .env(IS_WORKER, "")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
     };
     let mut started: Vec<_> = workers.iter().map(start).collect::<Result<_, _>>()?;
     let mut reports = Vec::new();

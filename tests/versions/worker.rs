@@ -225,7 +225,13 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     }
     let mut report = std::io::stdout().lock();
     for (requested, entered, left, token, max_holders) in holds {
-        writeln!(report, "{} {} {} {token} {max_holders}", requested.as_nanos(), entered.as_nanos(), left.as_nanos())?;
+        writeln!(
+            report,
+            "{} {} {} {token} {max_holders}",
+            requested.as_nanos(),
+            entered.as_nanos(),
+            left.as_nanos()
+        )?;
     }
     Ok(())
 }

@@ -84,7 +84,8 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         .to_string()
     } else {
         let location = place_of(&locker);
-        let location = if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") };
+        let location =
+            if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") };
         page(&location, connected, &round_trips, &cycles, &report, &audit)
     };
     Ok(Answer { text, code })

@@ -160,7 +160,8 @@ pub(crate) async fn end(
     let text = if json {
         let (holder_list, may_run) = if is_released { (by, left) } else { (Vec::new(), Duration::ZERO) };
         let holder_list: Vec<_> = holder_list.into_iter().map(person).collect();
-        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": milliseconds(may_run) }).to_string()
+        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": milliseconds(may_run) })
+            .to_string()
     } else if !is_released {
         format!(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \

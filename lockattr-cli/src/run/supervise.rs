@@ -187,7 +187,8 @@ impl Running<'_> {
             Ok(()) => {
                 // The lease outlasts the local validity by a tenth of the TTL. The watchdog waits for half of that
                 // margin.
-                let deadline = if kills { Moment::now() + remaining + self.lease / 20 } else { Moment::NEVER };
+                let deadline =
+                    if kills { Moment::now() + remaining + self.lease / 20 } else { Moment::NEVER };
                 return self.watchdog.expect(&self.job, deadline);
             }
             // Another holder may have the lock already. The command still gets its grace period, as `break` warns.
@@ -295,7 +296,8 @@ impl Running<'_> {
     /// shell then notices, and can resume them all.
     async fn stopped(&mut self, signal: i32) {
         let Some(terminal) = &self.terminal else { return };
-        let tty_signal = [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
+        let tty_signal =
+            [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
         let wants_terminal = tty_signal.is_some();
         if terminal.is_with(self.job.group.0) || (wants_terminal && !terminal.is_ours()) {
             if terminal.is_with(self.job.group.0) {

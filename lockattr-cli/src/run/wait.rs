@@ -151,8 +151,9 @@ async fn narrate(locker: &Locker, options: &Run, started: Moment, output: Say) -
             line.show(format!("{prefix} {}, {why}", quoted(key)));
         } else if !is_logged {
             let (key, why) = obstacle(locker, options).await;
-            let max_wait =
-                max_wait.as_ref().map_or_else(|| "indefinitely".to_owned(), |max_wait| format!("up to {max_wait}"));
+            let max_wait = max_wait
+                .as_ref()
+                .map_or_else(|| "indefinitely".to_owned(), |max_wait| format!("up to {max_wait}"));
             output.line(&format!("waiting {max_wait} for {}, {why}", quoted(key)));
             is_logged = true;
         }

@@ -83,7 +83,10 @@ fn a_rejected_url_parameter_is_named() {
         let user = User::of(&format!("{url}?lockattr_tabel=hunter2"));
         let output = user.lockattr("run -k k -- true").output().unwrap();
         let (printed, expected) = (text(&output), if is_enabled { "`lockattr_tabel=`" } else { "feature" });
-        assert!(code(output.status) == 64 && printed.contains(expected) && !printed.contains("hunter2"), "{printed}");
+        assert!(
+            code(output.status) == 64 && printed.contains(expected) && !printed.contains("hunter2"),
+            "{printed}"
+        );
     }
 }
 
@@ -119,7 +122,10 @@ fn output_names_the_effective_file_and_prefix() {
     let user = User::of("jdbc:sqlite:locks.db");
     for words in ["--prefix app: run -v -k k -- true", "--prefix app: list"] {
         let printed = text(&user.lockattr(words).output().unwrap());
-        assert!(printed.contains(" in sqlite:/") && printed.contains("/locks.db with prefix `app:`"), "{printed}");
+        assert!(
+            printed.contains(" in sqlite:/") && printed.contains("/locks.db with prefix `app:`"),
+            "{printed}"
+        );
     }
 }
 

@@ -37,7 +37,10 @@ fn a_broken_lock_stops_its_command() {
     );
     let pid = running.id();
     let printed = break_it(&user, "");
-    assert!(printed.contains(&format!("process {pid} on ")) && printed.contains("may keep running"), "{printed}");
+    assert!(
+        printed.contains(&format!("process {pid} on ")) && printed.contains("may keep running"),
+        "{printed}"
+    );
     let (code, printed) = end(running);
     assert_eq!(code, 75, "{printed}");
     assert!(printed.contains("lost the lock on k: the store "), "{printed}");

@@ -128,8 +128,7 @@ fn a_command_that_asks_for_it_and_can_never_have_it_ends() {
         let mut pty = Typist::start(&user, "bash --norc --noprofile -i");
         // The subshell exits at once, and the outer shell does not know the job, so `fg` cannot resume it.
         let reads = format!("{traps}echo $$ > pid; while :; do read x < /dev/tty; done");
-        pty
-            .types(&format!("(lockattr run -k k --kill-after 0.2 -c \"{}\" &)\r", reads.replace('$', "\\$")));
+        pty.types(&format!("(lockattr run -k k --kill-after 0.2 -c \"{}\" &)\r", reads.replace('$', "\\$")));
         eventually("the command starts", || user.file("pid").exists());
         eventually("the lock is given back", || user.state("k") == "free");
         assert!(!runs(user.number("pid")));
@@ -277,7 +276,10 @@ fn a_log_gets_one_line_of_a_long_wait() {
     let printed = text(&waited);
     let lines: Vec<_> = printed.lines().collect();
     let (pid, by) = (holder.id(), "held for ");
-    assert!(lines.len() == 2 && lines[0].starts_with("lockattr: waiting up to 3s 500ms for k, "), "{printed}");
+    assert!(
+        lines.len() == 2 && lines[0].starts_with("lockattr: waiting up to 3s 500ms for k, "),
+        "{printed}"
+    );
     assert!(lines[0].contains(by) && lines[0].contains(&format!("process {pid} on ")), "{printed}");
     stop(holder);
 }

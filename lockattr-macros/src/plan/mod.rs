@@ -85,7 +85,8 @@ impl Plan {
         let values = [on_busy.value(), on_error.function(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::in_tokens(&names, expr, &mut used));
         let detached = release == Some("detached");
-        let plan = Self { item, krate, keys, settings, on_busy, on_error, detached, lease: held_name, locker, used };
+        let plan =
+            Self { item, krate, keys, settings, on_busy, on_error, detached, lease: held_name, locker, used };
         plan.check_output(errors);
         plan.check_on_lost(args, errors);
         plan

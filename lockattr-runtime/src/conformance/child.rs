@@ -213,8 +213,10 @@ pub(super) async fn watch_over<S: Store>(bench: &Bench<S>) {
     while !taken_over {
         assert!(now() < deadline + PATIENCE, "no child took over from the last one killed");
         tokio::time::sleep(PAUSE).await;
-        taken_over =
-            contenders.children.iter().any(|(_, log)| beliefs(log, Moment::NEVER).iter().any(|b| b.from > last));
+        taken_over = contenders
+            .children
+            .iter()
+            .any(|(_, log)| beliefs(log, Moment::NEVER).iter().any(|b| b.from > last));
     }
     while !contenders.children.is_empty() {
         contenders.kill(0);

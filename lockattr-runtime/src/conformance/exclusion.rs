@@ -89,7 +89,8 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
             });
         }
         let responses = requests.join_all().await;
-        let grants = responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
+        let grants =
+            responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
         assert!(grants <= 1, "{responses:?}");
         if grants == 0 {
             eventually("rejected requests to be cleaned up", async || {

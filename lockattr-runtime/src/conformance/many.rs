@@ -124,7 +124,8 @@ pub(super) async fn opposite_orders_never_share<S: Store>(bench: &Bench<S>) {
     for _ in 0..50 {
         let (ours, theirs) = (group(bench, &["a", "b"]), group(bench, &["b", "a"]));
         let (one, other) = tokio::join!(here.acquire_many(&ours), there.acquire_many(&theirs));
-        let won = [one.unwrap(), other.unwrap()].map(|response| matches!(response, AcquiredMany::Granted { .. }));
+        let won =
+            [one.unwrap(), other.unwrap()].map(|response| matches!(response, AcquiredMany::Granted { .. }));
         assert_eq!(
             won.iter().filter(|won| **won).count(),
             1,

@@ -53,10 +53,7 @@ impl Held {
     }
 
     /// Creates a handle that covers `hold` and any `outer` holds.
-    pub(crate) fn of_all(
-        hold: Arc<HeldState>,
-        outer: impl ExactSizeIterator<Item = Arc<HeldState>>,
-    ) -> Self {
+    pub(crate) fn of_all(hold: Arc<HeldState>, outer: impl ExactSizeIterator<Item = Arc<HeldState>>) -> Self {
         Self { hold, around: (outer.len() > 0).then(|| outer.collect()) }
     }
 
@@ -117,7 +114,8 @@ impl Held {
         if !self.is_held() {
             return Duration::ZERO;
         }
-        let remaining = |hold: &Arc<HeldState>| hold.env.now().until(hold.step(|validity| validity.stop_at()));
+        let remaining =
+            |hold: &Arc<HeldState>| hold.env.now().until(hold.step(|validity| validity.stop_at()));
         self.holds().map(remaining).min().unwrap_or_default()
     }
 

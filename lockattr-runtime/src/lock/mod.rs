@@ -28,7 +28,7 @@ pub use builder::{Leader, Leadership, LockBuilder};
 pub use guard::Guard;
 pub use locker::Locker;
 pub(crate) use on_busy::is_taken;
-pub(crate) use scope::all as held_by_body;
+pub(crate) use scope::held_locks as held_by_body;
 pub use scope::{Scope, current, holds};
 pub use self_test::{Check, CheckOutcome, SelfTest};
 pub use shutdown::shutdown;

@@ -13,11 +13,11 @@ use crate::held::validity::Standing;
 use crate::held::{Held, HeldState};
 
 thread_local! {
-    static CURRENT: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
+    static CURRENT_FRAME: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
 }
 
 /// A unit of work, which acquires locks while it runs.
-pub(crate) trait Keeps: fmt::Debug + Send + Sync {
+pub(crate) trait HoldsLocks: fmt::Debug + Send + Sync {
     /// The locks that it holds now, most recent first.
     fn held(&self) -> Vec<Held>;
 }
@@ -25,37 +25,37 @@ pub(crate) trait Keeps: fmt::Debug + Send + Sync {
 /// The locks of one body, and a link to the enclosing body's frame.
 #[derive(Debug)]
 pub(crate) struct Frame {
-    holds: Holds,
+    kind: FrameKind,
     outer: Option<Arc<Self>>,
 }
 
 #[derive(Debug)]
-enum Holds {
+enum FrameKind {
     Body(Held),
-    Unit(Arc<dyn Keeps>),
+    Unit(Arc<dyn HoldsLocks>),
 }
 
 impl Frame {
     /// Creates a frame nested in the body that is being polled.
     pub(crate) fn new(held: Held) -> Arc<Self> {
-        Arc::new(Self { holds: Holds::Body(held), outer: running() })
+        Arc::new(Self { kind: FrameKind::Body(held), outer: current_frame() })
     }
 
     /// Like [`new`](Self::new), for a unit of work.
-    pub(crate) fn of_unit(unit: Arc<dyn Keeps>) -> Arc<Self> {
-        Arc::new(Self { holds: Holds::Unit(unit), outer: running() })
+    pub(crate) fn for_unit(unit: Arc<dyn HoldsLocks>) -> Arc<Self> {
+        Arc::new(Self { kind: FrameKind::Unit(unit), outer: current_frame() })
     }
 
     /// Runs `poll` with this frame as the current one.
     pub(crate) fn scoped<T>(self: &Arc<Self>, poll: impl FnOnce() -> T) -> T {
-        struct PutBack(Option<Arc<Frame>>);
-        impl Drop for PutBack {
+        struct RestoreOnDrop(Option<Arc<Frame>>);
+        impl Drop for RestoreOnDrop {
             fn drop(&mut self) {
-                CURRENT.with_borrow_mut(|current| *current = self.0.take());
+                CURRENT_FRAME.with_borrow_mut(|current| *current = self.0.take());
             }
         }
-        let before = CURRENT.with_borrow_mut(|current| current.replace(Arc::clone(self)));
-        let _restore = PutBack(before);
+        let before = CURRENT_FRAME.with_borrow_mut(|current| current.replace(Arc::clone(self)));
+        let _restore = RestoreOnDrop(before);
         poll()
     }
 }
@@ -63,7 +63,7 @@ impl Frame {
 /// Finds the lock through which the running body holds `key` of this store, and the key's name in that lock.
 ///
 /// A lock whose body has ended does not count: a task that was given a scope may outlive the lock.
-pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
+pub(crate) fn find_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
     let holds = |hold: &Arc<HeldState>| {
         let has_ended = || hold.standing() == Standing::Closed || hold.guards.are_gone();
         if hold.store_id() != store || has_ended() {
@@ -72,7 +72,7 @@ pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<HeldState>, Lock
         let index = hold.leases.iter().position(|lease| &*lease.key == key)?;
         Some((Arc::clone(hold), hold.names.get(index)?.clone()))
     };
-    all().find_map(|held| held.holds().find_map(holds))
+    held_locks().find_map(|held| held.holds().find_map(holds))
 }
 
 /// Returns the lock of the innermost running body, or `None` outside a locked body.
@@ -101,7 +101,7 @@ pub(crate) fn holder_of(store: usize, key: &str) -> Option<(Arc<HeldState>, Lock
 /// ```
 #[must_use]
 pub fn current() -> Option<Held> {
-    all().next()
+    held_locks().next()
 }
 
 /// Returns `true` if the running body, or an enclosing one, still holds the lock on `key`.
@@ -109,21 +109,21 @@ pub fn current() -> Option<Held> {
 /// Pass `key` without a prefix; a lock from any locker matches. See [`current`] for what counts as a body.
 #[must_use]
 pub fn holds(key: &str) -> bool {
-    all().any(|held| held.token_of(key).is_some() && held.is_held())
+    held_locks().any(|held| held.token_of(key).is_some() && held.is_held())
 }
 
 /// The locks of the running body and of the enclosing ones, innermost first.
-pub(crate) fn all() -> impl Iterator<Item = Held> {
-    frames().flat_map(|frame| match &frame.holds {
-        Holds::Body(held) => vec![held.clone()],
-        Holds::Unit(unit) => unit.held(),
+pub(crate) fn held_locks() -> impl Iterator<Item = Held> {
+    frames().flat_map(|frame| match &frame.kind {
+        FrameKind::Body(held) => vec![held.clone()],
+        FrameKind::Unit(unit) => unit.held(),
     })
 }
 
 /// The keys of this store that the running body and the enclosing ones hold.
-pub(crate) fn keys(store: usize) -> Vec<Arc<str>> {
+pub(crate) fn held_keys(store: usize) -> Vec<Arc<str>> {
     let mut keys = Vec::new();
-    for held in all() {
+    for held in held_locks() {
         let here = held.holds().filter(|hold| hold.store_id() == store);
         keys.extend(here.flat_map(|hold| hold.leases.iter().map(|lease| Arc::clone(&lease.key))));
     }
@@ -188,8 +188,8 @@ impl Scope {
 }
 
 /// Makes `work` part of the body that is being polled, on whichever thread it runs.
-pub(crate) fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    let frame = running();
+pub(crate) fn in_current_scope<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let frame = current_frame();
     let mut work = Box::pin(work);
     std::future::poll_fn(move |cx| match &frame {
         Some(frame) => frame.scoped(|| work.as_mut().poll(cx)),
@@ -198,11 +198,11 @@ pub(crate) fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
 }
 
 fn frames() -> impl Iterator<Item = Arc<Frame>> {
-    std::iter::successors(running(), |frame| frame.outer.clone())
+    std::iter::successors(current_frame(), |frame| frame.outer.clone())
 }
 
-fn running() -> Option<Arc<Frame>> {
-    CURRENT.with_borrow(Clone::clone)
+fn current_frame() -> Option<Arc<Frame>> {
+    CURRENT_FRAME.with_borrow(Clone::clone)
 }
 
 #[cfg(test)]
@@ -240,16 +240,16 @@ mod tests {
         let id = |store: &Arc<dyn ErasedStore>| Arc::as_ptr(store).addr();
         frame(&one, "a").scoped(|| {
             frame(&one, "b").scoped(|| {
-                assert!(holder_of(id(&one), "a").is_some() && holder_of(id(&one), "b").is_some());
-                assert!(holder_of(id(&other), "a").is_none());
+                assert!(find_hold(id(&one), "a").is_some() && find_hold(id(&one), "b").is_some());
+                assert!(find_hold(id(&other), "a").is_none());
             });
-            assert!(holder_of(id(&one), "b").is_none());
+            assert!(find_hold(id(&one), "b").is_none());
         });
-        assert!(holder_of(id(&one), "a").is_none());
+        assert!(find_hold(id(&one), "a").is_none());
     }
 
     #[test]
-    fn a_panic_puts_the_outer_frame_back() {
+    fn a_panic_restores_the_outer_frame() {
         let store = store();
         let id = Arc::as_ptr(&store).addr();
         frame(&store, "a").scoped(|| {
@@ -258,7 +258,7 @@ mod tests {
                 inner.scoped(|| panic!("in the body"))
             }));
             assert!(panicked.is_err());
-            assert!(holder_of(id, "a").is_some() && holder_of(id, "b").is_none());
+            assert!(find_hold(id, "a").is_some() && find_hold(id, "b").is_none());
         });
     }
 }

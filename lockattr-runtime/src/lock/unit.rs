@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::acquire::request;
 use super::builder::LockBuilder;
 use super::guard::Guard;
-use super::scope::{self, Frame, Keeps};
+use super::scope::{self, Frame, HoldsLocks};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;
@@ -77,7 +77,7 @@ impl Unit {
     }
 }
 
-impl Keeps for Unit {
+impl HoldsLocks for Unit {
     fn held(&self) -> Vec<Held> {
         self.guards.lock().list.iter().rev().map(Guard::held).collect()
     }
@@ -158,7 +158,7 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         let mut frame = None;
         std::future::poll_fn(|cx| {
             // The first poll decides which body or unit this one is inside of.
-            let frame = frame.get_or_insert_with(|| Frame::of_unit(Arc::clone(unit) as _));
+            let frame = frame.get_or_insert_with(|| Frame::for_unit(Arc::clone(unit) as _));
             let check = |cx: &_| unit.guards.lock().list.iter().try_for_each(|guard| guard.look(cx));
             if let Err(lost) = check(cx) {
                 return Poll::Ready(Err(lost));
@@ -214,7 +214,7 @@ impl LockBuilder {
         };
         let request = self.reentrant(true);
         let store = request.locker().shared.store_id();
-        let is_held = |key: &Arc<str>| scope::holder_of(store, key).is_some();
+        let is_held = |key: &Arc<str>| scope::find_hold(store, key).is_some();
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
         // A concurrent branch of the unit may acquire one of the keys first. This request then restarts and reenters
         // it.
@@ -227,7 +227,8 @@ impl LockBuilder {
                 Wait::AtMost(limit) => Wait::AtMost(limit.saturating_sub(env.now().since(started))),
                 Wait::Forever => Wait::Forever,
             };
-            match until(pin!(unit.until(has_more)), Box::pin(request.clone().wait(remaining).acquire())).await {
+            match until(pin!(unit.until(has_more)), Box::pin(request.clone().wait(remaining).acquire())).await
+            {
                 Some(Ok(guard)) => break guard,
                 Some(Err(error)) if !error.is_busy() || !has_more() => return Err(error),
                 _ => {}
@@ -241,7 +242,7 @@ impl LockBuilder {
     /// The lock of an enclosing body that holds all the requested keys, if any.
     fn held_around(&self) -> Option<Held> {
         let keys: Vec<_> = self.keys().map(|key| self.locker().store_key(key)).collect();
-        let mode = request::mode(self.locker(), &self.locked(), self.chosen()).ok()?;
+        let mode = request::resolve_mode(self.locker(), &self.locked(), self.chosen()).ok()?;
         let has = |held: &Held, key: &str| {
             held.holds().any(|hold| {
                 hold.store_id() == self.locker().shared.store_id()
@@ -249,6 +250,6 @@ impl LockBuilder {
                     && hold.leases.iter().any(|lease| &*lease.key == key)
             })
         };
-        scope::all().find(|held| keys.iter().all(|key| has(held, key)))
+        scope::held_locks().find(|held| keys.iter().all(|key| has(held, key)))
     }
 }

@@ -52,7 +52,7 @@ async fn entered(
     let options = options.checked(&keys)?;
     let locker = or_installed(locker, &keys)?;
     let span = tracing::debug_span!("lock", function = site.function);
-    Alone::new(async move { locker.enter(keys, options, call_site).await }.instrument(span)).await
+    Alone::new(async move { locker.acquire(keys, options, call_site).await }.instrument(span)).await
 }
 
 /// Like [`enter`], for a plain `fn`.

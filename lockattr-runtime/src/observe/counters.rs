@@ -94,7 +94,8 @@ mod facade {
             LossCause::ShutDown => "shut_down",
             LossCause::GivenBack => "given_back",
         };
-        counter!(LOST, "template" => template.to_owned(), "store" => store, "cause" => cause).increment(increment);
+        counter!(LOST, "template" => template.to_owned(), "store" => store, "cause" => cause)
+            .increment(increment);
     }
 
     pub(in crate::observe) fn hold(template: &str, store: &'static str, held_for: Duration) {
@@ -120,7 +121,8 @@ mod facade {
 
     fn tell_age(template: &str, store: &'static str, now: Moment, change: impl FnOnce(&mut Since)) {
         let age = gauge!(AGE, "template" => template.to_owned(), "store" => store);
-        let report = |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
+        let report =
+            |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
         holds::change(template, store, change, report);
     }
 

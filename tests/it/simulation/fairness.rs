@@ -37,7 +37,8 @@ impl Database {
 
     pub(super) fn process(&mut self) -> (Locker, Wire) {
         let Scene { ledger: oracle, witness: history, weather: scenario, .. } = &*self.scene;
-        let network = Wire::new(Arc::clone(oracle), Arc::clone(history), scenario.clone(), self.chance.split());
+        let network =
+            Wire::new(Arc::clone(oracle), Arc::clone(history), scenario.clone(), self.chance.split());
         network.heal();
         let machine = SimMachine::new(self.chance.below(usize::MAX) as u64);
         (Locker::simulated(network.clone(), &machine), network)

@@ -197,7 +197,8 @@ fn a_store_that_ends_live_shares_is_seen() {
                 (scenario.keys, scenario.machines, scenario.tasks) = (1, 2, 3);
             })
         });
-        let found: BTreeSet<_> = reports.flat_map(|report| report.faults).map(|(violation, _)| violation).collect();
+        let found: BTreeSet<_> =
+            reports.flat_map(|report| report.faults).map(|(violation, _)| violation).collect();
         assert!(found.contains(&Fault::TwoBelievers), "{sharing:?}: {found:?}");
     }
 }

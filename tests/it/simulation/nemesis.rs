@@ -35,7 +35,8 @@ pub(super) async fn strike(world: Arc<Scene>, mut rng: Chance) {
         (scenario.back_steps, Blow::StepBack),
         (scenario.drift > 0, Blow::Drift),
     ];
-    let mut faults: Vec<_> = choice.into_iter().filter_map(|(enabled, fault)| enabled.then_some(fault)).collect();
+    let mut faults: Vec<_> =
+        choice.into_iter().filter_map(|(enabled, fault)| enabled.then_some(fault)).collect();
     if let Some(flaw @ (Flaw::Forgets | Flaw::ClockJumpsForth)) = scenario.flaw {
         faults.push(Blow::Flaw(flaw));
     }
@@ -122,7 +123,9 @@ fn shut_down(world: &Arc<Scene>, machine: usize, grace: Duration) {
     tokio::spawn(sim_machine.run(async move {
         task_world.host(machine, |host| host.closed = true);
         let still_held = locker.shutdown(grace).await;
-        task_world.witness.note(|| format!("## machine {machine} has shut down, {} still held", still_held.len()));
+        task_world
+            .witness
+            .note(|| format!("## machine {machine} has shut down, {} still held", still_held.len()));
         task_world.witness.disturbed(machine);
         task_world.restart(machine);
     }));

@@ -59,7 +59,15 @@ impl Scene {
                     Wire::new(Arc::clone(&oracle), Arc::clone(&history), scenario.clone(), rng.split());
                 let locker = start(scenario, &network, &machine);
                 machine.drift(drift(scenario, rng));
-                Host { machine, wire: network, locker, generation: 0, closing: false, closed: false, crashed: false }
+                Host {
+                    machine,
+                    wire: network,
+                    locker,
+                    generation: 0,
+                    closing: false,
+                    closed: false,
+                    crashed: false,
+                }
             })
             .collect();
         Arc::new(Self {

@@ -69,9 +69,7 @@ impl Wish {
             wait,
             renew: rng.percent(88),
             min_hold,
-            max_hold: rng
-                .percent(10)
-                .then(|| min_hold.unwrap_or_default() + rng.up_to(expires) + MOMENT),
+            max_hold: rng.percent(10).then(|| min_hold.unwrap_or_default() + rng.up_to(expires) + MOMENT),
             sharing: if is_exclusive { Sharing::Nothing } else { scenario.sharing },
             way: rng.pick(&[
                 Way::Release,

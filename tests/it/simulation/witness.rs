@@ -213,8 +213,8 @@ impl Witness {
 
     /// Checks that the body of `op` is gone when the store is about to release its lease.
     pub(super) fn releasing(&self, op: u64, key: &str, token: u64) {
-        let under_body = self
-            .op(op, |op| op.body_alive && op.belief.as_ref().is_some_and(|view| view.has(key, token)));
+        let under_body =
+            self.op(op, |op| op.body_alive && op.belief.as_ref().is_some_and(|view| view.has(key, token)));
         if under_body == Some(true) {
             self.fault(Fault::ReleasedUnderBody, || {
                 format!("{key} of {op} was released while its body was there")

@@ -298,5 +298,7 @@ pub(super) async fn assert_waiter_polls(holder: &Locker, store: impl Store) {
 /// Waits until `watch` yields `expected`.
 pub(super) async fn told(watch: &mut Watch, expected: &Wake) {
     let notified = async { while watch.next().await.as_ref() != Some(expected) {} };
-    tokio::time::timeout(TTL, notified).await.unwrap_or_else(|_| panic!("the store does not tell {expected:?}"));
+    tokio::time::timeout(TTL, notified)
+        .await
+        .unwrap_or_else(|_| panic!("the store does not tell {expected:?}"));
 }

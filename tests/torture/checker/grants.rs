@@ -204,7 +204,8 @@ impl Story {
             for grant in grants.into_iter().filter(|grant| grant.held && end(grant) > grant.to) {
                 others.retain(|other| end(other) > grant.to);
                 if !others.is_empty() {
-                    let is_compatible = self.share(grant).has_room(others.iter().map(|other| self.share(other)));
+                    let is_compatible =
+                        self.share(grant).has_room(others.iter().map(|other| self.share(other)));
                     found.push((grant, others.clone(), is_compatible));
                 }
                 others.push(grant);

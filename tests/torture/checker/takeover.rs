@@ -16,7 +16,9 @@ pub(super) fn check(timeline: &Story, report: &mut Report, ttl: Duration) {
     let is_dead = |grant: &Grant| grant.left.is_none() && timeline.killed.contains_key(&grant.pid);
     // A dead holder's lease lasts until it expires.
     let end = |grant: &Grant| if is_dead(grant) { grant.until } else { timeline.belief_ends(grant) };
-    for (next, others, _) in timeline.beside_others(end).into_iter().filter(|(.., is_compatible)| !is_compatible) {
+    for (next, others, _) in
+        timeline.beside_others(end).into_iter().filter(|(.., is_compatible)| !is_compatible)
+    {
         let mut dead =
             others.into_iter().filter(|grant| is_dead(grant) && timeline.belief_ends(grant) < next.to);
         if let Some(dead) = dead.next_back() {

@@ -94,8 +94,7 @@ fn contradiction(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
     }
     let Some(arg) = &args.window_offset else { return };
     if args.once_per.is_none() {
-        errors
-            .on(&arg.name, "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`");
+        errors.on(&arg.name, "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`");
     } else if let (Some(offset), Some(window)) = (get("window_offset"), get("once_per"))
         && offset >= window
     {

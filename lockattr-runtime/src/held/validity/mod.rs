@@ -63,7 +63,13 @@ pub(crate) struct Validity {
 
 impl Validity {
     /// Starts a lease whose request was sent at `sent`, and whose response arrived at `now` and reported `remaining`.
-    pub(crate) fn granted(policy: Terms, sent: Moment, now: Moment, remaining: Duration, random: u64) -> Self {
+    pub(crate) fn granted(
+        policy: Terms,
+        sent: Moment,
+        now: Moment,
+        remaining: Duration,
+        random: u64,
+    ) -> Self {
         let mut validity = Self {
             terms: policy,
             entered: sent,

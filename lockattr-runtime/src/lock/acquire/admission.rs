@@ -13,16 +13,17 @@ use crate::lock::state::flow::{Load, Rate};
 use crate::lock::state::retry::{Answer, drawn};
 use crate::time::Moment;
 
-const REMEDY: &str = "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
+const OVERLOAD_ADVICE: &str =
+    "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
 
-fn is_near(renewal_rate: Rate, capacity: Rate) -> bool {
+fn is_near_limit(renewal_rate: Rate, capacity: Rate) -> bool {
     renewal_rate >= capacity / 3 * 2
 }
 
 impl Acquisition<'_> {
     /// Fails the attempt if the locker is overloaded.
     pub(super) fn reject_if_overloaded(&mut self, now: Moment) -> Option<Answer> {
-        self.answers.failure = Some(Arc::new(StoreError::refused(self.overload(now)?)));
+        self.history.last_error = Some(Arc::new(StoreError::refused(self.overload_message(now)?)));
         Some(Answer::Failed { undone: false })
     }
 
@@ -30,14 +31,14 @@ impl Acquisition<'_> {
     pub(super) fn is_near_capacity(&self) -> bool {
         let shared = &self.locker.shared;
         let throughput = shared.renewals.first.throughput_if_queued();
-        throughput.is_some_and(|throughput| is_near(shared.leases.load().1, throughput))
+        throughput.is_some_and(|throughput| is_near_limit(shared.leases.load().1, throughput))
     }
 
     /// Renews a multi-key grant once, queued behind the renewals of held locks, and fails the attempt if that takes too
     /// long. Such grants can arrive faster than throughput is measured, so this admits them at the rate at which they
     /// can be renewed.
     pub(super) async fn reject_unless_renewable(&mut self) -> Option<Answer> {
-        let (shared, leases) = (&self.locker.shared, self.lease.as_ref()?.leases());
+        let (shared, leases) = (&self.locker.shared, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
             (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
         let renewal = async {
@@ -50,36 +51,36 @@ impl Acquisition<'_> {
             renewal::renew_all(shared, leases).await.inspect(|_| slot.succeeded(sent, shared.env.now()))
         };
         let response = shared.within(timeout, pin!(renewal)).await;
-        let error = match (response, self.overload(shared.env.now())) {
+        let error = match (response, self.overload_message(shared.env.now())) {
             (Some(Err(error)), _) => error,
             (_, Some(overload)) => StoreError::refused(overload),
             (Some(Ok(Some(_))), None) => return None,
             (Some(Ok(None)) | None, None) => StoreError::refused(format!(
-                "the keys could not be renewed in time, so the locker is probably overloaded; {REMEDY}"
+                "the keys could not be renewed in time, so the locker is probably overloaded; {OVERLOAD_ADVICE}"
             )),
         };
-        self.answers.failure = Some(Arc::new(error));
+        self.history.last_error = Some(Arc::new(error));
         Some(Answer::Failed { undone: true })
     }
 
     /// If the locker is overloaded, records that as the reason why the attempt timed out.
     pub(super) fn explain_timeout(&mut self, now: Moment) {
-        if let Some(overload) = self.overload(now) {
-            self.answers.failure = Some(Arc::new(StoreError::unknown(overload)));
+        if let Some(overload) = self.overload_message(now) {
+            self.history.last_error = Some(Arc::new(StoreError::unknown(overload)));
         }
     }
 
-    fn overload(&self, now: Moment) -> Option<String> {
+    fn overload_message(&self, now: Moment) -> Option<String> {
         let shared = &self.locker.shared;
         let capacity = shared.renewals.saturated_at(now)?;
         let (keys, renewal_rate) = shared.leases.load();
         // With capacity to spare, the backlog was left by a stall and is about to drain.
-        if !is_near(renewal_rate, capacity) {
+        if !is_near_limit(renewal_rate, capacity) {
             return None;
         }
         Some(format!(
             "the locker is overloaded: its {keys} held locks need about {} renewals per second, and the {} \
-             that the store is completing leave too little headroom; {REMEDY}",
+             that the store is completing leave too little headroom; {OVERLOAD_ADVICE}",
             renewal_rate.div_ceil(3600),
             capacity.div_ceil(3600),
         ))

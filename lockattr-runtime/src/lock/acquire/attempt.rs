@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::shared::Shared;
-use crate::lock::state::queue::{LastResponse, Obstacle, Window};
+use crate::lock::state::queue::{Blocker, ExhaustedWindow, LastResponse};
 use crate::lock::state::retry::{Answer, News, max_attempt_timeout};
 use crate::rt::future::Boxed;
 use crate::rt::queue_timeout;
@@ -20,7 +20,7 @@ use crate::store::waiting::{Join, NextPoll, Position, Response};
 use crate::time::Moment;
 
 /// The store's response to one attempt; `None` if it timed out.
-type Said = Option<Result<Response, StoreError>>;
+type AttemptResult = Option<Result<Response, StoreError>>;
 
 /// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
 pub(super) fn send<'a>(
@@ -29,18 +29,18 @@ pub(super) fn send<'a>(
     join: Option<(&'a mut Position, Join)>,
     limit: Duration,
     max_queued: Duration,
-) -> impl Future<Output = Said> {
+) -> impl Future<Output = AttemptResult> {
     let request: Boxed<'a, _> = match join {
         Some((entries, join)) => Box::pin(shared.store_queue.join(entries, leases, join)),
         None => Box::pin(shared.store_queue.attempt(leases, None)),
     };
     let request = shared.throttle.apply(&shared.env, limit, request);
-    response(shared, leases, limit, queue_timeout::scope(max_queued, request))
+    await_response(shared, leases, limit, queue_timeout::scope(max_queued, request))
 }
 
 /// Awaits `request` for `limit`, and longer if the store is responding to other attempts. Otherwise a short `wait`
 /// would abandon calls that a busy store is about to complete, and add their releases to its load.
-fn response<'a, T>(
+fn await_response<'a, T>(
     shared: &'a Shared,
     leases: &'a [Lease],
     limit: Duration,
@@ -66,26 +66,26 @@ fn response<'a, T>(
 
 /// What a call's attempts have found so far, for the error, the log and the waiters behind this one.
 #[derive(Default)]
-pub(super) struct Answers {
-    pub(super) taken: Option<(usize, Obstacle)>,
+pub(super) struct AttemptHistory {
+    pub(super) blocked_by: Option<(usize, Blocker)>,
     /// The previous holder of a granted key, if it had not released its lease.
-    pub(super) taken_over: Option<Arc<Holder>>,
+    pub(super) taken_over_from: Option<Arc<Holder>>,
     pub(super) next_poll: Option<NextPoll>,
-    pub(super) failure: Option<Arc<StoreError>>,
+    pub(super) last_error: Option<Arc<StoreError>>,
     /// When the first of the current run of timed-out attempts was sent. `None` if the last attempt did not time out.
-    unanswered: Option<Moment>,
+    unresponsive_since: Option<Moment>,
     /// Set if the key with this index is shared in a different mode than the requested one.
-    pub(super) other_mode: Option<(usize, Mode, Option<Arc<Holder>>)>,
+    pub(super) mode_conflict: Option<(usize, Mode, Option<Arc<Holder>>)>,
 }
 
-impl Answers {
+impl AttemptHistory {
     /// Records the `result` of an attempt that was sent at `sent`. Returns its outcome, and the tokens of a grant.
-    pub(super) fn note(
+    pub(super) fn record(
         &mut self,
         shared: &Shared,
         leases: &[Lease],
         sent: Moment,
-        result: Said,
+        result: AttemptResult,
     ) -> (Answer, Vec<FencingToken>) {
         let response = result.as_ref().and_then(|result| result.as_ref().ok());
         let is_queued = response.is_some_and(|response| response.is_queued);
@@ -102,11 +102,11 @@ impl Answers {
             (false, false) => News::None,
         };
         let remark = leases.iter().find_map(Lease::take_remark);
-        let silent_since = self.unanswered.take();
+        let silent_since = self.unresponsive_since.take();
         let outcome = match result.map(|result| result.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {
                 if let Some(Remark::TakenOver(holder)) = remark {
-                    self.taken_over = Some(holder);
+                    self.taken_over_from = Some(holder);
                 }
                 return (Answer::Granted { remaining }, tokens);
             }
@@ -114,27 +114,29 @@ impl Answers {
                 let (window, wakeup) = match remark {
                     Some(Remark::WindowUsed(last_holder)) => {
                         let next = shared.env.now() + remaining;
-                        (Some(Arc::new(Window { next, last_holder })), News::Window)
+                        (Some(Arc::new(ExhaustedWindow { ends_at: next, last_holder })), News::Window)
                     }
                     _ => (None, wakeup),
                 };
-                self.taken = Some((index, Obstacle { holder, window }));
+                self.blocked_by = Some((index, Blocker { holder, window }));
                 Answer::Taken { remaining, undone: index > 0 || is_multi_step, news: wakeup }
             }
             Some(Ok(AcquiredMany::OtherMode { index, mode, holder })) => {
-                self.other_mode = Some((index, mode, holder));
+                self.mode_conflict = Some((index, mode, holder));
                 Answer::Taken { remaining: Duration::ZERO, undone: index > 0 || is_multi_step, news: wakeup }
             }
             Some(Ok(AcquiredMany::Spent { .. })) => Answer::Spent,
             Some(Err(error)) => {
-                let rolled_back = one_by_one && !error.granted_no_key() || is_multi_step && error.is_unknown();
-                self.failure = Some(Arc::new(error));
+                let rolled_back =
+                    one_by_one && !error.granted_no_key() || is_multi_step && error.is_unknown();
+                self.last_error = Some(Arc::new(error));
                 Answer::Failed { undone: rolled_back }
             }
             None => {
-                let since = *self.unanswered.insert(silent_since.unwrap_or(sent));
-                let silence = tenths(shared.env.now().since(since));
-                self.failure = Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
+                let since = *self.unresponsive_since.insert(silent_since.unwrap_or(sent));
+                let silence = round_down_to_tenths(shared.env.now().since(since));
+                self.last_error =
+                    Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
                 Answer::Failed { undone: one_by_one || is_multi_step }
             }
         };
@@ -142,22 +144,22 @@ impl Answers {
     }
 
     /// Whether the attempt failed and certainly had no effect on the store.
-    pub(super) fn was_refused(&self, outcome: Answer) -> bool {
-        let failure = self.failure.as_ref().filter(|_| outcome == Answer::Failed { undone: false });
+    pub(super) fn was_rejected(&self, outcome: Answer) -> bool {
+        let failure = self.last_error.as_ref().filter(|_| outcome == Answer::Failed { undone: false });
         failure.is_some_and(|failure| !failure.is_unknown())
     }
 
     /// Returns the index of the key that blocks the call, and the response that the waiters behind it may report.
-    pub(super) fn for_queue(&self, outcome: Answer) -> (Option<usize>, LastResponse) {
-        match (outcome, &self.failure, &self.taken) {
+    pub(super) fn response_for_waiters(&self, outcome: Answer) -> (Option<usize>, LastResponse) {
+        match (outcome, &self.last_error, &self.blocked_by) {
             (Answer::Failed { .. }, Some(failure), _) => (None, LastResponse::Failed(Arc::clone(failure))),
             // The key is free, but reserved for a waiter in another process.
             (
                 Answer::Taken { remaining: Duration::ZERO, .. },
                 _,
-                Some((index, Obstacle { holder: None, .. })),
+                Some((index, Blocker { holder: None, .. })),
             ) if self.next_poll.is_some() => (Some(*index), LastResponse::None),
-            (Answer::Taken { .. }, _, Some((index, blocker))) if self.other_mode.is_none() => {
+            (Answer::Taken { .. }, _, Some((index, blocker))) if self.mode_conflict.is_none() => {
                 (Some(*index), LastResponse::Busy(blocker.clone()))
             }
             _ => (None, LastResponse::None),
@@ -166,6 +168,6 @@ impl Answers {
 }
 
 /// Rounds down to tenths of a second, for messages.
-fn tenths(duration: Duration) -> Duration {
+fn round_down_to_tenths(duration: Duration) -> Duration {
     Duration::from_millis(100) * u32::try_from(duration.as_millis() / 100).unwrap_or(u32::MAX)
 }

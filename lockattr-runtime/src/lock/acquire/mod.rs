@@ -4,7 +4,7 @@
 mod acquisition;
 mod admission;
 mod attempt;
-mod end;
+mod finish;
 mod reentry;
 pub(crate) mod request;
 mod wait;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tracing::Instrument as _;
 
 use self::acquisition::Acquisition;
-use self::request::Request;
+use self::request::LockRequest;
 use super::engine::shared::Shared;
 use super::guard::Guard;
 use super::locker::Locker;
@@ -29,7 +29,7 @@ impl Locker {
     /// Acquires all of `keys` or none. There must be at least one; order and duplicates do not matter.
     ///
     /// `call_site` is used in errors.
-    pub(crate) async fn enter(
+    pub(crate) async fn acquire(
         &self,
         keys: Vec<Locked>,
         #[cfg_attr(not(feature = "cron"), expect(unused_mut))] mut options: LockOptions,
@@ -42,13 +42,13 @@ impl Locker {
             .resolve_schedule()
             .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
         let started = shared.env.now();
-        let mut cancel_guard = Unfinished { shared, name: &name, started, armed: true };
+        let mut cancel_guard = CancelGuard { shared, name: &name, started, armed: true };
         let span = observe::acquiring(&name, shared.store.name());
         let waits = options.wait != Wait::AtMost(Duration::ZERO);
         let result = if options.reentrant {
-            Box::pin(self.enter_again(keys, &options, call_site, started)).instrument(span).await
+            Box::pin(self.reenter(keys, &options, call_site, started)).instrument(span).await
         } else {
-            Box::pin(self.take_anew(keys, &options, call_site, started)).instrument(span).await
+            Box::pin(self.acquire_from_store(keys, &options, call_site, started)).instrument(span).await
         };
         cancel_guard.armed = false;
         if let Err(error) = &result {
@@ -59,7 +59,7 @@ impl Locker {
     }
 
     /// Acquires all of `keys` without reentry, through the store or a handoff. The call began at `started`.
-    pub(super) async fn take_anew(
+    pub(super) async fn acquire_from_store(
         &self,
         keys: Vec<Locked>,
         options: &LockOptions,
@@ -67,26 +67,27 @@ impl Locker {
         started: Moment,
     ) -> Result<Guard, LockError> {
         let shared = &self.shared;
-        let mut acquisition = Acquisition::new(self, Request::new(self, keys, options, call_site, started)?);
-        acquisition.start_upkeep()?;
-        acquisition.refuse_deadlock()?;
+        let mut acquisition =
+            Acquisition::new(self, LockRequest::new(self, keys, options, call_site, started)?);
+        acquisition.start_renewal_task()?;
+        acquisition.check_deadlock()?;
         let (claim, grant) = loop {
             acquisition.wait_for_attempt().await?;
             let (sent, releases_before) = (shared.env.now(), shared.leases.settled());
-            if let Some(offer) = acquisition.offered(sent) {
+            if let Some(offer) = acquisition.take_offer(sent) {
                 break offer;
             }
             #[cfg(feature = "cron")]
-            acquisition.check_interval(sent)?;
-            let Some((mut outcome, tokens)) = acquisition.ask(sent).await else { continue };
+            acquisition.check_schedule_overdue(sent)?;
+            let Some((mut outcome, tokens)) = acquisition.send_attempt(sent).await else { continue };
             if tokens.len() > 1 && acquisition.is_near_capacity() {
                 // Boxed, so that the futures of requests for one key stay small.
                 outcome = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(outcome);
             }
             let now = shared.env.now();
-            let next = acquisition.judge(outcome, sent, now)?;
+            let next = acquisition.next_step(outcome, sent, now)?;
             if let Next::Enter(validity) = &next
-                && let Some(accepted) = acquisition.keep(validity.clone(), tokens, now)
+                && let Some(accepted) = acquisition.accept_grant(validity.clone(), tokens, now)
             {
                 break accepted;
             }
@@ -94,31 +95,31 @@ impl Locker {
             match next {
                 Next::Enter(_) => {}
                 Next::Again { at, fresh: new_owner } => {
-                    acquisition.tell_attempt(outcome);
+                    acquisition.log_attempt(outcome);
                     if new_owner {
-                        acquisition.discard_lease().await;
+                        acquisition.discard_claim().await;
                     }
-                    acquisition.schedule(outcome, at);
+                    acquisition.schedule_retry(outcome, at);
                 }
                 Next::GiveUp(Reason::Busy) if !acquisition.has_waited_for_own_release => {
                     Box::pin(acquisition.wait_for_own_release(outcome, releases_before)).await?;
                 }
-                Next::GiveUp(reason) => return Err(acquisition.failed(reason)),
+                Next::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
             }
         };
-        acquisition.granted(claim, grant)
+        acquisition.into_guard(claim, grant)
     }
 }
 
 /// Reports an acquisition as cancelled if its future is dropped. Updates the waiter gauge however it ends.
-struct Unfinished<'a> {
+struct CancelGuard<'a> {
     shared: &'a Shared,
     name: &'a Locked,
     started: Moment,
     armed: bool,
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
         if self.shared.env.is_forked() {
             return;

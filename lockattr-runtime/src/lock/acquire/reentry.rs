@@ -8,7 +8,7 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::request::Request;
+use super::request::LockRequest;
 use crate::error::{LockError, Locked};
 use crate::held::validity::Standing;
 use crate::lock::guard::Guard;
@@ -21,18 +21,18 @@ impl Locker {
     /// Reenters the locks through which the running body holds some of `keys`, and acquires the other keys.
     ///
     /// If the body holds all the keys, nothing new is acquired, so this still works during a shutdown.
-    pub(super) async fn enter_again(
+    pub(super) async fn reenter(
         &self,
         keys: Vec<Locked>,
         options: &LockOptions,
         call_site: &'static Location<'static>,
         started: Moment,
     ) -> Result<Guard, LockError> {
-        let request = Request::new(self, keys, options, call_site, started)?;
+        let request = LockRequest::new(self, keys, options, call_site, started)?;
         let (mut reentered, mut rest) = (Vec::<Guard>::new(), Vec::new());
         let mut first_new_key = None;
         for (key, name) in request.keys.iter().zip(&request.names) {
-            let outer = scope::holder_of(self.shared.store_id(), key).map(|(hold, _)| hold);
+            let outer = scope::find_hold(self.shared.store_id(), key).map(|(hold, _)| hold);
             if let Some(hold) = outer.filter(|hold| hold.leases[0].mode.covers(request.mode)) {
                 if reentered.iter().any(|guard| std::ptr::eq(guard.hold(), &raw const *hold)) {
                     continue;
@@ -50,21 +50,21 @@ impl Locker {
             rest.push(name.clone());
         }
         let mut options = Cow::Borrowed(options);
-        if !reentered.is_empty() && first_new_key.is_some_and(|key| !self.comes_last(key)) {
+        if !reentered.is_empty() && first_new_key.is_some_and(|key| !self.sorts_after_held_keys(key)) {
             options.to_mut().wait = Wait::AtMost(Duration::ZERO);
         }
         let inner = match reentered.pop() {
             Some(inner) if rest.is_empty() => inner,
             last => {
                 reentered.extend(last);
-                self.take_anew(rest, &options, call_site, started).await?
+                self.acquire_from_store(rest, &options, call_site, started).await?
             }
         };
         Ok(inner.with_those_around(reentered))
     }
 
     /// Whether `key` sorts after all keys of this store that the running body holds.
-    fn comes_last(&self, key: &Arc<str>) -> bool {
-        scope::keys(self.shared.store_id()).iter().all(|held| held < key)
+    fn sorts_after_held_keys(&self, key: &Arc<str>) -> bool {
+        scope::held_keys(self.shared.store_id()).iter().all(|held| held < key)
     }
 }

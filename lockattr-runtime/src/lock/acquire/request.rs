@@ -10,35 +10,35 @@ use crate::held::validity::Terms;
 use crate::key;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::locker::Locker;
-use crate::lock::state::queue::{HandoffRequirements, KeySet, Obstacle};
+use crate::lock::state::queue::{Blocker, HandoffRequirements, KeySet};
 use crate::options::{LockOptions, Wait};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
-const MOST_KEYS: usize = 64;
+const MAX_KEYS: usize = 64;
 /// The label is stored in the record and sent with every attempt, so it is capped well below the length of a key.
-const LONGEST_LABEL: usize = 255;
-const SHORTEST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_LABEL_BYTES: usize = 255;
+const MIN_TTL: Duration = Duration::from_millis(100);
+const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Some stores count in milliseconds.
-const SHORTEST_WINDOW: Duration = Duration::from_millis(1);
-const LONGEST_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+const MIN_WINDOW: Duration = Duration::from_millis(1);
+const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// A validated request for a lock.
-pub(crate) struct Request<'a> {
+pub(crate) struct LockRequest<'a> {
     pub(crate) options: &'a LockOptions,
     /// When the call began.
     pub(crate) started: Moment,
     pub(crate) names: Vec<Locked>,
     pub(crate) keys: KeySet,
-    pub(crate) terms: Terms,
+    pub(crate) policy: Terms,
     pub(crate) mode: Mode,
-    pub(crate) place: &'static Location<'static>,
+    pub(crate) call_site: &'static Location<'static>,
     lock_delay: Duration,
     holder: Arc<Holder>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> LockRequest<'a> {
     pub(crate) fn new(
         locker: &Locker,
         mut names: Vec<Locked>,
@@ -60,16 +60,16 @@ impl<'a> Request<'a> {
         // here.
         names.sort_by_cached_key(|name| locker.store_key(name.key()));
         names.dedup_by(|later, earlier| later.key() == earlier.key());
-        if names.len() > MOST_KEYS {
-            let reason = format!("{} keys were requested; the limit is {MOST_KEYS} at once", names.len());
+        if names.len() > MAX_KEYS {
+            let reason = format!("{} keys were requested; the limit is {MAX_KEYS} at once", names.len());
             return Err(LockError::InvalidOptions { locked: first, reason });
         }
-        let ttl = ttl(locker, &first, options)?;
-        let mode = mode(locker, &first, options)?;
+        let ttl = resolve_ttl(locker, &first, options)?;
+        let mode = resolve_mode(locker, &first, options)?;
         check_window(locker, &first, options, names.len())?;
         // Some stores reject control characters, and a terminal that prints the record would interpret them.
         let mut label = options.label.as_deref().unwrap_or(first.template()).replace(char::is_control, " ");
-        label.truncate(key::truncate(&label, LONGEST_LABEL).len());
+        label.truncate(key::truncate(&label, MAX_LABEL_BYTES).len());
         let keys = names.iter().map(|name| locker.store_key(name.key())).collect();
         let host = &locker.shared.host;
         Ok(Self {
@@ -77,9 +77,9 @@ impl<'a> Request<'a> {
             started,
             names,
             keys,
-            terms: Terms { ttl, renews: options.renew, max_hold: options.max_hold },
+            policy: Terms { ttl, renews: options.renew, max_hold: options.max_hold },
             mode,
-            place: call_site,
+            call_site,
             lock_delay: locker.lock_delay,
             holder: Arc::new(Holder::new(host.host.clone(), host.pid, label)),
         })
@@ -87,23 +87,23 @@ impl<'a> Request<'a> {
 
     /// What another task's lease must match to be handed off to this request. `None` if it accepts no handoff: a
     /// minimum hold counts from a grant, and a request without renewal is entitled to a full TTL.
-    pub(crate) fn accepts(&self) -> Option<HandoffRequirements> {
+    pub(crate) fn handoff_requirements(&self) -> Option<HandoffRequirements> {
         let is_plain = self.mode == Mode::Exclusive
             && self.options.once_per.is_none()
             && self.options.min_hold.is_none();
-        let requirements = HandoffRequirements { ttl: self.terms.ttl, lock_delay: self.lock_delay };
+        let requirements = HandoffRequirements { ttl: self.policy.ttl, lock_delay: self.lock_delay };
         // A handoff keeps the record's label, which followers would mistake for the new leader's.
-        (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.terms.renews)
+        (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.policy.renews)
             .then_some(requirements)
     }
 
     /// The error for a request that `blocker` kept from acquiring the key at `index` until `now`.
-    pub(crate) fn busy(&self, index: usize, blocker: Obstacle, now: Moment) -> LockError {
-        let Obstacle { holder, window } = blocker;
+    pub(crate) fn busy_error(&self, index: usize, blocker: Blocker, now: Moment) -> LockError {
+        let Blocker { holder, window } = blocker;
         let used_window = window.map(|window| {
             let length = self.options.once_per.unwrap_or_default();
             let last_holder = window.last_holder.clone();
-            Arc::new(UsedWindow { length, next_in: now.until(window.next), last_holder })
+            Arc::new(UsedWindow { length, next_in: now.until(window.ends_at), last_holder })
         });
         LockError::Busy {
             locked: self.names[index].clone(),
@@ -114,7 +114,7 @@ impl<'a> Request<'a> {
     }
 
     /// The error for a request for a key that others share in another mode.
-    pub(crate) fn contradicted(
+    pub(crate) fn mode_conflict_error(
         &self,
         (index, mode, holder): (usize, Mode, Option<Arc<Holder>>),
     ) -> LockError {
@@ -139,7 +139,7 @@ impl<'a> Request<'a> {
             .iter()
             .enumerate()
             .map(|(index, key)| {
-                let mut lease = Lease::new(Arc::clone(key), owner, self.terms.ttl);
+                let mut lease = Lease::new(Arc::clone(key), owner, self.policy.ttl);
                 lease.mode = self.mode;
                 lease.lock_delay = self.lock_delay;
                 lease.tokens = tokens;
@@ -157,10 +157,10 @@ impl<'a> Request<'a> {
     }
 }
 
-fn ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration, LockError> {
+fn resolve_ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration, LockError> {
     let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
     let asked = options.expires;
-    if asked < SHORTEST || asked > LONGEST {
+    if asked < MIN_TTL || asked > MAX_TTL {
         return Err(invalid(format!("`expires` is {asked:?}, but must be 100 ms to 24 h")));
     }
     let range = locker.shared.store.ttl_range();
@@ -172,7 +172,7 @@ fn ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration
     }
     let ttl = asked.min(range.max);
     if let Some(min_hold) = options.min_hold {
-        if min_hold > LONGEST {
+        if min_hold > MAX_TTL {
             return Err(invalid(format!("`min_hold` is {min_hold:?}, but must be at most 24 h")));
         }
         if !options.renew && min_hold > ttl && !locker.shared.store.supports(Feature::Keep) {
@@ -195,14 +195,15 @@ fn ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration
 }
 
 /// The mode in which the keys are to be held, or an error if it is invalid or the store does not support it.
-pub(crate) fn mode(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Mode, LockError> {
+pub(crate) fn resolve_mode(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Mode, LockError> {
     let invalid =
         |reason: &str| LockError::InvalidOptions { locked: name.clone(), reason: reason.to_owned() };
     let (mode, required, feature) = match (options.read, options.permits) {
         (false, None) => return Ok(Mode::Exclusive),
         (true, None) => (Mode::Shared, Feature::Shared, "`mode = read`"),
         (false, Some(permits)) => {
-            let permits = NonZeroU32::new(permits).ok_or_else(|| invalid("`permits` must be 1 to 4294967295"))?;
+            let permits =
+                NonZeroU32::new(permits).ok_or_else(|| invalid("`permits` must be 1 to 4294967295"))?;
             (Mode::Permits(permits), Feature::Permits, "`permits`")
         }
         (true, Some(_)) => {
@@ -233,7 +234,7 @@ fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usi
         }
         return Err(invalid("`window_offset` requires `once_per`; set both or neither".to_owned()));
     };
-    if window < SHORTEST_WINDOW || window > LONGEST_WINDOW {
+    if window < MIN_WINDOW || window > MAX_WINDOW {
         return Err(invalid(format!("`once_per` is {window:?}, but must be 1 ms to 366 days")));
     }
     if keys > 1 {

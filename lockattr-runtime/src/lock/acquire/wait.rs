@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquisition::Acquisition;
-use super::request::Request;
+use super::request::LockRequest;
 use crate::error::LockError;
 use crate::held::Grant;
 use crate::held::validity::Terms;
@@ -17,7 +17,7 @@ use crate::lock::engine::claim::Claim;
 use crate::lock::engine::shared::Shared;
 use crate::lock::engine::wakeups;
 use crate::lock::scope;
-use crate::lock::state::queue::{Lane, LastResponse, Obstacle, Status, Waiter};
+use crate::lock::state::queue::{Blocker, LastResponse, QueueClass, Waiter, WaiterStatus};
 use crate::lock::state::retry::{self, Answer, Reason, full_jitter};
 use crate::lock::state::table::Offer;
 use crate::rt::executor;
@@ -34,25 +34,30 @@ const OWN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct NextAttempt {
     pub(super) at: Moment,
     /// From this moment, a wakeup starts the attempt early.
-    pub(super) wakes_from: Moment,
+    pub(super) wakeable_from: Moment,
 }
 
 /// A call's entries in the local wait queues and in the store's queue. Dropping it leaves both.
-pub(super) struct Queued<'a> {
+pub(super) struct QueueHandle<'a> {
     shared: &'a Arc<Shared>,
     pub(super) waiter: Waiter,
-    pub(super) position: Position,
+    pub(super) store_entries: Position,
 }
 
-impl<'a> Queued<'a> {
-    pub(super) fn new(shared: &'a Arc<Shared>, request: &Request<'_>) -> Self {
+impl<'a> QueueHandle<'a> {
+    pub(super) fn new(shared: &'a Arc<Shared>, request: &LockRequest<'_>) -> Self {
         executor::mark();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
-        let class = Lane { is_blocking: executor::blocked().is_some(), window };
-        let outer_keys = scope::keys(shared.store_id()).into();
-        let waiter =
-            Waiter::new(Arc::clone(&request.keys), outer_keys, class, request.mode, request.accepts());
-        Self { shared, waiter, position: Position::default() }
+        let class = QueueClass { is_blocking: executor::blocked().is_some(), window };
+        let outer_keys = scope::held_keys(shared.store_id()).into();
+        let waiter = Waiter::new(
+            Arc::clone(&request.keys),
+            outer_keys,
+            class,
+            request.mode,
+            request.handoff_requirements(),
+        );
+        Self { shared, waiter, store_entries: Position::default() }
     }
 
     /// Takes the lease that the previous task has handed off to this one, if enough of its TTL remains.
@@ -65,7 +70,7 @@ impl<'a> Queued<'a> {
     }
 }
 
-impl Drop for Queued<'_> {
+impl Drop for QueueHandle<'_> {
     fn drop(&mut self) {
         // In a forked child, a thread that had locked the queue is not there to unlock it.
         if self.shared.env.is_forked() {
@@ -89,11 +94,11 @@ impl Acquisition<'_> {
         }
         loop {
             let closed = shared.closed.notified();
-            self.refuse_closed()?;
-            let Some(until) = self.sleeps_until(shared.env.now())? else { return Ok(()) };
+            self.check_open()?;
+            let Some(until) = self.next_wake_time(shared.env.now())? else { return Ok(()) };
             self.count_as_waiting()?;
             let sleep = shared.env.sleep_until(until);
-            match &self.queued {
+            match &self.queue_handle {
                 Some(queued) => {
                     either(pin!(closed), either(pin!(queued.waiter.notify.notified()), sleep)).await;
                 }
@@ -103,8 +108,8 @@ impl Acquisition<'_> {
     }
 
     fn count_as_waiting(&mut self) -> Result<(), LockError> {
-        let (shared, Some(queued)) = (&self.locker.shared, &mut self.queued) else { return Ok(()) };
-        let counted = queued.waiter.count(&shared.queue, self.locker.max_waiters);
+        let (shared, Some(queued)) = (&self.locker.shared, &mut self.queue_handle) else { return Ok(()) };
+        let counted = queued.waiter.count_as_waiting(&shared.queue, self.locker.max_waiters);
         if counted
             .map_err(|waiting| LockError::QueueFull { locked: self.request.names[0].clone(), waiting })?
         {
@@ -115,41 +120,47 @@ impl Acquisition<'_> {
     }
 
     /// Returns when to check again, or `None` if the wait is over.
-    fn sleeps_until(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
+    fn next_wake_time(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         loop {
-            let Some(queued) = &mut self.queued else {
-                return Ok((now < self.next.at).then_some(self.next.at));
+            let Some(queued) = &mut self.queue_handle else {
+                return Ok((now < self.next_attempt.at).then_some(self.next_attempt.at));
             };
-            if self.lease.as_ref().is_some_and(Claim::has_turn) {
+            if self.claim.as_ref().is_some_and(Claim::has_turn) {
                 return Ok(None);
             }
             let (status, recheck) = queued.waiter.poll(&shared.queue, now, deadline);
-            queued.position.retain_reserved(|index| queued.waiter.is_queued_at(index));
+            queued.store_entries.retain_reserved(|index| queued.waiter.is_queued_at(index));
             let due = match status {
-                Status::Handoff => return Ok(None),
-                Status::Ready { is_woken, is_held_locally } => {
+                WaiterStatus::Handoff => return Ok(None),
+                WaiterStatus::Ready { is_woken, is_held_locally } => {
                     if is_woken && is_held_locally {
-                        self.next =
-                            NextAttempt { at: behind_local_holder(shared, now, deadline), wakes_from: now };
+                        self.next_attempt = NextAttempt {
+                            at: retry_time_behind_local_holder(shared, now, deadline),
+                            wakeable_from: now,
+                        };
                     } else if is_woken {
-                        self.next.at = self.next.at.min(self.next.wakes_from);
+                        self.next_attempt.at = self.next_attempt.at.min(self.next_attempt.wakeable_from);
                     }
-                    if self.next.at <= now && queued.waiter.advance() {
+                    if self.next_attempt.at <= now && queued.waiter.advance() {
                         continue;
                     }
-                    self.next.at
+                    self.next_attempt.at
                 }
-                Status::Behind { is_futile: true, .. } if !self.retry.has_attempted() => now,
-                Status::Behind { reads_with_front, .. } => {
-                    queued.position.leave();
+                WaiterStatus::Behind { will_be_rejected: true, .. } if !self.retry.has_attempted() => now,
+                WaiterStatus::Behind { reads_with_front, .. } => {
+                    queued.store_entries.leave();
                     if deadline <= now && !self.retry.has_attempted() {
-                        self.report_last_response(now)?;
+                        self.fail_with_last_response(now)?;
                     }
                     // The store may have granted the key to this call. Unless it retries, the front would wait for that
                     // lease to expire.
-                    let is_in_doubt = self.lease.as_ref().is_some_and(|claim| claim.may_be_granted(now));
-                    if is_in_doubt && !reads_with_front { self.next.at } else { deadline.max(self.next.at) }
+                    let is_in_doubt = self.claim.as_ref().is_some_and(|claim| claim.may_be_granted(now));
+                    if is_in_doubt && !reads_with_front {
+                        self.next_attempt.at
+                    } else {
+                        deadline.max(self.next_attempt.at)
+                    }
                 }
             };
             return Ok((now < due).then(|| due.min(recheck)));
@@ -157,37 +168,39 @@ impl Acquisition<'_> {
     }
 
     /// Fails a call that has timed out in the queue. Without a recent response about its keys, it makes one attempt.
-    fn report_last_response(&self, now: Moment) -> Result<(), LockError> {
-        let Some(queued) = &self.queued else { return Ok(()) };
+    fn fail_with_last_response(&self, now: Moment) -> Result<(), LockError> {
+        let Some(queued) = &self.queue_handle else { return Ok(()) };
         match queued.waiter.last_response(&self.locker.shared.queue, self.request.started, now) {
             (_, LastResponse::None) => Ok(()),
-            (index, LastResponse::Busy(blocker)) => Err(self.request.busy(index, blocker, now)),
-            (_, LastResponse::Failed(source)) => Err(self.store_failed(source)),
+            (index, LastResponse::Busy(blocker)) => Err(self.request.busy_error(index, blocker, now)),
+            (_, LastResponse::Failed(source)) => Err(self.store_error(source)),
         }
     }
 
     /// Schedules the attempt that follows `outcome`: at the time that the store has suggested, or else at `at`.
-    pub(super) fn schedule(&mut self, outcome: Answer, at: Moment) {
+    pub(super) fn schedule_retry(&mut self, outcome: Answer, at: Moment) {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         let now = shared.env.now();
-        let (Answer::Taken { .. }, Some((index, _))) = (outcome, &self.answers.taken) else {
+        let (Answer::Taken { .. }, Some((index, _))) = (outcome, &self.history.blocked_by) else {
             // A wakeup would come from this call's own cleanup, and cut its backoff short.
-            let is_queued = self.lease.as_ref().is_some_and(Claim::has_place);
-            self.next = NextAttempt { at, wakes_from: if is_queued { now } else { at } };
+            let is_queued = self.claim.as_ref().is_some_and(Claim::has_place);
+            self.next_attempt = NextAttempt { at, wakeable_from: if is_queued { now } else { at } };
             return;
         };
-        self.next = NextAttempt { at, wakes_from: now };
-        if let Some(poll) = self.answers.next_poll {
-            self.next.at = (now + poll.after).min(deadline);
+        self.next_attempt = NextAttempt { at, wakeable_from: now };
+        if let Some(poll) = self.history.next_poll {
+            self.next_attempt.at = (now + poll.after).min(deadline);
             if !shared.leases.going_back(&self.request.keys[*index]).is_empty() {
-                self.next.at = self.next.at.max(behind_local_holder(shared, now, deadline));
+                self.next_attempt.at =
+                    self.next_attempt.at.max(retry_time_behind_local_holder(shared, now, deadline));
             } else if !poll.wakes_on_release {
-                self.next.wakes_from = self.next.at;
+                self.next_attempt.wakeable_from = self.next_attempt.at;
             }
         }
         if *index > 0 && !shared.store.supports(Feature::AtomicMany) {
             // The store has acquired and released the earlier keys. Two such calls would wake each other forever.
-            self.next.wakes_from = self.next.wakes_from.max(now + full_jitter(0, shared.env.random()));
+            self.next_attempt.wakeable_from =
+                self.next_attempt.wakeable_from.max(now + full_jitter(0, shared.env.random()));
         }
     }
 
@@ -204,14 +217,14 @@ impl Acquisition<'_> {
         let is_ours = |holder: &Holder| (holder.pid, &holder.host) == (shared.host.pid, &shared.host.host);
         // A shared key has other holders, and the store names only one.
         let is_shared = self.request.mode != Mode::Exclusive;
-        let releasing = match &self.answers.taken {
-            Some((index, Obstacle { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
+        let releasing = match &self.history.blocked_by {
+            Some((index, Blocker { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
                 shared.leases.going_back(&self.request.keys[*index])
             }
-            _ => return Err(self.failed(Reason::Busy)),
+            _ => return Err(self.give_up_error(Reason::Busy)),
         };
         let timeout = |claim: &Claim| shared.timeout(OWN_RELEASE_TIMEOUT, claim.leases());
-        let limit = shared.env.now() + self.lease.as_ref().map_or(OWN_RELEASE_TIMEOUT, timeout);
+        let limit = shared.env.now() + self.claim.as_ref().map_or(OWN_RELEASE_TIMEOUT, timeout);
         loop {
             let changed = shared.leases.changed.notified();
             if !shared.leases.has_any(&releasing) || shared.env.now() >= limit {
@@ -220,19 +233,19 @@ impl Acquisition<'_> {
             either(pin!(changed), shared.env.sleep_until(limit)).await;
         }
         if shared.leases.settled() == releases_before {
-            return Err(self.failed(Reason::Busy));
+            return Err(self.give_up_error(Reason::Busy));
         }
         if matches!(outcome, Answer::Taken { undone: true, .. }) {
             // A release of this owner may still be in flight.
-            self.lease = None;
+            self.claim = None;
         }
-        self.refuse_closed()
+        self.check_open()
     }
 }
 
 /// When to contact the store if a task of this process holds the key. That task hands off its lease or wakes the front,
 /// so this only matters if it holds the lock for longer.
-fn behind_local_holder(shared: &Shared, now: Moment, deadline: Moment) -> Moment {
+fn retry_time_behind_local_holder(shared: &Shared, now: Moment, deadline: Moment) -> Moment {
     let delay = retry::behind_local_holder(shared.others.reports_waiters(), shared.env.random());
     (now + delay).min(deadline.max(now))
 }

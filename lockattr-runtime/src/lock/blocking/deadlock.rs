@@ -39,7 +39,7 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
     env.sleep_until(env.now() + DELAY).await;
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
-    keys.retain(|key| scope::holder_of(shared.store_id(), key).is_none());
+    keys.retain(|key| scope::find_hold(shared.store_id(), key).is_none());
     let blocked = executor::blocked();
     let endless = blocked.filter(|_| wait == Wait::Forever).map(Blocked);
     let mut probe: Option<JoinHandle<()>> = None;

@@ -188,7 +188,7 @@ fn wait_for<T: Send + 'static>(
     if env.is_forked() {
         return Err(LockError::Forked { locked });
     }
-    on_keeper(&**env, scope::carried(work))
+    on_keeper(&**env, scope::in_current_scope(work))
 }
 
 /// Runs `work` on the keeper, and waits for it.

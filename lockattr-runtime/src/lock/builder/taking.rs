@@ -50,7 +50,7 @@ impl LockBuilder {
     /// background. You do lose your position in the wait queue.
     pub async fn acquire(self) -> Result<Guard, LockError> {
         let Self { locker, keys, options, place: call_site } = self;
-        locker.enter(keys, options, call_site).await
+        locker.acquire(keys, options, call_site).await
     }
 
     /// Attempts to acquire the lock once, ignoring `wait`. Returns `None` if it is busy.

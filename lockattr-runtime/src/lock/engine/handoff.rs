@@ -25,7 +25,7 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
         }
     }
     if let Some(budget) = hold.relay {
-        shared.queue.record_relay(&lease.key, now.since(budget.since));
+        shared.queue.record_handoff_span(&lease.key, now.since(budget.since));
     }
     shared.store_queue.released(&hold.leases, now.since(hold.entered()));
     let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.entered() + min_hold);
@@ -44,11 +44,16 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
 
 /// Closes `hold` and returns the grant for the next task, or `None` if the lease must be released.
 fn next(shared: &Shared, hold: &HeldState) -> Option<Grant> {
-    let may_hand_off = hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
+    let may_hand_off =
+        hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
     let budget = hold.relay.filter(|_| may_hand_off)?.next(&hold.leases[0].key, now, &shared.others)?;
     let validity = hold.step(|validity| validity.clone());
     // A renewal in flight must finish before any other request for the lease is sent.
     let is_idle = hold.close() == Standing::Held && hold.renewing.try_lock().is_ok();
-    (is_idle && validity.is_fresh(now)).then(|| Grant { tokens: vec![budget.token], term: validity, relay: Some(budget) })
+    (is_idle && validity.is_fresh(now)).then(|| Grant {
+        tokens: vec![budget.token],
+        term: validity,
+        relay: Some(budget),
+    })
 }

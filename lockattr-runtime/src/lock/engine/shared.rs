@@ -101,7 +101,7 @@ impl Shared {
 
     /// Updates the gauge of waiting tasks.
     pub(crate) fn tell_waiting(&self) {
-        self.waiting.tell(self.store.name(), || self.queue.waiting());
+        self.waiting.tell(self.store.name(), || self.queue.waiter_count());
     }
 
     pub(crate) fn is_closing(&self) -> bool {

@@ -62,7 +62,8 @@ impl Throttle {
                 }
             }
             let sent = env.now();
-            let remaining = queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
+            let remaining =
+                queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
             queue_timeout::scope(remaining, request)
                 .await
                 .inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))

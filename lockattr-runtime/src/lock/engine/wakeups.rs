@@ -67,7 +67,7 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
                 // lease.
                 let may_be_granted = shared.store.supports(Feature::Queue)
                     && (shared.leases.count() != (0, 0) || !shared.detached.lock().is_empty());
-                if shared.queue.waiting() > 0 || may_be_granted {
+                if shared.queue.waiter_count() > 0 || may_be_granted {
                     listen_for_turns(&shared, &watch);
                     idle_check = shared.env.sleep_until(shared.env.now() + LOOK);
                     continue;
@@ -75,7 +75,7 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
                 drop(watch);
                 shared.watching.store(false, Ordering::Release);
                 // A task may have joined the queue meanwhile, and found that the locker was listening.
-                if shared.queue.waiting() > 0 {
+                if shared.queue.waiter_count() > 0 {
                     start(&shared);
                 }
                 return;

@@ -137,7 +137,14 @@ impl Client {
         std::mem::replace(&mut self.phase, Phase::Idle)
     }
 
-    fn ask(&mut self, bounds: Bounds, retry: Retry, mut outstanding: Cleanup, now: Moment, network: &mut Network) {
+    fn ask(
+        &mut self,
+        bounds: Bounds,
+        retry: Retry,
+        mut outstanding: Cleanup,
+        now: Moment,
+        network: &mut Network,
+    ) {
         outstanding.asked(far());
         let asked = if bounds.queue { now } else { Moment::default() };
         network.send(Message::Acquire { owner: self.name(), awaited: true, asked });

@@ -39,8 +39,7 @@ impl HandoffBudget {
         let token = self.token.get() + 1;
         // If the store does not report remote waiters, they may have been waiting since the grant.
         let since = if contention.reports_waiters() { now } else { self.since };
-        let bound =
-            self.bound.or_else(|| contention.limit(key, now).map(|tasks| (tasks, since + MAX_RELAY)));
+        let bound = self.bound.or_else(|| contention.limit(key, now).map(|tasks| (tasks, since + MAX_RELAY)));
         let bound = match bound {
             Some((remaining, until)) if remaining > 1 && now < until => Some((remaining - 1, until)),
             Some(_) => return None,

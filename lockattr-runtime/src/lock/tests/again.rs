@@ -84,7 +84,10 @@ async fn a_holder_of_some_of_the_keys_takes_the_others() {
                 assert!(reentered.token() >= held.token() && reentered.remaining() <= held.remaining());
                 let mut sorted = keys;
                 sorted.sort_unstable();
-                assert_eq!((reentered.keys().collect::<Vec<_>>(), reentered.key()), (sorted.to_vec(), sorted[0]));
+                assert_eq!(
+                    (reentered.keys().collect::<Vec<_>>(), reentered.key()),
+                    (sorted.to_vec(), sorted[0])
+                );
                 let scope = reentered.scope();
                 let handed = tokio::spawn(scope.run(locker.lock_many(keys).reentrant(true).acquire()));
                 assert_eq!(handed.await.expect("no panic").expect("it has all").token(), reentered.token());

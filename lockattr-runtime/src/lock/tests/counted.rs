@@ -114,7 +114,8 @@ fn counters_carry_the_template_and_say_how_it_went() {
 fn what_alerts_look_at_is_there_from_the_first_lock_on() {
     recorded(async |sums| {
         let (locker, _) = faulty();
-        let _guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let _guard =
+            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
         for (name, kind) in [
             ("lockattr_lost_total", "expired"),
             ("lockattr_lost_total", "not_ours"),
@@ -138,7 +139,7 @@ fn a_job_that_hangs_shows_among_short_ones_of_all_lockers() {
         // No other test may use the template, since all lockers of the process share its gauge.
         let enter = async |number: usize| {
             let job = vec![Locked::new("hangs:{job}", format!("hangs:{number}"))];
-            let guard = lockers[number % 2].enter(job, options(SECOND, Duration::ZERO), here()).await;
+            let guard = lockers[number % 2].acquire(job, options(SECOND, Duration::ZERO), here()).await;
             guard.expect("it is free")
         };
         let age = || sums.gauge("lockattr_hold_age_seconds");
@@ -164,11 +165,12 @@ fn gauges_say_how_many_hold_and_wait_now() {
     recorded(async |sums| {
         let (locker, _) = faulty();
         let population = || (sums.gauge("lockattr_held"), sums.gauge("lockattr_waiting"));
-        let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let guard =
+            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
         assert_eq!(population(), (1.0, 0.0));
         let waiter = tokio::spawn({
             let locker = locker.clone();
-            async move { locker.enter(user(), options(SECOND, 5 * SECOND), here()).await }
+            async move { locker.acquire(user(), options(SECOND, 5 * SECOND), here()).await }
         });
         tokio::time::sleep(SECOND).await;
         assert_eq!(population(), (1.0, 1.0));

@@ -26,26 +26,27 @@ pub(super) fn options(expires: Duration, wait: Duration) -> LockOptions {
 /// Triggers every reported event: acquired, busy, cancelled, failed renewal, lost and failed release. Returns the first
 /// owner.
 pub(super) async fn all_that_happens(locker: &Locker, store: &FaultStore<MemoryStore>) -> String {
-    let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let guard = locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
     let owner = guard.hold().leases[0].owner.as_uuid().to_string();
-    locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect_err("it is held");
-    locker.enter(user(), options(SECOND, 2 * SECOND), here()).await.expect_err("it is held");
-    let given_up = locker.enter(user(), options(SECOND, 20 * SECOND), here());
+    locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect_err("it is held");
+    locker.acquire(user(), options(SECOND, 2 * SECOND), here()).await.expect_err("it is held");
+    let given_up = locker.acquire(user(), options(SECOND, 20 * SECOND), here());
     tokio::time::timeout(SECOND, given_up).await.expect_err("it is held");
     store.faults().times(Verb::Renew, 2, Fault::Refuse);
     tokio::time::sleep(2 * SECOND).await;
     store.faults().once(Verb::Release, Fault::LoseRequest);
     guard.release().await.expect_err("it is not confirmed");
     settled(locker, KEY).await;
-    let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let guard = locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
     store.faults().always(Verb::Renew, Fault::Refuse);
     guard.lost().await;
     store.faults().always(Verb::Acquire, Fault::Refuse);
-    locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect_err("the store fails");
+    locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect_err("the store fails");
     drop(guard);
     store.faults().heal();
     settled(locker, KEY).await;
-    let mut guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let mut guard =
+        locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
     {
         let mut body = std::pin::pin!(async { tracing::info!("the body's own") });
         std::future::poll_fn(|cx| guard.poll_body(body.as_mut(), cx)).await.expect("it is held");
@@ -171,7 +172,8 @@ async fn a_lock_that_the_store_no_longer_has_is_explained() {
         let log = Log::default();
         let _default = tracing::subscriber::set_default(log.clone());
         let (locker, store) = faulty();
-        let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let guard =
+            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
         if is_forced {
             locker.force_release(KEY, guard.token()).await.expect("it is held");
         } else {
@@ -185,7 +187,8 @@ async fn a_lock_that_the_store_no_longer_has_is_explained() {
         assert!(log.text().contains(why), "{}", log.text());
         // The loss is logged even if the diagnosis gets no response.
         store.faults().always(Verb::Inspect, Fault::Hang);
-        let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let guard =
+            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
         store.inner().forget_all();
         guard.lost().await;
         assert_eq!(log.text().matches("event ERROR").count(), 2, "{}", log.text());
@@ -239,7 +242,8 @@ async fn a_release_in_the_middle_of_a_renewal_reports_no_failure() {
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, store) = faulty();
     store.faults().always(Verb::Renew, Fault::LateAnswer(SECOND));
-    let guard = locker.enter(user(), options(30 * SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let guard =
+        locker.acquire(user(), options(30 * SECOND, Duration::ZERO), here()).await.expect("it is free");
     while store.faults().calls(Verb::Renew) == 0 {
         tokio::time::sleep(SECOND / 10).await;
     }
@@ -254,7 +258,8 @@ async fn a_body_that_nobody_polls_is_warned_about_once() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
-    let mut guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let mut guard =
+        locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
     let polls = AtomicU64::new(0);
     let mut body = std::pin::pin!(std::future::poll_fn(|_| {
         polls.fetch_add(1, Ordering::Relaxed);
@@ -273,7 +278,7 @@ async fn a_body_that_nobody_polls_is_warned_about_once() {
 #[tokio::test(start_paused = true)]
 async fn the_record_names_its_holder() {
     let (locker, _) = locker();
-    let guard = locker.enter(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let guard = locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
     tokio::time::sleep(SECOND / 2).await;
     let record = locker.inspect(KEY).await.expect("the store answers").expect("it is held");
     assert_eq!(record.token, guard.token());
@@ -282,7 +287,7 @@ async fn the_record_names_its_holder() {
     assert_eq!((holder.pid, holder.label.as_str()), (std::process::id(), TEMPLATE));
     assert!(!holder.host.is_empty());
     let labelled = LockOptions { label: Some("nightly".to_owned()), ..options(SECOND, Duration::ZERO) };
-    let _other = locker.enter(vec![Locked::plain("k")], labelled, here()).await.expect("it is free");
+    let _other = locker.acquire(vec![Locked::plain("k")], labelled, here()).await.expect("it is free");
     let record = locker.inspect("k").await.expect("the store answers").expect("it is held");
     assert!(matches!(record.state, RecordState::Held { holder, .. } if holder.label == "nightly"));
 }
@@ -300,7 +305,7 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
         dead
     };
     hold(10).await;
-    let taken = locker.enter(user(), options(SECOND, 15 * SECOND), here()).await;
+    let taken = locker.acquire(user(), options(SECOND, 15 * SECOND), here()).await;
     taken.expect("the lease is over").release().await.expect("it is held");
     let text = log.text();
     let lines = text.lines().filter(|line| line.ends_with("before=process 7 on web-1 (user:{email})"));
@@ -309,7 +314,7 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
 
     let last = hold(600).await;
     let waits = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
-    let waiting = locker.enter(user(), waits, here());
+    let waiting = locker.acquire(user(), waits, here());
     tokio::time::timeout(90 * SECOND, waiting).await.expect_err("it is held");
     store.release(&last, None).await.expect("it is held");
     let warnings = log.text().matches("still waiting for a held lock").count();

@@ -39,7 +39,10 @@ async fn a_call_that_its_own_body_keeps_out_is_told_about_once_for_each_place() 
     let text = log.text();
     let warnings: Vec<_> = text.lines().filter(|line| line.contains("event WARN")).collect();
     assert_eq!(warnings.len(), 2, "{text}");
-    assert!(warnings.iter().all(|line| line.contains("skipped because the caller already holds")), "{warnings:?}");
+    assert!(
+        warnings.iter().all(|line| line.contains("skipped because the caller already holds")),
+        "{warnings:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

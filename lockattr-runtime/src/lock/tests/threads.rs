@@ -55,7 +55,7 @@ fn a_request_given_up_with_its_runtime_leaves_nothing() {
     drop(runtime);
     drop(guard);
     is_freed(&other);
-    assert_eq!(locker.shared.queue.waiting(), 0);
+    assert_eq!(locker.shared.queue.waiter_count(), 0);
 }
 
 #[test]

@@ -208,7 +208,7 @@ async fn waiters_leave_nothing_behind() {
     assert!(locker.shared.watching.load(Ordering::Relaxed), "it listened");
     // By then the locker has checked whether a task still waits.
     tokio::time::sleep(60 * SECOND).await;
-    assert_eq!((locker.shared.queue.waiting(), tasks()), (0, before));
+    assert_eq!((locker.shared.queue.waiter_count(), tasks()), (0, before));
     assert!(!locker.shared.watching.load(Ordering::Relaxed));
     // A later waiter still gets wakeups.
     let guard = locker.lock("k").acquire().await.expect("it is free");

@@ -141,8 +141,12 @@ mod tests {
                 Err(error) => {
                     let text = error.to_string();
                     assert!(!expected.starts_with("works"), "{url}: {text}");
-                    let has_phrases = expected.split('`').skip(1).step_by(2).all(|words| text.contains(words));
-                    assert!(has_phrases && expected.contains('`') && !text.contains("secret"), "{url}: {text}");
+                    let has_phrases =
+                        expected.split('`').skip(1).step_by(2).all(|words| text.contains(words));
+                    assert!(
+                        has_phrases && expected.contains('`') && !text.contains("secret"),
+                        "{url}: {text}"
+                    );
                 }
             }
         }

@@ -218,7 +218,9 @@ mod tests {
         let remaining = Duration::from_secs(1);
         for capability in [Duty::Answer, Duty::Renew, Duty::Grant] {
             let health = Health::of("redis");
-            assert!(goes_on::<Acquired>(&health, Err(StoreError::refused("no").failing_at(capability))).await);
+            assert!(
+                goes_on::<Acquired>(&health, Err(StoreError::refused("no").failing_at(capability))).await
+            );
             assert_eq!(health.fails_for().is_some(), capability < Duty::Grant);
             // An unresponsive server puts locks at risk, whatever failed before.
             assert!(goes_on::<Acquired>(&health, Err(StoreError::refused("no"))).await);

@@ -165,7 +165,8 @@ impl Broadcast {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let id = NEXT.fetch_add(1, Ordering::Relaxed);
         let inline_handler = Arc::default();
-        let mailbox = Arc::new(Mailbox { number: id, mail: Mutex::default(), direct: Arc::clone(&inline_handler) });
+        let mailbox =
+            Arc::new(Mailbox { number: id, mail: Mutex::default(), direct: Arc::clone(&inline_handler) });
         let mut watchers = self.watchers();
         // Prune dropped watchers here too, in case no wakeup is ever sent.
         watchers.retain(|watcher| watcher.strong_count() > 0);

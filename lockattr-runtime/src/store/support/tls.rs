@@ -26,7 +26,8 @@ impl Tls {
     /// Applies a percent-decoded parameter. Returns `false` if it is not one of these settings.
     pub(crate) fn take(&mut self, name: &str, value: &str) -> Result<bool, String> {
         let normalized = name.to_ascii_lowercase().replace(['-', '_'], "");
-        let normalized = normalized.strip_prefix("ssl").or(normalized.strip_prefix("tls")).unwrap_or(&normalized);
+        let normalized =
+            normalized.strip_prefix("ssl").or(normalized.strip_prefix("tls")).unwrap_or(&normalized);
         let is_consistent = match normalized {
             "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => set(&mut self.ca, value.to_owned()),
             "cert" | "certfile" => set(&mut self.cert, value.to_owned()),

@@ -50,14 +50,16 @@ impl Ledger {
     pub(in crate::simulation) fn held(&self) -> Vec<(Arc<str>, u64)> {
         let now = self.clock.book();
         let model = self.book();
-        let live = model.pages.iter().filter(|(_, exclusive)| exclusive.end.is_none() && now < exclusive.until);
+        let live =
+            model.pages.iter().filter(|(_, exclusive)| exclusive.end.is_none() && now < exclusive.until);
         live.map(|(key, exclusive)| (Arc::clone(key), exclusive.op)).chain(model.shares.held(now)).collect()
     }
 
     /// The last token that the store granted, if any.
     pub(in crate::simulation) fn last_token(&self, key: &str) -> Option<u64> {
         let model = self.book();
-        let token = model.pages.get(key).map_or(0, |exclusive| exclusive.token).max(model.shares.last_token(key));
+        let token =
+            model.pages.get(key).map_or(0, |exclusive| exclusive.token).max(model.shares.last_token(key));
         (token > 0).then_some(token)
     }
 
@@ -77,9 +79,13 @@ impl Ledger {
             return result;
         }
         match self.page(key) {
-            Some(exclusive) if exclusive.token != token => Err(format!("{key} was granted again, to {}", exclusive.op)),
+            Some(exclusive) if exclusive.token != token => {
+                Err(format!("{key} was granted again, to {}", exclusive.op))
+            }
             Some(Page { end: Some(end), .. }) => Err(format!("{key} was ended: {end:?}")),
-            Some(exclusive) if now >= exclusive.until => Err(format!("{key} ran out at {:?}", exclusive.until)),
+            Some(exclusive) if now >= exclusive.until => {
+                Err(format!("{key} ran out at {:?}", exclusive.until))
+            }
             Some(_) => Ok(()),
             None => Err(format!("{key} was never granted")),
         }
@@ -110,14 +116,22 @@ impl Ledger {
                 return;
             }
             if now < exclusive.free_at {
-                let violation = if exclusive.end == Some(End::Released) { Fault::MinHold } else { Fault::TwoGrants };
+                let violation =
+                    if exclusive.end == Some(End::Released) { Fault::MinHold } else { Fault::TwoGrants };
                 let (key, left) = (&lease.key, exclusive.free_at.saturating_sub(now));
-                self.witness
-                    .fault(violation, || format!("{key} went to {op}, {} had it for {left:?} more", exclusive.op));
+                self.witness.fault(violation, || {
+                    format!("{key} went to {op}, {} had it for {left:?} more", exclusive.op)
+                });
             }
-            self.witness.check_min_hold(exclusive.op, &lease.key, exclusive.token, now.saturating_sub(exclusive.granted));
+            self.witness.check_min_hold(
+                exclusive.op,
+                &lease.key,
+                exclusive.token,
+                now.saturating_sub(exclusive.granted),
+            );
             if token.get() <= exclusive.block.1 {
-                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.block.1));
+                self.witness
+                    .fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.block.1));
             }
         }
         let free_since = before.as_ref().map_or(Duration::ZERO, |exclusive| exclusive.free_at);
@@ -152,11 +166,13 @@ impl Ledger {
         let (key, op) = (&lease.key, op_of(lease));
         if let Some(exclusive) = before {
             if now < exclusive.free_at {
-                self.witness
-                    .fault(Fault::TwoGrants, || format!("{op} shares {key}, and {} has it alone", exclusive.op));
+                self.witness.fault(Fault::TwoGrants, || {
+                    format!("{op} shares {key}, and {} has it alone", exclusive.op)
+                });
             }
             if token.get() <= exclusive.block.1 {
-                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.block.1));
+                self.witness
+                    .fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.block.1));
             }
         }
         if let Some(exclusive) = self.book().pages.get_mut(key) {
@@ -191,7 +207,8 @@ impl Ledger {
         {
             exclusive.end = Some(End::Released);
             let kept = keep.map_or(now, |keep| exclusive.granted + keep);
-            exclusive.free_at = if now < exclusive.until { kept.max(now) } else { exclusive.free_at.min(now) };
+            exclusive.free_at =
+                if now < exclusive.until { kept.max(now) } else { exclusive.free_at.min(now) };
             exclusive.until = exclusive.until.min(now);
         }
     }

@@ -98,7 +98,8 @@ impl Ledger {
             self.witness.note(|| format!("{key} passes from op {} to op {op}", exclusive.op));
             self.witness.passed_on(exclusive.op);
             if token <= exclusive.token {
-                self.witness.fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.token));
+                self.witness
+                    .fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.token));
             }
         }
     }
@@ -237,7 +238,9 @@ impl Ledger {
             Ok(_) => self.witness.store_said_lost(self.op_of(lease)),
             Err(_) => {}
         }
-        self.called(|| format!("release {} for {}, keep {keep:?}: {response:?}", lease.key, self.op_of(lease)));
+        self.called(|| {
+            format!("release {} for {}, keep {keep:?}: {response:?}", lease.key, self.op_of(lease))
+        });
         response
     }
 

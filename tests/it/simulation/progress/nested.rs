@@ -160,12 +160,7 @@ async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut rng: Chanc
 }
 
 /// Returns the longest stall, and whether all calls for several keys were served.
-async fn play(
-    run: Arc<Run>,
-    lockers: Vec<Locker>,
-    max_wait: Duration,
-    mut rng: Chance,
-) -> (Duration, bool) {
+async fn play(run: Arc<Run>, lockers: Vec<Locker>, max_wait: Duration, mut rng: Chance) -> (Duration, bool) {
     let Workload { keys, crowd, .. } = &run.workload;
     let (mut contenders, mut calls) = (JoinSet::new(), JoinSet::new());
     for _ in 0..*crowd {

@@ -67,8 +67,8 @@ impl Known {
             self.holder.is_some() && self.group.as_ref().is_none_or(|group| group.first().is_some());
         let delay = if is_held { request.delay } else { 0 };
         let left = (self.end.unwrap_or(0) + delay).saturating_sub(now);
-        let window =
-            window_end(request, EPOCH + self.granted).filter(|end| *end == window_end(request, wall).unwrap());
+        let window = window_end(request, EPOCH + self.granted)
+            .filter(|end| *end == window_end(request, wall).unwrap());
         let remaining = if left > 0 { left } else { window.map_or(0, |end| end - wall) };
         let holder = match &self.group {
             Some(group) => group.first(),
@@ -164,7 +164,9 @@ impl Book {
         let is_shared =
             self.records.get(&request.key).is_some_and(|record| record.is_shared_beyond(now, request.delay));
         if waits && is_shared {
-            self.records.range_mut(..=request.key).for_each(|(_, record)| record.shut(now, wall, request.waits));
+            self.records
+                .range_mut(..=request.key)
+                .for_each(|(_, record)| record.shut(now, wall, request.waits));
         }
     }
 

@@ -114,13 +114,17 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
     passed.store(0, Ordering::SeqCst);
     for op in ops {
         match op {
-            Op::Acquire(request) => assert_eq!(store.acquire(&lease(request)).await.unwrap(), model.acquire(request)),
+            Op::Acquire(request) => {
+                assert_eq!(store.acquire(&lease(request)).await.unwrap(), model.acquire(request))
+            }
             Op::AcquireBoth(request) => {
                 let requests = [Ask { key: 0, ..request.clone() }, Ask { key: 1, ..request.clone() }];
                 let response = store.acquire_many(&requests.each_ref().map(lease)).await.unwrap();
                 assert_eq!(response, model.acquire_both(&requests));
             }
-            Op::Renew(request) => assert_eq!(store.renew(&lease(request)).await.unwrap(), model.renew(request)),
+            Op::Renew(request) => {
+                assert_eq!(store.renew(&lease(request)).await.unwrap(), model.renew(request))
+            }
             Op::Release(request, keep) => {
                 let response = store.release(&lease(request), keep.map(ms)).await.unwrap();
                 assert_eq!(response, model.release(request, *keep));

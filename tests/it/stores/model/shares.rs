@@ -113,8 +113,7 @@ impl Book {
             let left: Vec<_> =
                 group.places.iter().map(|slot| slot.free_at(request.delay).saturating_sub(now)).collect();
             let occupied: Vec<_> = left.into_iter().filter(|left| *left > 0).collect();
-            let held =
-                |left| Acquired::Taken { remaining: ms(left), holder: group.first(), queued: false };
+            let held = |left| Acquired::Taken { remaining: ms(left), holder: group.first(), queued: false };
             if !occupied.is_empty() && group.mode != mode {
                 return Acquired::OtherMode { mode: group.mode, holder: group.first() };
             }
@@ -131,12 +130,23 @@ impl Book {
         }
         let mut record = record.unwrap_or_default();
         let (first, last) = record.tokens(request, wall);
-        let mut group = record.group.take().unwrap_or(Group { number, mode, shut: 0, places: Vec::new(), gone: BTreeSet::new() });
+        let mut group = record.group.take().unwrap_or(Group {
+            number,
+            mode,
+            shut: 0,
+            places: Vec::new(),
+            gone: BTreeSet::new(),
+        });
         group.mode = mode;
         let (expired, mut staying): (Vec<_>, Vec<_>) =
             group.places.into_iter().partition(|slot| slot.free_at(request.delay) <= now);
         group.gone.extend(expired.into_iter().filter_map(|slot| slot.owner));
-        staying.push(Place { owner: Some(request.owner), token: first, end: now + request.ttl, granted: now });
+        staying.push(Place {
+            owner: Some(request.owner),
+            token: first,
+            end: now + request.ttl,
+            granted: now,
+        });
         group.places = staying;
         (record.group, record.token, record.granted) = (Some(group), last, now);
         record.has_changed(now, wall);

@@ -86,7 +86,8 @@ async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
         async { Ok::<_, String>(login) }
     });
     let url = as_user(&server, "ann", "hunter2", "lockattr");
-    let (with_provider, with_url) = (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
+    let (with_provider, with_url) =
+        (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
     for (store, key) in [(&with_provider, "asks"), (&with_url, "knows")] {
         common::take(store, &lease(key)).await;
     }
@@ -200,7 +201,11 @@ fn saying(hello: Document) -> SocketAddr {
         let int = |at: usize| i32::from_le_bytes(request[at..at + 4].try_into().unwrap());
         let (id, operation) = (int(4), int(12));
         let mentions = |name: &[u8]| request.windows(name.len()).any(|window| window == name);
-        let response = if operation == 2004 || mentions(b"hello\0") || mentions(b"isMaster\0") || mentions(b"ismaster\0") {
+        let response = if operation == 2004
+            || mentions(b"hello\0")
+            || mentions(b"isMaster\0")
+            || mentions(b"ismaster\0")
+        {
             hello.clone()
         } else {
             doc! {"ok": 0.0, "code": 10107, "codeName": "NotWritablePrimary", "errmsg": "not primary"}
@@ -243,7 +248,8 @@ async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
 
     // Behind a mapped port, a primary advertises an address that the client cannot reach.
     let inner = format!("127.0.0.1:{}", servers::free_port().unwrap());
-    member_hello.extend(doc! {"isWritablePrimary": true, "secondary": false, "hosts": [&inner], "me": &inner});
+    member_hello
+        .extend(doc! {"isWritablePrimary": true, "secondary": false, "hosts": [&inner], "me": &inner});
     let text = outage(&format!("mongodb://{}", saying(member_hello))).await;
     assert!(text.contains(&inner) && text.contains("`directConnection=true`"), "{text}");
 

@@ -53,7 +53,8 @@ async fn that_loses_answers(server: SocketAddr, dropping: watch::Receiver<bool>)
 
 async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Receiver<bool>) {
     const CHANGE: &[u8] = b"findAndModify";
-    let ((mut requests, mut client), (mut responses, mut server)) = (client.into_split(), server.into_split());
+    let ((mut requests, mut client), (mut responses, mut server)) =
+        (client.into_split(), server.into_split());
     let (is_muted, begun) = (AtomicBool::new(false), dropping.clone());
     let forward_requests = async {
         let mut bytes = [0; 4096];
@@ -113,11 +114,13 @@ async fn an_end_that_an_election_leaves_unanswered_is_not_taken_for_that_of_othe
     let job = lease("job");
     common::take(&store, &job).await;
     let (releaser, released) = (store.clone(), job.clone());
-    let response = unanswered(&server, &dropping, async move { releaser.release(&released, None).await }).await;
+    let response =
+        unanswered(&server, &dropping, async move { releaser.release(&released, None).await }).await;
     assert_eq!(response.unwrap(), Released::Released);
 
     let token = common::take(&store, &lease("job")).await;
-    let response = unanswered(&server, &dropping, async move { store.force_release("job", token).await }).await;
+    let response =
+        unanswered(&server, &dropping, async move { store.force_release("job", token).await }).await;
     assert!(response.as_ref().is_err_and(StoreError::is_unknown), "{response:?}");
 }
 

@@ -28,8 +28,11 @@ async fn user(server: &Server, name: &str, privileges: &str) {
     let file = server.0.place.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all {name} 127.0.0.1/32 scram-sha-256\n{lines}")).unwrap();
-    let grant =
-        if privileges.is_empty() { String::new() } else { format!("grant {privileges} on lockattr_lock to {name};") };
+    let grant = if privileges.is_empty() {
+        String::new()
+    } else {
+        format!("grant {privileges} on lockattr_lock to {name};")
+    };
     server
         .tell(&format!("create role {name} login password 'hunter2'; {grant} select pg_reload_conf()"))
         .await;

@@ -49,7 +49,10 @@ async fn the_least_rights_are_enough() {
     for permission in ["KEYS *", "GET x", "FLUSHALL", "CONFIG GET *"] {
         let mut ann = redis::Client::open(server.url_as("ann", "hunter2")).unwrap().get_connection().unwrap();
         let words: Vec<_> = permission.split(' ').collect();
-        assert!(redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).is_err(), "the user may run {permission}");
+        assert!(
+            redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).is_err(),
+            "the user may run {permission}"
+        );
     }
 }
 
@@ -80,7 +83,10 @@ async fn a_right_that_is_missing_is_named() {
                 why(&error)
             }
         };
-        assert!(message.contains(&format!("{name}`")) || message.contains(&format!("'{name}'")), "{name}: {message}");
+        assert!(
+            message.contains(&format!("{name}`")) || message.contains(&format!("'{name}'")),
+            "{name}: {message}"
+        );
         assert!(message.contains("+evalsha"), "{message}");
     }
 }

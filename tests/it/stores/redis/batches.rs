@@ -82,7 +82,8 @@ async fn each_request_has_its_own_answer() {
     let responses = at_once(strangers.map(|lease| release(store.clone(), lease))).await;
     assert!(responses.iter().all(|response| *response == Released::NotHeld), "{responses:?}");
     for expected in [Released::Released, Released::AlreadyReleased] {
-        let responses = at_once(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
+        let responses =
+            at_once(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
         assert!(responses.iter().all(|response| *response == expected), "{responses:?}");
     }
 }
@@ -92,7 +93,8 @@ async fn one_of_many_gets_the_key() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let responses = at_once((0..MANY).map(|_| acquire(store.clone(), lease("job")))).await;
-    let granted = responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
+    let granted =
+        responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
     let taken = responses.iter().filter(|response| matches!(response, Ok(Acquired::Taken { .. }))).count();
     assert_eq!((granted, taken), (1, MANY - 1));
 }

@@ -169,7 +169,10 @@ impl Sequence<'_> {
                 let responses =
                     (one.acquire_many(&leases).await.unwrap(), other.acquire_many(&leases).await.unwrap());
                 let is_spent = matches!(responses.0, AcquiredMany::Spent { .. });
-                if is_spent && responses.0 != responses.1 && leases.iter().any(|lease| self.is_forgotten(lease)) {
+                if is_spent
+                    && responses.0 != responses.1
+                    && leases.iter().any(|lease| self.is_forgotten(lease))
+                {
                     return false;
                 }
                 self.same(&format!("both: {lease:?}"), &responses.0, &responses.1);
@@ -206,7 +209,11 @@ impl Sequence<'_> {
                     one.force_release(&lease.key, token).await,
                     other.force_release(&lease.key, token).await,
                 );
-                self.same(&format!("force {} {token}", lease.key), &responses.0.unwrap(), &responses.1.unwrap());
+                self.same(
+                    &format!("force {} {token}", lease.key),
+                    &responses.0.unwrap(),
+                    &responses.1.unwrap(),
+                );
             }
         }
         let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);

@@ -203,7 +203,13 @@ impl Claim {
     ) -> Arc<HeldState> {
         self.is_done = true;
         let Shared { store, env, leases, .. } = &*self.shared;
-        let params = Origin { store: Arc::clone(store), env: Arc::clone(env), place: call_site, names, least: min_hold };
+        let params = Origin {
+            store: Arc::clone(store),
+            env: Arc::clone(env),
+            place: call_site,
+            names,
+            least: min_hold,
+        };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.state, grant));
         let now = env.now();
         leases.hold(&hold, hold.look_at(now).unwrap_or(now));

@@ -43,8 +43,8 @@ impl Claim {
         };
         let timed_out = || Err(StoreError::unknown(format!("no response within {limit:.0?}")));
         let response = response.unwrap_or_else(timed_out).map(|response| {
-            let was_overtaken =
-                response != Released::Released && self.shared.leases.is_release_repeated(self.leases[0].owner);
+            let was_overtaken = response != Released::Released
+                && self.shared.leases.is_release_repeated(self.leases[0].owner);
             if was_overtaken { Released::Released } else { response }
         });
         match &response {

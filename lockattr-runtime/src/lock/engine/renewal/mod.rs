@@ -86,8 +86,9 @@ async fn attend(shared: Arc<Shared>, hold: Arc<HeldState>) {
 
 /// Waits until the limiter admits a renewal, and returns the send time. `None` if no renewal is due by then.
 async fn wait_for_slot<'a>(shared: &'a Shared, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
-    let due =
-        || Some(shared.env.now()).filter(|now| hold.step(|validity| validity.due(*now)) == validity::Due::Renew);
+    let due = || {
+        Some(shared.env.now()).filter(|now| hold.step(|validity| validity.due(*now)) == validity::Due::Renew)
+    };
     let mut now = due()?;
     let (deadline, timeout, is_retry) =
         hold.step(|validity| (validity.stop_at(), validity.renewal_timeout(now), validity.is_retrying()));

@@ -14,7 +14,7 @@ use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
 
 /// How many writers at the front of a queue may make a last attempt when they time out.
-const NEAR_FRONT: usize = 4;
+const MAX_FINAL_ATTEMPTS: usize = 4;
 
 /// What another task's lease must match to be handed off to a waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,15 +25,15 @@ pub(crate) struct HandoffRequirements {
 
 /// Why a key is unavailable.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Obstacle {
+pub(crate) struct Blocker {
     pub(crate) holder: Option<Arc<Holder>>,
     /// Set if the key is blocked only by a used `once_per` window.
-    pub(crate) window: Option<Arc<Window>>,
+    pub(crate) window: Option<Arc<ExhaustedWindow>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Window {
-    pub(crate) next: Moment,
+pub(crate) struct ExhaustedWindow {
+    pub(crate) ends_at: Moment,
     pub(crate) last_holder: Option<Arc<Holder>>,
 }
 
@@ -43,14 +43,14 @@ pub(crate) struct Window {
 pub(crate) enum LastResponse {
     #[default]
     None,
-    Busy(Obstacle),
+    Busy(Blocker),
     Failed(Arc<StoreError>),
 }
 
-pub(super) struct Entry {
+pub(super) struct WaiterEntry {
     pub(super) notify: Arc<Notify>,
     pub(super) mode: Mode,
-    pub(super) accepts: Option<HandoffRequirements>,
+    pub(super) handoff_requirements: Option<HandoffRequirements>,
     /// Since its last poll, the waiter has reached the front or the key may have been released.
     pub(super) is_woken: bool,
     pub(super) is_in_flight: bool,
@@ -59,13 +59,13 @@ pub(super) struct Entry {
 #[derive(Default)]
 pub(super) struct Fifo {
     /// By arrival number.
-    pub(super) entries: BTreeMap<u64, Entry>,
+    pub(super) entries: BTreeMap<u64, WaiterEntry>,
     /// The keys that each waiter's enclosing bodies hold, paired with the waiter's arrival number.
     outer_keys: BTreeSet<(Arc<str>, u64)>,
     /// Readers and permit holders up to this arrival number may attempt along with the front.
-    admitted: u64,
+    admitted_up_to: u64,
     /// How many more readers or permit holders may be admitted.
-    credits: u32,
+    admission_credits: u32,
     pub(super) response: LastResponse,
     /// When `response` was last known to be true.
     pub(super) response_at: Moment,
@@ -76,30 +76,30 @@ pub(super) struct Fifo {
     /// Since when the key has been reserved by fronts that wait at a later key.
     pub(super) reserved_since: Option<Moment>,
     /// When the front was last polled, or became the front.
-    pub(super) polled: Moment,
+    pub(super) front_polled_at: Moment,
     /// The lease that the last holder has handed off to the front. If nobody accepts it, the keeper releases it.
     pub(super) handoff: Option<(Owner, HandoffRequirements)>,
     /// How long the last lease was handed off from task to task.
-    pub(super) last_relay: Duration,
+    pub(super) last_handoff_span: Duration,
 }
 
 impl Fifo {
-    pub(super) fn insert(&mut self, arrival: u64, entry: Entry, outer_keys: &[Arc<str>], now: Moment) {
+    pub(super) fn insert(&mut self, arrival: u64, entry: WaiterEntry, outer_keys: &[Arc<str>], now: Moment) {
         self.outer_keys.extend(outer_keys.iter().map(|key| (Arc::clone(key), arrival)));
         // The front may be reserving this key while it waits for one of `outer_keys`.
         if let Some(front) = self.front().filter(|_| !outer_keys.is_empty()) {
             front.notify.notify_one();
         }
         if self.entries.is_empty() {
-            self.credits = capacity(entry.mode) - 1;
-        } else if arrival < self.admitted {
+            self.admission_credits = max_holders(entry.mode) - 1;
+        } else if arrival < self.admitted_up_to {
             self.stop_admitting();
         }
         self.entries.insert(arrival, entry);
         if self.is_front(arrival) {
-            self.polled = now;
+            self.front_polled_at = now;
         }
-        self.admit();
+        self.admit_sharers();
     }
 
     pub(super) fn remove(&mut self, arrival: u64, outer_keys: &[Arc<str>], now: Moment) {
@@ -109,10 +109,10 @@ impl Fifo {
         let was_front = self.is_front(arrival);
         self.entries.remove(&arrival);
         if was_front {
-            self.polled = now;
+            self.front_polled_at = now;
             self.wake_front();
         }
-        self.admit();
+        self.admit_sharers();
     }
 
     /// Removes all waiters before `arrival`, because the front is not being polled. Each rejoins at its next poll.
@@ -121,11 +121,11 @@ impl Fifo {
         for entry in std::mem::replace(&mut self.entries, rest).values() {
             entry.notify.notify_one();
         }
-        self.polled = now;
+        self.front_polled_at = now;
         self.wake_front();
     }
 
-    pub(super) fn front(&self) -> Option<&Entry> {
+    pub(super) fn front(&self) -> Option<&WaiterEntry> {
         self.entries.values().next()
     }
 
@@ -134,65 +134,65 @@ impl Fifo {
     }
 
     pub(super) fn is_admitted(&self, arrival: u64) -> bool {
-        arrival <= self.admitted || self.is_front(arrival)
+        arrival <= self.admitted_up_to || self.is_front(arrival)
     }
 
     /// Whether a body that holds `key` waits in this queue.
-    pub(super) fn blocks_holder_of(&self, key: &Arc<str>) -> bool {
+    pub(super) fn has_waiter_holding(&self, key: &Arc<str>) -> bool {
         self.outer_keys.range((Arc::clone(key), 0)..).next().is_some_and(|(held, _)| held == key)
     }
 
     /// Whether so many writers are ahead that the key counts as busy even between two holders. Otherwise a long queue
     /// that times out at that moment would flood the store with last attempts.
-    pub(super) fn is_far_back(&self, arrival: u64) -> bool {
+    pub(super) fn is_far_from_front(&self, arrival: u64) -> bool {
         let mut writers = self
             .entries
             .range(..arrival)
-            .take(16 * NEAR_FRONT)
+            .take(16 * MAX_FINAL_ATTEMPTS)
             .filter(|(_, entry)| entry.mode == Mode::Exclusive);
-        self.is_contended && writers.nth(NEAR_FRONT - 1).is_some()
+        self.is_contended && writers.nth(MAX_FINAL_ATTEMPTS - 1).is_some()
     }
 
     pub(super) fn front_accepts(&self, requirements: HandoffRequirements) -> bool {
-        self.front().is_some_and(|front| front.accepts == Some(requirements))
+        self.front().is_some_and(|front| front.handoff_requirements == Some(requirements))
     }
 
     pub(super) fn wake_front(&mut self) {
-        self.entries.values_mut().take(1).for_each(Entry::wake);
+        self.entries.values_mut().take(1).for_each(WaiterEntry::wake);
     }
 
     pub(super) fn stop_admitting(&mut self) {
-        (self.admitted, self.credits) = (0, 0);
+        (self.admitted_up_to, self.admission_credits) = (0, 0);
     }
 
     /// A reader or permit holder has acquired the key, so there may be room for more. Permits ramp up like a congestion
     /// window: if all waiters tried after each grant, a full semaphore would get a request from each of them.
-    pub(super) fn shared(&mut self, mode: Mode, had_to_wait: bool) {
+    pub(super) fn on_shared_grant(&mut self, mode: Mode, had_to_wait: bool) {
         let extra = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
-        self.credits = self.credits.saturating_add(extra).min(capacity(mode) - 1);
+        self.admission_credits = self.admission_credits.saturating_add(extra).min(max_holders(mode) - 1);
     }
 
-    fn admit(&mut self) {
-        let Some((&front, &Entry { mode, .. })) = self.entries.first_key_value() else { return };
-        let behind = (Bound::Excluded(front.max(self.admitted)), Bound::Unbounded);
+    fn admit_sharers(&mut self) {
+        let Some((&front, &WaiterEntry { mode, .. })) = self.entries.first_key_value() else { return };
+        let behind = (Bound::Excluded(front.max(self.admitted_up_to)), Bound::Unbounded);
         for (&arrival, entry) in self.entries.range_mut(behind) {
-            if self.credits == 0 || mode == Mode::Exclusive || entry.mode != mode {
+            if self.admission_credits == 0 || mode == Mode::Exclusive || entry.mode != mode {
                 break;
             }
-            (self.admitted, self.credits) = (arrival, self.credits - 1);
+            (self.admitted_up_to, self.admission_credits) = (arrival, self.admission_credits - 1);
             entry.wake();
         }
     }
 }
 
-impl Entry {
+impl WaiterEntry {
     fn wake(&mut self) {
         self.is_woken = true;
         self.notify.notify_one();
     }
 }
 
-fn capacity(mode: Mode) -> u32 {
+fn max_holders(mode: Mode) -> u32 {
     match mode {
         Mode::Exclusive => 1,
         Mode::Shared => u32::MAX,

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::fifo::Fifo;
-pub(crate) use self::fifo::{HandoffRequirements, LastResponse, Obstacle, Window};
-pub(crate) use self::waiter::{Attempt, Status, Waiter};
+pub(crate) use self::fifo::{Blocker, ExhaustedWindow, HandoffRequirements, LastResponse};
+pub(crate) use self::waiter::{QueuePosition, Waiter, WaiterStatus};
 use crate::lease::Owner;
 use crate::rt::sync::Mutex;
 
@@ -23,7 +23,7 @@ pub(crate) type KeySet = Arc<[Arc<str>]>;
 
 /// Selects one of a key's queues. The default is its main queue; the others are rare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lane {
+pub(crate) struct QueueClass {
     /// For callers that block an executor thread, which a task ahead of them might need.
     pub(crate) is_blocking: bool,
     /// The length and offset of a `once_per` window. Callers with one queue here first, so that waiting for the next
@@ -36,8 +36,8 @@ pub(crate) struct WaitQueues(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    by_key: HashMap<Arc<str>, Vec<(Lane, Fifo)>>,
-    waiting: usize,
+    by_key: HashMap<Arc<str>, Vec<(QueueClass, Fifo)>>,
+    waiter_count: usize,
     last_arrival: u64,
 }
 
@@ -59,7 +59,7 @@ impl WaitQueues {
     /// with a request in flight cannot: with a distant store it would accept too late.
     pub(crate) fn hand_off(&self, key: &str, requirements: HandoffRequirements, owner: Owner) -> bool {
         let mut state = self.0.lock();
-        let Some(fifo) = state.get(key, Lane::default()) else { return false };
+        let Some(fifo) = state.get(key, QueueClass::default()) else { return false };
         if !fifo.front_accepts(requirements) || fifo.front().is_some_and(|front| front.is_in_flight) {
             return false;
         }
@@ -69,19 +69,19 @@ impl WaitQueues {
     }
 
     /// Records how long a lease of `key` was handed off from task to task before its release.
-    pub(crate) fn record_relay(&self, key: &str, duration: Duration) {
-        if let Some(fifo) = self.0.lock().get(key, Lane::default()) {
-            fifo.last_relay = duration;
+    pub(crate) fn record_handoff_span(&self, key: &str, duration: Duration) {
+        if let Some(fifo) = self.0.lock().get(key, QueueClass::default()) {
+            fifo.last_handoff_span = duration;
         }
     }
 
     /// The number of waiting tasks.
-    pub(crate) fn waiting(&self) -> usize {
-        self.0.lock().waiting
+    pub(crate) fn waiter_count(&self) -> usize {
+        self.0.lock().waiter_count
     }
 }
 
-fn wake((class, fifo): &mut (Lane, Fifo)) {
+fn wake((class, fifo): &mut (QueueClass, Fifo)) {
     if class.window.is_none() {
         (fifo.is_held_locally, fifo.response) = (false, LastResponse::None);
         fifo.wake_front();
@@ -89,11 +89,11 @@ fn wake((class, fifo): &mut (Lane, Fifo)) {
 }
 
 impl State {
-    fn get(&mut self, key: &str, class: Lane) -> Option<&mut Fifo> {
+    fn get(&mut self, key: &str, class: QueueClass) -> Option<&mut Fifo> {
         self.by_key.get_mut(key)?.iter_mut().find(|(other, _)| *other == class).map(|(_, fifo)| fifo)
     }
 
-    fn get_or_insert(&mut self, key: &Arc<str>, class: Lane) -> &mut Fifo {
+    fn get_or_insert(&mut self, key: &Arc<str>, class: QueueClass) -> &mut Fifo {
         let queues = self.by_key.entry(Arc::clone(key)).or_insert_with(|| Vec::with_capacity(1));
         let index = queues.iter().position(|(other, _)| *other == class).unwrap_or_else(|| {
             queues.push((class, Fifo::default()));
@@ -102,7 +102,7 @@ impl State {
         &mut queues[index].1
     }
 
-    fn remove(&mut self, key: &str, class: Lane) {
+    fn remove(&mut self, key: &str, class: QueueClass) {
         let Some(queues) = self.by_key.get_mut(key) else { return };
         queues.retain(|(other, _)| *other != class);
         if queues.is_empty() {

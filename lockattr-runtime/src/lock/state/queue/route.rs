@@ -3,46 +3,48 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::{KeySet, Lane};
+use super::{KeySet, QueueClass};
 
 /// Every waiting task has a route, so the rarely used fields are boxed.
 pub(super) struct Route {
     keys: KeySet,
-    side_lane: Option<Box<Lane>>,
+    side_class: Option<Box<QueueClass>>,
     /// The key index for each stop; `None` means byte order. A call with a window has only one key.
     order: Option<Box<[u8; 256]>>,
 }
 
 impl Route {
-    pub(super) fn new(keys: KeySet, class: Lane) -> Self {
-        Self { keys, side_lane: (class != Lane::default()).then(|| Box::new(class)), order: None }
+    pub(super) fn new(keys: KeySet, class: QueueClass) -> Self {
+        Self { keys, side_class: (class != QueueClass::default()).then(|| Box::new(class)), order: None }
     }
 
-    pub(super) fn stops(&self) -> u8 {
-        u8::try_from(self.keys.len()).unwrap_or(u8::MAX).saturating_add(self.window_stops())
+    pub(super) fn stop_count(&self) -> u8 {
+        u8::try_from(self.keys.len()).unwrap_or(u8::MAX).saturating_add(self.window_stop_count())
     }
 
-    pub(super) fn window_stops(&self) -> u8 {
-        self.side_lane.as_ref().is_some_and(|class| class.window.is_some()).into()
+    pub(super) fn window_stop_count(&self) -> u8 {
+        self.side_class.as_ref().is_some_and(|class| class.window.is_some()).into()
     }
 
-    pub(super) fn queue(&self, stop: u8) -> (&Arc<str>, Lane) {
-        let class = self.side_lane.as_deref().copied().unwrap_or_default();
-        (&self.keys[self.index(stop)], Lane { window: class.window.filter(|_| stop == 0), ..class })
+    pub(super) fn queue_at(&self, stop: u8) -> (&Arc<str>, QueueClass) {
+        let class = self.side_class.as_deref().copied().unwrap_or_default();
+        (&self.keys[self.key_index(stop)], QueueClass { window: class.window.filter(|_| stop == 0), ..class })
     }
 
     /// The index of the stop's key in byte order, which is how the store identifies it.
-    pub(super) fn index(&self, stop: u8) -> usize {
-        let stop = stop.saturating_sub(self.window_stops());
+    pub(super) fn key_index(&self, stop: u8) -> usize {
+        let stop = stop.saturating_sub(self.window_stop_count());
         self.order.as_ref().map_or(stop, |order| order[usize::from(stop)]).into()
     }
 
-    pub(super) fn stop_of(&self, index: usize) -> u8 {
-        (self.window_stops()..self.stops()).find(|stop| self.index(*stop) == index).unwrap_or_default()
+    pub(super) fn stop_for_key(&self, index: usize) -> u8 {
+        (self.window_stop_count()..self.stop_count())
+            .find(|stop| self.key_index(*stop) == index)
+            .unwrap_or_default()
     }
 
     /// Moves these stops to the start.
-    pub(super) fn promote(&mut self, stops: RangeInclusive<u8>) {
+    pub(super) fn move_to_start(&mut self, stops: RangeInclusive<u8>) {
         let in_byte_order = || Box::new(std::array::from_fn(|index| u8::try_from(index).unwrap_or(u8::MAX)));
         let order = self.order.get_or_insert_with(in_byte_order);
         order[..=usize::from(*stops.end())].rotate_left(usize::from(*stops.start()));

@@ -1,28 +1,34 @@
 use std::num::NonZeroU32;
 
-use super::waiter::{RESERVATION, SHARER_RESERVATION, STALL_TIMEOUT};
+use super::waiter::{INITIAL_RESERVATION, MIN_SHARER_EXCLUSION, STALL_TIMEOUT};
 use super::*;
 use crate::lease::Mode;
 use crate::time::Moment;
 
 const NOW: Moment = Moment::from_nanos(1);
-const PLAIN: HandoffRequirements = HandoffRequirements { ttl: STALL_TIMEOUT, lock_delay: Duration::ZERO };
+const REQUIREMENTS: HandoffRequirements =
+    HandoffRequirements { ttl: STALL_TIMEOUT, lock_delay: Duration::ZERO };
 
 fn join(queues: &WaitQueues, keys: &[&str], mode: Mode) -> Waiter {
-    join_inside(queues, &[], keys, mode)
+    join_while_holding(queues, &[], keys, mode)
 }
 
-fn join_inside(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: Mode) -> Waiter {
+fn join_while_holding(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: Mode) -> Waiter {
     let outer = outer.iter().map(|key| Arc::from(*key)).collect();
-    let requirements = (keys.len() == 1 && mode == Mode::Exclusive).then_some(PLAIN);
-    let mut waiter =
-        Waiter::new(keys.iter().map(|key| Arc::from(*key)).collect(), outer, Lane::default(), mode, requirements);
+    let requirements = (keys.len() == 1 && mode == Mode::Exclusive).then_some(REQUIREMENTS);
+    let mut waiter = Waiter::new(
+        keys.iter().map(|key| Arc::from(*key)).collect(),
+        outer,
+        QueueClass::default(),
+        mode,
+        requirements,
+    );
     may_attempt(queues, &mut waiter, NOW);
     waiter
 }
 
 fn may_attempt(queues: &WaitQueues, waiter: &mut Waiter, now: Moment) -> bool {
-    while matches!(waiter.poll(queues, now, Moment::NEVER).0, Status::Ready { .. }) {
+    while matches!(waiter.poll(queues, now, Moment::NEVER).0, WaiterStatus::Ready { .. }) {
         if !waiter.advance() {
             return true;
         }
@@ -30,21 +36,21 @@ fn may_attempt(queues: &WaitQueues, waiter: &mut Waiter, now: Moment) -> bool {
     false
 }
 
-fn attempting(queues: &WaitQueues, waiters: &mut [Waiter]) -> usize {
+fn count_attempting(queues: &WaitQueues, waiters: &mut [Waiter]) -> usize {
     waiters.iter_mut().map(|waiter| usize::from(may_attempt(queues, waiter, NOW))).sum()
 }
 
 fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
-    waiter.end_attempt(queues, Some(index), LastResponse::Busy(Obstacle::default()), now, now);
+    waiter.end_attempt(queues, Some(index), LastResponse::Busy(Blocker::default()), now, now);
 }
 
 fn grant(queues: &WaitQueues, waiter: &Waiter) {
-    waiter.granted(queues, &Arc::default(), true, NOW);
+    waiter.on_granted(queues, &Arc::default(), true, NOW);
     assert_eq!(waiter.leave(queues, NOW), None);
 }
 
 #[test]
-fn all_modes_and_key_sets_share_one_order() {
+fn waiters_are_served_in_arrival_order_across_modes_and_key_sets() {
     let queues = WaitQueues::default();
     let (read, write) = (Mode::Shared, Mode::Exclusive);
     let calls: [(&[&str], _); 5] =
@@ -52,30 +58,30 @@ fn all_modes_and_key_sets_share_one_order() {
     let mut waiters: Vec<_> = calls.iter().map(|(keys, mode)| join(&queues, keys, *mode)).collect();
     while !waiters.is_empty() {
         assert!(may_attempt(&queues, &mut waiters[0], NOW));
-        assert_eq!(attempting(&queues, &mut waiters), 1);
+        assert_eq!(count_attempting(&queues, &mut waiters), 1);
         grant(&queues, &waiters.remove(0));
     }
     assert!(queues.0.lock().by_key.is_empty());
 }
 
 #[test]
-fn sharers_proceed_together_until_one_is_rejected() {
+fn readers_and_permit_holders_attempt_together_until_one_is_rejected() {
     for (mode, at_first, after_a_grant) in
         [(Mode::Shared, 20, 19), (Mode::Permits(NonZeroU32::MIN.saturating_add(4)), 5, 2)]
     {
         let queues = WaitQueues::default();
         let mut waiters: Vec<_> = (0..20).map(|_| join(&queues, &["k"], mode)).collect();
         waiters.extend([join(&queues, &["k"], Mode::Exclusive), join(&queues, &["k"], mode)]);
-        assert_eq!(attempting(&queues, &mut waiters), at_first);
+        assert_eq!(count_attempting(&queues, &mut waiters), at_first);
         reject(&queues, &mut waiters[1], 0, NOW);
-        assert_eq!(attempting(&queues, &mut waiters), 1);
+        assert_eq!(count_attempting(&queues, &mut waiters), 1);
         grant(&queues, &waiters.remove(0));
-        assert_eq!(attempting(&queues, &mut waiters), after_a_grant);
+        assert_eq!(count_attempting(&queues, &mut waiters), after_a_grant);
     }
 }
 
 #[test]
-fn a_reservation_that_runs_out_doubles_and_changes_sides() {
+fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
     let queues = WaitQueues::default();
     let (mut both, mut now) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW);
     let mut singles = ["a", "b"].map(|key| join(&queues, &[key], Mode::Exclusive));
@@ -83,45 +89,45 @@ fn a_reservation_that_runs_out_doubles_and_changes_sides() {
     assert!(may_attempt(&queues, &mut singles[1], now), "a later key is not reserved");
     for (busy, factor) in [(1, 1), (0, 2), (1, 4), (0, 8)] {
         reject(&queues, &mut both, busy, now);
-        assert_eq!(both.poll(&queues, now, Moment::NEVER).1, now + RESERVATION * factor);
+        assert_eq!(both.poll(&queues, now, Moment::NEVER).1, now + INITIAL_RESERVATION * factor);
         assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
-        now = now + RESERVATION * factor;
+        now = now + INITIAL_RESERVATION * factor;
         assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut singles[1 - busy], now));
         let excludes_sharers = |at| both.rank(1 - busy, at) < both.rank(busy, at);
-        assert!(excludes_sharers(now) && !excludes_sharers(now + SHARER_RESERVATION));
+        assert!(excludes_sharers(now) && !excludes_sharers(now + MIN_SHARER_EXCLUSION));
     }
 }
 
 #[test]
-fn a_reservation_that_runs_out_behind_another_changes_nothing() {
+fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_double_or_reroute() {
     let queues = WaitQueues::default();
-    let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + RESERVATION);
+    let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + INITIAL_RESERVATION);
     both.end_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);
     assert!(may_attempt(&queues, &mut both, later) && !both.is_queued_at(0));
     reject(&queues, &mut both, 0, later);
     assert!(!both.is_queued_at(1));
     reject(&queues, &mut both, 1, later);
-    assert_eq!(both.poll(&queues, later, Moment::NEVER).1, later + RESERVATION);
+    assert_eq!(both.poll(&queues, later, Moment::NEVER).1, later + INITIAL_RESERVATION);
 }
 
 #[test]
-fn a_reservation_ends_at_once_for_the_body_that_it_waits_for() {
+fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     let queues = WaitQueues::default();
     let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
     reject(&queues, &mut both, 1, NOW);
-    join_inside(&queues, &["b"], &["a"], Mode::Exclusive).leave(&queues, NOW);
-    let mut unrelated = join_inside(&queues, &["c"], &["a"], Mode::Exclusive);
+    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive).leave(&queues, NOW);
+    let mut unrelated = join_while_holding(&queues, &["c"], &["a"], Mode::Exclusive);
     assert!(may_attempt(&queues, &mut both, NOW) && !may_attempt(&queues, &mut unrelated, NOW));
-    let _nested = join_inside(&queues, &["c", "b"], &["a"], Mode::Exclusive);
+    let _nested = join_while_holding(&queues, &["c", "b"], &["a"], Mode::Exclusive);
     assert!(may_attempt(&queues, &mut both, NOW) && may_attempt(&queues, &mut unrelated, NOW));
     assert!(both.rank(1, NOW) < both.rank(0, NOW));
     reject(&queues, &mut both, 0, NOW);
     assert!(both.is_queued_at(1));
-    assert_eq!(both.poll(&queues, NOW, Moment::NEVER).1, NOW + RESERVATION);
+    assert_eq!(both.poll(&queues, NOW, Moment::NEVER).1, NOW + INITIAL_RESERVATION);
 }
 
 #[test]
-fn a_front_that_is_not_polled_is_passed_over_until_it_is() {
+fn a_stalled_front_waiter_is_skipped_until_it_is_polled_again() {
     let queues = WaitQueues::default();
     let [mut first, mut second] = [(); 2].map(|()| join(&queues, &["k"], Mode::Exclusive));
     assert!(!may_attempt(&queues, &mut second, NOW + STALL_TIMEOUT / 2));
@@ -131,19 +137,19 @@ fn a_front_that_is_not_polled_is_passed_over_until_it_is() {
 }
 
 #[test]
-fn a_lease_is_left_only_for_a_front_that_can_take_it() {
+fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
     let (queues, owner) = (WaitQueues::default(), Owner::random());
-    assert!(!queues.hand_off("k", PLAIN, owner));
+    assert!(!queues.hand_off("k", REQUIREMENTS, owner));
     let [first, mut second, reader] =
         [Mode::Exclusive, Mode::Exclusive, Mode::Shared].map(|mode| join(&queues, &["k"], mode));
-    assert!(!queues.hand_off("k", HandoffRequirements { ttl: RESERVATION, ..PLAIN }, owner));
-    assert!(queues.hand_off("k", PLAIN, owner));
+    assert!(!queues.hand_off("k", HandoffRequirements { ttl: INITIAL_RESERVATION, ..REQUIREMENTS }, owner));
+    assert!(queues.hand_off("k", REQUIREMENTS, owner));
     assert_eq!((second.take_handoff(&queues), first.leave(&queues, NOW)), (None, None));
     assert_eq!(second.take_handoff(&queues), Some(owner));
     second.begin_attempt(&queues);
-    assert!(!queues.hand_off("k", PLAIN, owner), "it awaits a response");
+    assert!(!queues.hand_off("k", REQUIREMENTS, owner), "it awaits a response");
     reject(&queues, &mut second, 0, NOW);
-    assert!(queues.hand_off("k", PLAIN, owner));
+    assert!(queues.hand_off("k", REQUIREMENTS, owner));
     assert_eq!(second.leave(&queues, NOW), Some(owner), "a reader cannot take it over");
     assert_eq!(reader.take_handoff(&queues), None);
 }

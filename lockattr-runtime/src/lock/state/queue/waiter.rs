@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::fifo::{Entry, Fifo};
+use super::fifo::{Fifo, WaiterEntry};
 use super::route::Route;
-use super::{HandoffRequirements, KeySet, Lane, LastResponse, Obstacle, State, WaitQueues};
+use super::{Blocker, HandoffRequirements, KeySet, LastResponse, QueueClass, State, WaitQueues};
 use crate::lease::{Holder, Mode, Owner};
 use crate::lock::state::retry;
 use crate::time::Moment;
@@ -25,12 +25,12 @@ use crate::time::Moment;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call reserves its earlier keys while it waits at a later one. Busy keys are rarely free together, so this
 /// doubles each time it expires. The route changes too, so a wait cycle alone cannot keep it growing.
-pub(super) const RESERVATION: Duration = Duration::from_millis(250);
+pub(super) const INITIAL_RESERVATION: Duration = Duration::from_millis(250);
 /// The minimum time for which a writer keeps new readers and permit holders out of its earlier keys. Once admitted,
 /// they would take a whole hold to drain again.
-pub(super) const SHARER_RESERVATION: Duration = Duration::from_secs(10);
+pub(super) const MIN_SHARER_EXCLUSION: Duration = Duration::from_secs(10);
 /// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
-const MAX_AGE: Duration = retry::TOLD.saturating_add(Duration::from_millis(100));
+const MAX_RESPONSE_AGE: Duration = retry::TOLD.saturating_add(Duration::from_millis(100));
 
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
@@ -39,46 +39,46 @@ pub(crate) struct Waiter {
     /// The keys that the enclosing bodies hold.
     outer_keys: Box<[Arc<str>]>,
     mode: Mode,
-    accepts: Option<HandoffRequirements>,
+    handoff_requirements: Option<HandoffRequirements>,
     /// The call is in the queues of `first_stop..=current_stop`, and waits in the last of them.
-    first: u8,
-    at: u8,
+    first_stop: u8,
+    current_stop: u8,
     /// How many of its reservations have expired.
-    setbacks: u8,
+    expired_reservations: u8,
     /// The call has given up a reservation because the awaited key is held, so its next move changes the route.
-    reroutes: bool,
+    needs_reroute: bool,
     /// Until when the call keeps new readers and permit holders out of the keys that it no longer reserves.
-    excludes_until: Moment,
-    has_passed_all: bool,
+    excludes_sharers_until: Moment,
+    has_passed_all_stops: bool,
     is_counted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
+pub(crate) enum WaiterStatus {
     /// The previous holder has handed off its lease to this call.
     Handoff,
     /// The call is at the front, or admitted to share the key with the front.
     Ready { is_woken: bool, is_held_locally: bool },
     Behind {
         /// The store will reject the call, so it can make its attempt without waiting.
-        is_futile: bool,
+        will_be_rejected: bool,
         /// This call and the front are both readers, so a grant to this call cannot block the front.
         reads_with_front: bool,
     },
 }
 
 /// A call's position in its queue when it starts an attempt.
-pub(crate) struct Attempt {
+pub(crate) struct QueuePosition {
     pub(crate) is_front: bool,
-    pub(crate) behind: usize,
-    pub(crate) last_relay: Duration,
+    pub(crate) waiters_behind: usize,
+    pub(crate) last_handoff_span: Duration,
 }
 
 impl Waiter {
     pub(crate) fn new(
         keys: KeySet,
         outer_keys: Box<[Arc<str>]>,
-        class: Lane,
+        class: QueueClass,
         mode: Mode,
         handoff_requirements: Option<HandoffRequirements>,
     ) -> Self {
@@ -88,103 +88,121 @@ impl Waiter {
             route: Route::new(keys, class),
             outer_keys,
             mode,
-            accepts: handoff_requirements.filter(|_| class == Lane::default()),
-            first: 0,
-            at: 0,
-            setbacks: 0,
-            reroutes: false,
-            excludes_until: Moment::default(),
-            has_passed_all: false,
+            handoff_requirements: handoff_requirements.filter(|_| class == QueueClass::default()),
+            first_stop: 0,
+            current_stop: 0,
+            expired_reservations: 0,
+            needs_reroute: false,
+            excludes_sharers_until: Moment::default(),
+            has_passed_all_stops: false,
             is_counted: false,
         }
     }
 
     /// Counts the call as waiting, and returns whether it is newly counted. If `limit` tasks already wait, fails with
     /// their number.
-    pub(crate) fn count(&mut self, queues: &WaitQueues, limit: usize) -> Result<bool, usize> {
+    pub(crate) fn count_as_waiting(&mut self, queues: &WaitQueues, limit: usize) -> Result<bool, usize> {
         if self.is_counted {
             return Ok(false);
         }
         let mut state = queues.0.lock();
-        if state.waiting >= limit {
-            return Err(state.waiting);
+        if state.waiter_count >= limit {
+            return Err(state.waiter_count);
         }
-        (state.waiting, self.is_counted) = (state.waiting + 1, true);
+        (state.waiter_count, self.is_counted) = (state.waiter_count + 1, true);
         Ok(true)
     }
 
     /// Joins the current stop's queue if necessary. Returns the call's status, and the latest time to poll again.
-    pub(crate) fn poll(&mut self, queues: &WaitQueues, now: Moment, deadline: Moment) -> (Status, Moment) {
+    pub(crate) fn poll(
+        &mut self,
+        queues: &WaitQueues,
+        now: Moment,
+        deadline: Moment,
+    ) -> (WaiterStatus, Moment) {
         let mut state = queues.0.lock();
         if self.arrival == 0 {
             state.last_arrival += 1;
             self.arrival = state.last_arrival;
         }
-        let reserved_until = self.reserve(&mut state, now);
-        let fifo = self.enter(&mut state, self.at, now);
-        if !fifo.is_admitted(self.arrival) && now.since(fifo.polled) >= STALL_TIMEOUT {
+        let reserved_until = self.update_reservation(&mut state, now);
+        let fifo = self.join_queue(&mut state, self.current_stop, now);
+        if !fifo.is_admitted(self.arrival) && now.since(fifo.front_polled_at) >= STALL_TIMEOUT {
             fifo.evict_before(self.arrival, now);
         }
         if !fifo.is_admitted(self.arrival) {
             let is_window_used = matches!(&fifo.response,
-                LastResponse::Busy(Obstacle { window: Some(window), .. }) if deadline < window.next);
-            let conflicts = |front: &Entry| {
+                LastResponse::Busy(Blocker { window: Some(window), .. }) if deadline < window.ends_at);
+            let conflicts = |front: &WaiterEntry| {
                 front.mode != self.mode && ![front.mode, self.mode].contains(&Mode::Exclusive)
             };
             let is_futile = is_window_used || fifo.front().is_some_and(conflicts);
             let reads_with_front =
                 self.mode == Mode::Shared && fifo.front().is_some_and(|front| front.mode == Mode::Shared);
-            let period = if self.first < self.at { STALL_TIMEOUT / 2 } else { STALL_TIMEOUT };
-            return (Status::Behind { is_futile, reads_with_front }, reserved_until.min(now + period));
+            let period = if self.first_stop < self.current_stop { STALL_TIMEOUT / 2 } else { STALL_TIMEOUT };
+            return (
+                WaiterStatus::Behind { will_be_rejected: is_futile, reads_with_front },
+                reserved_until.min(now + period),
+            );
         }
         let is_front = fifo.is_front(self.arrival);
         if is_front {
-            fifo.polled = now;
+            fifo.front_polled_at = now;
         }
-        let status = if is_front && fifo.handoff.is_some_and(|(_, offered)| self.accepts == Some(offered)) {
-            Status::Handoff
+        let status = if is_front
+            && fifo.handoff.is_some_and(|(_, offered)| self.handoff_requirements == Some(offered))
+        {
+            WaiterStatus::Handoff
         } else {
             let entry = fifo.entries.get_mut(&self.arrival);
             let is_woken = entry.is_some_and(|entry| std::mem::take(&mut entry.is_woken));
-            Status::Ready { is_woken, is_held_locally: fifo.is_held_locally }
+            WaiterStatus::Ready { is_woken, is_held_locally: fifo.is_held_locally }
         };
         (status, reserved_until.min(now + STALL_TIMEOUT / 2))
     }
 
     /// Moves a [`Ready`](WaiterStatus::Ready) call to its next stop. Returns `false` if it has passed them all.
     pub(crate) fn advance(&mut self) -> bool {
-        self.has_passed_all |= self.at + 1 == self.route.stops();
-        self.at += u8::from(!self.has_passed_all);
-        !self.has_passed_all
+        self.has_passed_all_stops |= self.current_stop + 1 == self.route.stop_count();
+        self.current_stop += u8::from(!self.has_passed_all_stops);
+        !self.has_passed_all_stops
     }
 
     /// Whether the call waits at or reserves the key with this index.
     pub(crate) fn is_queued_at(&self, index: usize) -> bool {
-        (self.first..=self.at).contains(&self.route.stop_of(index))
+        (self.first_stop..=self.current_stop).contains(&self.route.stop_for_key(index))
     }
 
     /// The [rank](crate::lease::Lease::rank) of the key with this index. Keys that the call no longer reserves come
     /// last, once `excludes_sharers_until` has passed.
     pub(crate) fn rank(&self, index: usize, now: Moment) -> u8 {
-        self.route.stop_of(index).wrapping_sub(if now < self.excludes_until { 0 } else { self.first })
+        self.route.stop_for_key(index).wrapping_sub(if now < self.excludes_sharers_until {
+            0
+        } else {
+            self.first_stop
+        })
     }
 
     pub(crate) fn take_handoff(&self, queues: &WaitQueues) -> Option<Owner> {
         let mut state = queues.0.lock();
-        let fifo = self.get(&mut state, self.at).filter(|fifo| fifo.is_front(self.arrival))?;
-        fifo.handoff.take_if(|(_, offered)| self.accepts == Some(*offered)).map(|(owner, _)| owner)
+        let fifo = self.fifo_at(&mut state, self.current_stop).filter(|fifo| fifo.is_front(self.arrival))?;
+        fifo.handoff
+            .take_if(|(_, offered)| self.handoff_requirements == Some(*offered))
+            .map(|(owner, _)| owner)
     }
 
-    pub(crate) fn begin_attempt(&self, queues: &WaitQueues) -> Attempt {
+    pub(crate) fn begin_attempt(&self, queues: &WaitQueues) -> QueuePosition {
         let mut state = queues.0.lock();
-        let mut attempt = Attempt { is_front: false, behind: 0, last_relay: Duration::ZERO };
-        for stop in self.first..=self.at {
-            let Some(fifo) = self.get(&mut state, stop) else { continue };
+        let mut attempt =
+            QueuePosition { is_front: false, waiters_behind: 0, last_handoff_span: Duration::ZERO };
+        for stop in self.first_stop..=self.current_stop {
+            let Some(fifo) = self.fifo_at(&mut state, stop) else { continue };
             if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
                 (entry.is_woken, entry.is_in_flight) = (false, true);
             }
             attempt.is_front = fifo.is_front(self.arrival);
-            (attempt.behind, attempt.last_relay) = (fifo.entries.len().saturating_sub(1), fifo.last_relay);
+            (attempt.waiters_behind, attempt.last_handoff_span) =
+                (fifo.entries.len().saturating_sub(1), fifo.last_handoff_span);
         }
         attempt
     }
@@ -200,14 +218,14 @@ impl Waiter {
         now: Moment,
     ) {
         let mut state = queues.0.lock();
-        let awaits_window = matches!(response, LastResponse::Busy(Obstacle { window: Some(_), .. }));
+        let awaits_window = matches!(response, LastResponse::Busy(Blocker { window: Some(_), .. }));
         let mut stop = match blocked_at {
             Some(_) if awaits_window => 0,
-            Some(index) => self.route.stop_of(index),
-            None => self.at,
+            Some(index) => self.route.stop_for_key(index),
+            None => self.current_stop,
         };
-        for stop in self.first..=self.at {
-            let Some(fifo) = self.get(&mut state, stop) else { continue };
+        for stop in self.first_stop..=self.current_stop {
+            let Some(fifo) = self.fifo_at(&mut state, stop) else { continue };
             if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
                 entry.is_in_flight = false;
             }
@@ -218,11 +236,11 @@ impl Waiter {
             }
         }
         // An attempt that was made before reaching the front of every queue does not move the call.
-        if self.has_passed_all && stop != self.at {
+        if self.has_passed_all_stops && stop != self.current_stop {
             self.move_to(&mut state, stop, now);
-            (stop, self.has_passed_all) = (self.at, !awaits_window);
+            (stop, self.has_passed_all_stops) = (self.current_stop, !awaits_window);
         }
-        if let Some(fifo) = self.get(&mut state, stop) {
+        if let Some(fifo) = self.fifo_at(&mut state, stop) {
             (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
             fifo.is_contended |= blocked_at.is_some();
             fifo.stop_admitting();
@@ -230,17 +248,23 @@ impl Waiter {
     }
 
     /// Records a grant for the waiters behind this call, which are woken when it [leaves](Self::leave).
-    pub(crate) fn granted(&self, queues: &WaitQueues, holder: &Arc<Holder>, had_to_wait: bool, now: Moment) {
+    pub(crate) fn on_granted(
+        &self,
+        queues: &WaitQueues,
+        holder: &Arc<Holder>,
+        had_to_wait: bool,
+        now: Moment,
+    ) {
         let mut state = queues.0.lock();
-        for stop in 0..self.route.stops() {
-            let Some(fifo) = self.get(&mut state, stop) else { continue };
+        for stop in 0..self.route.stop_count() {
+            let Some(fifo) = self.fifo_at(&mut state, stop) else { continue };
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
-                fifo.shared(self.mode, had_to_wait);
-            } else if stop >= self.route.window_stops() {
+                fifo.on_shared_grant(self.mode, had_to_wait);
+            } else if stop >= self.route.window_stop_count() {
                 fifo.response =
-                    LastResponse::Busy(Obstacle { holder: Some(Arc::clone(holder)), window: None });
+                    LastResponse::Busy(Blocker { holder: Some(Arc::clone(holder)), window: None });
                 fifo.is_held_locally = true;
                 fifo.stop_admitting();
             }
@@ -255,99 +279,106 @@ impl Waiter {
         now: Moment,
     ) -> (usize, LastResponse) {
         let mut state = queues.0.lock();
-        let is_recent = |fifo: &Fifo| started.since(fifo.response_at) <= MAX_AGE;
-        let known = (0..self.route.stops()).find_map(|stop| {
-            let fifo = self.get(&mut state, stop)?;
+        let is_recent = |fifo: &Fifo| started.since(fifo.response_at) <= MAX_RESPONSE_AGE;
+        let known = (0..self.route.stop_count()).find_map(|stop| {
+            let fifo = self.fifo_at(&mut state, stop)?;
             let is_current = match &fifo.response {
                 LastResponse::None => false,
-                LastResponse::Busy(Obstacle { window: Some(window), .. }) => now < window.next,
+                LastResponse::Busy(Blocker { window: Some(window), .. }) => now < window.ends_at,
                 LastResponse::Busy(_) => is_recent(fifo),
                 LastResponse::Failed(_) => true,
             };
-            is_current.then(|| (self.route.index(stop), fifo.response.clone()))
+            is_current.then(|| (self.route.key_index(stop), fifo.response.clone()))
         });
         let is_far_back = self
-            .get(&mut state, self.at)
-            .is_some_and(|fifo| is_recent(fifo) && fifo.is_far_back(self.arrival));
-        let index = self.route.index(self.at);
-        known.or(is_far_back.then(|| (index, LastResponse::Busy(Obstacle::default())))).unwrap_or_default()
+            .fifo_at(&mut state, self.current_stop)
+            .is_some_and(|fifo| is_recent(fifo) && fifo.is_far_from_front(self.arrival));
+        let index = self.route.key_index(self.current_stop);
+        known.or(is_far_back.then(|| (index, LastResponse::Busy(Blocker::default())))).unwrap_or_default()
     }
 
     /// Leaves all queues. Returns the owner of a lease that was handed off to this call, if the next waiter cannot
     /// accept it.
     pub(crate) fn leave(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
         let mut state = queues.0.lock();
-        state.waiting -= usize::from(self.is_counted);
-        (self.first..=self.at).fold(None, |unused, stop| self.exit(&mut state, stop, now).or(unused))
+        state.waiter_count -= usize::from(self.is_counted);
+        (self.first_stop..=self.current_stop)
+            .fold(None, |unused, stop| self.leave_queue(&mut state, stop, now).or(unused))
     }
 
     /// Keeps reserving the earlier stops, or gives them up. Returns when the reservation expires.
-    fn reserve(&mut self, state: &mut State, now: Moment) -> Moment {
+    fn update_reservation(&mut self, state: &mut State, now: Moment) -> Moment {
         let (mut since, mut is_cycle) = (now, false);
-        for stop in 0..self.at {
-            let Some(fifo) = self.get(state, stop) else { continue };
-            is_cycle |= fifo.blocks_holder_of(self.route.queue(self.at).0);
+        for stop in 0..self.current_stop {
+            let Some(fifo) = self.fifo_at(state, stop) else { continue };
+            is_cycle |= fifo.has_waiter_holding(self.route.queue_at(self.current_stop).0);
             if fifo.is_front(self.arrival) {
-                fifo.polled = now;
+                fifo.front_polled_at = now;
                 since = since.min(*fifo.reserved_since.get_or_insert(now));
             }
         }
         if is_cycle {
-            self.excludes_until = now;
+            self.excludes_sharers_until = now;
         }
-        if self.route.window_stops() > 0 || self.first == self.at {
+        if self.route.window_stop_count() > 0 || self.first_stop == self.current_stop {
             return Moment::NEVER;
         }
-        let until = since + RESERVATION * (1 << self.setbacks);
+        let until = since + INITIAL_RESERVATION * (1 << self.expired_reservations);
         if now < until && !is_cycle {
             return until;
         }
         // If the awaited key is free, another call is reserving it. Counting that would let such calls prolong each
         // other's reservations.
-        let is_held =
-            self.get(state, self.at).is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
-        self.setbacks = (self.setbacks + u8::from(is_held && !is_cycle)).min(20);
-        self.reroutes |= is_held || is_cycle;
-        self.excludes_until = if is_cycle { now } else { since + SHARER_RESERVATION };
-        for stop in std::mem::replace(&mut self.first, self.at)..self.at {
-            self.exit(state, stop, now);
+        let is_held = self
+            .fifo_at(state, self.current_stop)
+            .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
+        self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
+        self.needs_reroute |= is_held || is_cycle;
+        self.excludes_sharers_until = if is_cycle { now } else { since + MIN_SHARER_EXCLUSION };
+        for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
+            self.leave_queue(state, stop, now);
         }
         Moment::NEVER
     }
 
     fn move_to(&mut self, state: &mut State, mut stop: u8, now: Moment) {
-        let index = self.route.index(stop);
+        let index = self.route.key_index(stop);
         // The store reports the first busy key in byte order.
-        if let Some(fifo) = self.get(state, self.at).filter(|_| self.route.index(self.at) < index) {
+        if let Some(fifo) =
+            self.fifo_at(state, self.current_stop).filter(|_| self.route.key_index(self.current_stop) < index)
+        {
             fifo.response = LastResponse::None;
         }
-        if std::mem::take(&mut self.reroutes) {
-            self.route.promote(self.first..=self.at);
-            (self.first, self.at, stop) = (0, self.at - self.first, self.route.stop_of(index));
+        if std::mem::take(&mut self.needs_reroute) {
+            self.route.move_to_start(self.first_stop..=self.current_stop);
+            (self.first_stop, self.current_stop, stop) =
+                (0, self.current_stop - self.first_stop, self.route.stop_for_key(index));
         }
-        for later in self.first.max(stop + 1)..=self.at {
-            self.exit(state, later, now);
+        for later in self.first_stop.max(stop + 1)..=self.current_stop {
+            self.leave_queue(state, later, now);
         }
         for earlier in 0..=stop {
-            self.enter(state, earlier, now);
+            self.join_queue(state, earlier, now);
         }
-        (self.first, self.at) = (0, stop);
+        (self.first_stop, self.current_stop) = (0, stop);
     }
 
     /// A new entry counts as woken, because it may have missed a release.
-    fn enter<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
-        let (key, class) = self.route.queue(stop);
+    fn join_queue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
+        let (key, class) = self.route.queue_at(stop);
         let fifo = state.get_or_insert(key, class);
         if !fifo.entries.contains_key(&self.arrival) {
-            let (notify, mode, handoff_requirements) = (Arc::clone(&self.notify), self.mode, self.accepts);
-            let entry = Entry { notify, mode, accepts: handoff_requirements, is_woken: true, is_in_flight: false };
+            let (notify, mode, handoff_requirements) =
+                (Arc::clone(&self.notify), self.mode, self.handoff_requirements);
+            let entry =
+                WaiterEntry { notify, mode, handoff_requirements, is_woken: true, is_in_flight: false };
             fifo.insert(self.arrival, entry, &self.outer_keys, now);
         }
         fifo
     }
 
-    fn exit(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
-        let (key, class) = self.route.queue(stop);
+    fn leave_queue(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
+        let (key, class) = self.route.queue_at(stop);
         let fifo = state.get(key, class)?;
         fifo.remove(self.arrival, &self.outer_keys, now);
         let unused = fifo.handoff.filter(|(_, offered)| !fifo.front_accepts(*offered));
@@ -358,8 +389,8 @@ impl Waiter {
         unused.map(|(owner, _)| owner)
     }
 
-    fn get<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut Fifo> {
-        let (key, class) = self.route.queue(stop);
+    fn fifo_at<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut Fifo> {
+        let (key, class) = self.route.queue_at(stop);
         state.get(key, class)
     }
 }

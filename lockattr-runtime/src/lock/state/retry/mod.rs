@@ -163,7 +163,8 @@ impl Retry {
     pub(crate) fn turn(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
         let validity = Validity::granted(self.terms, sent, now, self.terms.ttl, random);
         // The lease counts from `sent`, but `max_hold` counts from `now`.
-        (self.started <= sent && sent <= now && validity.is_fresh(now)).then(|| validity.passed_on(self.terms, now))
+        (self.started <= sent && sent <= now && validity.is_fresh(now))
+            .then(|| validity.passed_on(self.terms, now))
     }
 
     /// The timeout of an attempt sent at `now`, if the store responds to nothing. The last attempt gets at least a
@@ -249,7 +250,13 @@ impl Retry {
     }
 
     /// Like [`on_outcome`](Self::on_outcome), for an attempt that the store has throttled with `error`.
-    pub(crate) fn throttled(&mut self, now: Moment, error: &StoreError, rolled_back: bool, random: u64) -> Next {
+    pub(crate) fn throttled(
+        &mut self,
+        now: Moment,
+        error: &StoreError,
+        rolled_back: bool,
+        random: u64,
+    ) -> Next {
         self.answered(now, now, Answer::Failed { undone: rolled_back }, random);
         match Backoff::new(self.started, self.deadline).retry_at(error, now, random) {
             Some(at) => Next::Again { at, fresh: rolled_back },
@@ -272,7 +279,14 @@ impl Retry {
         self.again_after(full_jitter(self.attempts, random), sent, now, reason, new_owner)
     }
 
-    fn again_after(&self, delay: Duration, sent: Moment, now: Moment, reason: Reason, new_owner: bool) -> Next {
+    fn again_after(
+        &self,
+        delay: Duration,
+        sent: Moment,
+        now: Moment,
+        reason: Reason,
+        new_owner: bool,
+    ) -> Next {
         if sent >= self.deadline {
             return Next::GiveUp(reason);
         }

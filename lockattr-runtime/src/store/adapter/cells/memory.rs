@@ -114,7 +114,9 @@ impl<V: Clone> Memory<V> {
             };
             let observation = match (ours, entry.sight) {
                 (Some(ours), _) => Sight { clock: ours.clock, is_ours: true, is_first: false, ..first },
-                (None, Some(observation)) if observation.stamp == stamp => Sight { is_first: false, ..observation },
+                (None, Some(observation)) if observation.stamp == stamp => {
+                    Sight { is_first: false, ..observation }
+                }
                 _ => first,
             };
             if entry.last.is_some() {

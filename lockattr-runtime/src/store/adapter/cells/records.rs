@@ -100,8 +100,14 @@ impl<C: Cells> Shared<C> {
         }
         let at = Reading { now, wall: wall(read.wall, &record) };
         let has_pruned_holds = aging::end_holds(&mut record, Reading { now, ..read });
-        let version =
-            Version { of: version, stamp, written_at, moment: read.now, is_timed: observation.is_ours, is_shorter: has_pruned_holds };
+        let version = Version {
+            of: version,
+            stamp,
+            written_at,
+            moment: read.now,
+            is_timed: observation.is_ours,
+            is_shorter: has_pruned_holds,
+        };
         Ok(Seen { record, version, at })
     }
 
@@ -271,7 +277,9 @@ impl<C: Cells> Records for Shared<C> {
             _ if snapshot.version.is_shorter => true,
             Relies::Record => false,
             // A group's timer may have counted more time than its record shows.
-            Relies::Time => !snapshot.version.is_timed || aging::holders(&snapshot.record, snapshot.at.now).is_some(),
+            Relies::Time => {
+                !snapshot.version.is_timed || aging::holders(&snapshot.record, snapshot.at.now).is_some()
+            }
             Relies::Silence => self.memory.may_change(key, snapshot.version.stamp),
         }
     }

@@ -112,7 +112,8 @@ impl<C: Cells> Shared<C> {
             Some(holders) if timer.elapsed < timer.span => holders.shortest_ttl < timer.span,
             // A store may read the marker just after the bytes. The second read shows that both belong to one write.
             Some(_) => {
-                self.read_timer(&name).await?.stamp == timer.stamp && self.apply(key, &timer, snapshot).await?
+                self.read_timer(&name).await?.stamp == timer.stamp
+                    && self.apply(key, &timer, snapshot).await?
             }
         };
         if restarts { self.start_timer(&name, &timer.version, snapshot).await } else { Ok(()) }
@@ -167,10 +168,12 @@ impl<C: Cells> Shared<C> {
         snapshot: &Snapshot<C>,
     ) -> Result<(), StoreError> {
         let at = snapshot.version.written_at;
-        let holders = aging::holders(&snapshot.record, snapshot.at.now).filter(|holders| holders.oldest_renewal < at);
+        let holders =
+            aging::holders(&snapshot.record, snapshot.at.now).filter(|holders| holders.oldest_renewal < at);
         let Some(Holders { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
         let holder = Arc::new(Holder::new("", 0, "timer of a shared key"));
-        let record = Entry { ttl, idle_since: snapshot.at.wall.saturating_add(ttl), holder, ..Entry::default() };
+        let record =
+            Entry { ttl, idle_since: snapshot.at.wall.saturating_add(ttl), holder, ..Entry::default() };
         let bytes = format::write(&Written { stamp: next_in_series(snapshot.version.stamp), at, record });
         // If another process was first, its timer serves as well.
         self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)

@@ -181,7 +181,8 @@ impl Server {
     /// The name of the server if it is not MongoDB.
     fn other(&self) -> Option<String> {
         for (suffix, name) in OTHERS {
-            if self.hosts.iter().any(|host| host.split(':').next().is_some_and(|host| host.ends_with(suffix))) {
+            if self.hosts.iter().any(|host| host.split(':').next().is_some_and(|host| host.ends_with(suffix)))
+            {
                 return Some(name.to_owned());
             }
         }
@@ -196,10 +197,12 @@ impl Server {
         if build.get_str("gitVersion").is_ok_and(|text| is_commit(text) || text == "nogitversion") {
             return None;
         }
-        let product = build.keys().filter_map(|name| name.strip_suffix("Version")).find(|name| *name != "git");
+        let product =
+            build.keys().filter_map(|name| name.strip_suffix("Version")).find(|name| *name != "git");
         let is_word = |name: &&str| name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
         Some(
-            product.filter(is_word)
+            product
+                .filter(is_word)
                 .map_or_else(|| "a server that speaks its protocol".to_owned(), |name| format!("`{name}`")),
         )
     }

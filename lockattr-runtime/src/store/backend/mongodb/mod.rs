@@ -129,7 +129,11 @@ impl MongoDbStore {
 
     /// Runs `release`, and retries it if its response was lost in an election. The first attempt may have ended the
     /// lease, so `reinterpret` then maps the retry's response to the real outcome, or to `None` if that is unknown.
-    async fn end<T, W>(&self, release: impl Fn() -> W, reinterpret: impl Fn(T) -> Option<T>) -> Result<T, StoreError>
+    async fn end<T, W>(
+        &self,
+        release: impl Fn() -> W,
+        reinterpret: impl Fn(T) -> Option<T>,
+    ) -> Result<T, StoreError>
     where
         W: Future<Output = Result<T, StoreError>>,
     {

@@ -80,7 +80,9 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
 /// Explains why the table was not created.
 pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
     let db_error = failed.database_error().filter(|db_error| lacks_right(number(*db_error)));
-    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else { return of_request(failed, table) };
+    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
+        return of_request(failed, table);
+    };
     StoreError::refused(format!(
         "the MySQL user may not create the table `{}`: {message}; {}",
         table.plain(),

@@ -79,8 +79,11 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
 
 /// Explains why the table was not created.
 pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
-    let db_error = failed.database_error().filter(|db_error| db_error.code().is_some_and(|code| code == NO_RIGHT));
-    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else { return of_request(failed, table) };
+    let db_error =
+        failed.database_error().filter(|db_error| db_error.code().is_some_and(|code| code == NO_RIGHT));
+    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
+        return of_request(failed, table);
+    };
     StoreError::refused(format!(
         "the PostgreSQL user may not create the table `{}`: {message}; {}",
         table.plain(),

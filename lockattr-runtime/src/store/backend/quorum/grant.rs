@@ -18,7 +18,8 @@ impl Quorum {
         // Discards the nodes' remarks: one may report a takeover from a holder whose release only missed that node.
         let lease = &Lease { remarks: Remarks::default(), ..lease.clone() };
         let sent = self.env.now();
-        let on_abandon = Late::GiveBack { until: sent + lease.ttl, lease: lease.clone(), if_it: votes::may_hold };
+        let on_abandon =
+            Late::GiveBack { until: sent + lease.ttl, lease: lease.clone(), if_it: votes::may_hold };
         let responses = self
             .ask(self.limit(lease.ttl), on_abandon, |node| {
                 let lease = lease.clone();
@@ -89,7 +90,8 @@ impl Quorum {
                 round.add(node, |node| release(node, lease.clone(), None));
             }
         }
-        let granted = responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
+        let granted =
+            responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
         let released = round.answers(self.limit(lease.ttl), granted, |_| true).await;
         for failure in released.iter().filter_map(|response| response.as_ref().err()) {
             tracing::debug!(

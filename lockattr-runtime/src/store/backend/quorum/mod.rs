@@ -278,12 +278,15 @@ impl Store for Quorum {
                 Ok(audit) => {
                     level = level.min(audit.level);
                     let findings_here = audit.findings.iter();
-                    findings
-                        .extend(findings_here.map(|f| Finding { text: format!("{label}: {}", f.text), ..*f }));
+                    findings.extend(
+                        findings_here.map(|f| Finding { text: format!("{label}: {}", f.text), ..*f }),
+                    );
                 }
                 Err(error) => {
-                    findings
-                        .push(Finding::new(Level::P1, format!("{label} could not be audited: {}", why(error))));
+                    findings.push(Finding::new(
+                        Level::P1,
+                        format!("{label} could not be audited: {}", why(error)),
+                    ));
                 }
             }
         }

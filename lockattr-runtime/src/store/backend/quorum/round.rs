@@ -120,7 +120,8 @@ impl<T: Send + 'static> Drop for Round<T> {
             return;
         }
         for flight in self.flights.drain(..) {
-            let (env, lease) = (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
+            let (env, lease) =
+                (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
                 let rest = pin!(finish(flight, lease));
                 either(env.sleep_until(until), rest).await;

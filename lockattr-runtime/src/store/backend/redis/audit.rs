@@ -233,7 +233,8 @@ mod tests {
             ("0", 0, 1, Level::P2, "acquisitions fail"),
         ] {
             let server = ServerInfo::durable(&[("connected_slaves", connected)]);
-            let audit = of_server(&server, Setting { known, demanded: required_replicas, ..Setting::default() });
+            let audit =
+                of_server(&server, Setting { known, demanded: required_replicas, ..Setting::default() });
             assert_eq!(audit.level, level, "{connected} {known} {required_replicas}");
             assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{audit:?}");
         }

@@ -137,7 +137,8 @@ impl Group {
     pub(super) fn let_in(&mut self, lease: &Lease, token: u64, now: Moment) {
         self.mode = lease.mode;
         let is_expired = |member: &Member| member.keeps_out(lease, now).is_zero();
-        let (expired, staying) = std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
+        let (expired, staying) =
+            std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
         self.members = staying;
         expired.iter().filter_map(|member| member.owner).for_each(|owner| self.forget(owner));
         self.members.push(Member {

@@ -332,7 +332,8 @@ fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -
 fn hand_on(record: &mut Entry, at: Reading) -> Option<News> {
     while let Some(waiter) = record.queue.next(at.now) {
         if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).decide(record, at) {
-            let mut queue_grant = Turn::new(waiter.lease.key, waiter.lease.owner, token, waiter.waiting.asked);
+            let mut queue_grant =
+                Turn::new(waiter.lease.key, waiter.lease.owner, token, waiter.waiting.asked);
             queue_grant.others_wait = !record.queue.is_empty();
             return Some(News::Granted(waiter.waiting.watch, queue_grant));
         }

@@ -123,7 +123,9 @@ mod tests {
         let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
         let parsed = MongoDbOptions::new().read(url).unwrap();
         assert_eq!(parsed.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
-        assert!(matches!(parsed.tls, Some(Tls::Enabled(_))) && parsed.default_database.as_deref() == Some("app"));
+        assert!(
+            matches!(parsed.tls, Some(Tls::Enabled(_))) && parsed.default_database.as_deref() == Some("app")
+        );
         for wrong in
             ["mongodb+srv://a.example.net,b.example.net/app", "mongodb+srv://a.example.net:27017/app"]
         {

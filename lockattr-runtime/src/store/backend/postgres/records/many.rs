@@ -63,8 +63,10 @@ impl SqlStore<Postgres> {
 
     pub(super) async fn acquire_all(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         let pinned = |snapshots: &[Seen<Version>]| {
-            let rejections =
-                leases.iter().zip(snapshots).map(|(lease, snapshot)| Acquire(lease).while_pinned(&snapshot.record));
+            let rejections = leases
+                .iter()
+                .zip(snapshots)
+                .map(|(lease, snapshot)| Acquire(lease).while_pinned(&snapshot.record));
             rejections.enumerate().find_map(|(index, rejection)| match rejection? {
                 Acquired::Taken { remaining, holder, .. } => {
                     Some(AcquiredMany::Taken { index, remaining, holder })

@@ -52,7 +52,8 @@ impl Client {
         }
         let responded: Nodes = std::array::from_fn(|node| nodes[node].heard[self.me].is_some());
         let subsets = (0..1_u8 << NODES).map(|bits| std::array::from_fn(|node| bits >> node & 1 == 1));
-        let possible = subsets.filter(|subset: &Nodes| (0..NODES).all(|node| responded[node] || !subset[node]));
+        let possible =
+            subsets.filter(|subset: &Nodes| (0..NODES).all(|node| responded[node] || !subset[node]));
         possible
             .filter(|subset| {
                 *subset == responded || *subset == [false; NODES] || self.is_enough(variant, nodes, *subset)
@@ -64,10 +65,13 @@ impl Client {
         let response = |node: usize| nodes[node].heard[self.me].filter(|_| with[node]);
         match self.phase {
             Phase::Asking => {
-                let verdict = variant.verdict((0..NODES).map(|node| Heard::acquired(response(node))).collect());
+                let verdict =
+                    variant.verdict((0..NODES).map(|node| Heard::acquired(response(node))).collect());
                 matches!(verdict, Verdict::Granted { .. } | Verdict::WriteBack { .. })
             }
-            _ => variant.confirmed(&(0..NODES).map(|node| Heard::renewed(response(node))).collect::<Vec<_>>()),
+            _ => {
+                variant.confirmed(&(0..NODES).map(|node| Heard::renewed(response(node))).collect::<Vec<_>>())
+            }
         }
     }
 

@@ -53,7 +53,8 @@ impl State {
                 .nodes
                 .iter()
                 .filter(|node| [one, other].iter().all(|success| node.counted.contains(&success.name)));
-            let position = |node: &Node, success: &Told| node.had.iter().position(|attempt| *attempt == success.name);
+            let position =
+                |node: &Node, success: &Told| node.had.iter().position(|attempt| *attempt == success.name);
             both.into_iter().any(|node| position(node, one) < position(node, other))
         };
         let pairs = self.told.iter().flat_map(|one| self.told.iter().map(move |other| (one, other)));
@@ -73,10 +74,9 @@ impl State {
                 self.clients.iter().any(|client| client.name == attempt && client.phase != Phase::Idle)
                     || self.told.iter().any(|success| success.name == attempt);
             is_known
-                || self
-                    .nodes
-                    .iter()
-                    .all(|node| !node.is_held_by(attempt) || node.requests.contains(&Request::Release(attempt)))
+                || self.nodes.iter().all(|node| {
+                    !node.is_held_by(attempt) || node.requests.contains(&Request::Release(attempt))
+                })
         })
     }
 

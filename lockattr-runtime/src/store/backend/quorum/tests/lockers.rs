@@ -32,7 +32,8 @@ async fn without_a_majority_the_store_has_failed_and_nobody_is_busy() {
         fixture.all_go(&[0, 1, 2], fault);
         for key in ["k", "held"] {
             for wait in [Duration::ZERO, Duration::from_secs(5)] {
-                let error = locker(&fixture).lock(key).wait(wait).acquire().await.expect_err("two are too few");
+                let error =
+                    locker(&fixture).lock(key).wait(wait).acquire().await.expect_err("two are too few");
                 assert!(matches!(error, LockError::Store { .. }) && !error.is_busy(), "{fault:?}: {error}");
             }
         }

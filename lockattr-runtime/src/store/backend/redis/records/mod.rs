@@ -37,7 +37,8 @@ pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Res
 
 /// Decodes the record of each key, and the server's time.
 fn looked(response: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading), StoreError> {
-    let Some((at, records)) = array(response)?.split_last().filter(|(_, records)| records.len() == keys) else {
+    let Some((at, records)) = array(response)?.split_last().filter(|(_, records)| records.len() == keys)
+    else {
         return Err(unexpected());
     };
     let at = number(at)?;
@@ -177,7 +178,8 @@ impl Records for Arc<Connection> {
                 after.expires.is_some_and(|end| end <= seen.at.now)
                     || group::frees_a_place(&seen.record.holder, &after.holder)
             };
-            let should_notify = matches!(event, Some(News::Freed(_))) && (self.node.is_cluster() || may_be_free());
+            let should_notify =
+                matches!(event, Some(News::Freed(_))) && (self.node.is_cluster() || may_be_free());
             command.arg(u8::from(should_notify));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);

@@ -42,7 +42,10 @@ pub(super) fn watched(
     let sentinels = hosts.clone().chain(others.hosts.iter().map(String::as_str));
     let sentinels = sentinels.map(|host| open_host(sentinel_login, host, 0, &others.sentinel_login));
     let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?);
-    Ok(Endpoint::watched(&open_host(login, hosts.next().unwrap_or_default(), database, &others.login)?, sentinels))
+    Ok(Endpoint::watched(
+        &open_host(login, hosts.next().unwrap_or_default(), database, &others.login)?,
+        sentinels,
+    ))
 }
 
 /// Parses a cluster URL, which lists the seed nodes from which the store discovers the others.

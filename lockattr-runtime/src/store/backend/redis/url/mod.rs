@@ -187,7 +187,10 @@ mod tests {
             let text =
                 format!("`mymaster`, the primary of the Sentinels a:26379 and ::1:7000, database {database}");
             assert_eq!(endpoint.to_string(), text, "{url}");
-            assert_eq!(endpoint.location(), format!("redis+sentinel://a:26379,[::1]:7000/mymaster/{database}"));
+            assert_eq!(
+                endpoint.location(),
+                format!("redis+sentinel://a:26379,[::1]:7000/mymaster/{database}")
+            );
         }
     }
 

@@ -87,8 +87,9 @@ impl Connection {
         for entry in &mut after {
             entry.settle(clock.at.now);
         }
-        let result = rule(&mut after, clock.at)
-            .map(|(response, events)| (response, events.into_iter().any(|event| matches!(event, News::Freed(_)))));
+        let result = rule(&mut after, clock.at).map(|(response, events)| {
+            (response, events.into_iter().any(|event| matches!(event, News::Freed(_))))
+        });
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
         let changes: Vec<_> = changes.map(|(change, _)| change).collect();
         if result.is_err() || changes.is_empty() {

@@ -130,7 +130,12 @@ impl Connection {
         connection.longest = connection.connect(ENDLESS, false).await?.session_timeout();
         let now = Moment::now();
         let client = Arc::new(OnceCell::new_with(Some(first)));
-        connection.open().sessions.push(Session { lasts: connection.shortest, client, used: now, path_bytes: 0 });
+        connection.open().sessions.push(Session {
+            lasts: connection.shortest,
+            client,
+            used: now,
+            path_bytes: 0,
+        });
         tokio::spawn(prune(Arc::downgrade(&connection.open), connection.longest_pause()));
         Ok(connection)
     }
@@ -285,7 +290,10 @@ impl Connection {
     }
 
     /// Sends an idempotent request, and retries it if the connection breaks.
-    pub(super) async fn read<T, W>(&self, request: impl Fn(Client) -> W + Send + Sync) -> Result<T, StoreError>
+    pub(super) async fn read<T, W>(
+        &self,
+        request: impl Fn(Client) -> W + Send + Sync,
+    ) -> Result<T, StoreError>
     where
         W: Future<Output = Result<T, Error>> + Send,
     {

@@ -49,7 +49,11 @@ impl Markers {
     pub(crate) fn note(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
         let mut expiries = self.ends();
         // The responses to two writes may be handled out of order.
-        if expiries.of.get(key).is_some_and(|expiry| expiry.last.made == written.made && expiry.last.is_after(written)) {
+        if expiries
+            .of
+            .get(key)
+            .is_some_and(|expiry| expiry.last.made == written.made && expiry.last.is_after(written))
+        {
             return;
         }
         match span {

@@ -72,7 +72,10 @@ impl<DB: Server> Pool<DB> {
         self.dispatcher.send(async move { this.answer(build_sql).await }).await
     }
 
-    async fn answer(self: &Arc<Self>, build_sql: impl FnOnce() -> Option<String>) -> Result<Vec<DB::Row>, Failed> {
+    async fn answer(
+        self: &Arc<Self>,
+        build_sql: impl FnOnce() -> Option<String>,
+    ) -> Result<Vec<DB::Row>, Failed> {
         let permit = dispatch::wait(self.in_flight.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
         let mut request = pin!(self.request(build_sql, &was_sent_promptly));

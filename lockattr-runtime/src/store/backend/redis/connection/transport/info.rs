@@ -39,7 +39,8 @@ impl ServerInfo {
     fn greeted(response: Value) -> Self {
         let Value::Map(fields) = response else { return Self(HashMap::new()) };
         let text = |value| redis::from_redis_value::<String>(value).unwrap_or_default();
-        let hello: HashMap<_, _> = fields.into_iter().map(|(name, value)| (text(name), text(value))).collect();
+        let hello: HashMap<_, _> =
+            fields.into_iter().map(|(name, value)| (text(name), text(value))).collect();
         let field = |name: &str| hello.get(name).map_or("", String::as_str);
         let role = if field("role") == "replica" { "slave" } else { "master" };
         let cluster = if field("mode") == "cluster" { "1" } else { "0" };

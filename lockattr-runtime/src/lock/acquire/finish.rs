@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::acquisition::Acquisition;
-use super::request::Request;
+use super::request::LockRequest;
 use crate::error::{LockError, Step, StoreError, window_may_be_used};
 use crate::held::Grant;
 use crate::lease::Mode;
@@ -21,21 +21,21 @@ use std::time::Duration;
 
 impl Acquisition<'_> {
     /// Creates the guard for a lease that the store granted, or that another task handed off.
-    pub(super) fn granted(self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
+    pub(super) fn into_guard(self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
         // Nothing has run under this lease, so on failure it is released without a minimum hold.
-        self.refuse_closed()?;
+        self.check_open()?;
         let (shared, request) = (&self.locker.shared, self.request);
         let now = shared.env.now();
-        if let Some(queued) = &self.queued {
-            queued.waiter.granted(
+        if let Some(queued) = &self.queue_handle {
+            queued.waiter.on_granted(
                 &shared.queue,
                 &claim.leases()[0].holder,
-                self.answers.taken.is_some(),
+                self.history.blocked_by.is_some(),
                 now,
             );
         }
         let (options, locked) = (request.options, request.names[0].clone());
-        let hold = claim.begin(grant, request.names, request.place, options.min_hold);
+        let hold = claim.begin(grant, request.names, request.call_site, options.min_hold);
         hold.awaits_success.store(options.rerun_failed, Ordering::Release);
         // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
         if shared.is_closing() {
@@ -44,16 +44,17 @@ impl Acquisition<'_> {
         }
         let guard = Guard::new(shared, hold, options);
         let waited_for_window =
-            self.answers.taken.as_ref().is_some_and(|(_, blocker)| blocker.window.is_some());
+            self.history.blocked_by.as_ref().is_some_and(|(_, blocker)| blocker.window.is_some());
         let limit = match options.wait {
             Wait::AtMost(limit) if !waited_for_window => Some(limit),
             _ => None,
         };
         let (store, waited) = (shared.store.name(), now.since(request.started));
-        if let Some(previous_holder) = &self.answers.taken_over {
+        if let Some(previous_holder) = &self.history.taken_over_from {
             observe::taken_over(&locked, store, previous_holder);
         }
-        let previous_holder = self.answers.taken.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
+        let previous_holder =
+            self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
         observe::acquired(&locked, store, waited, limit, previous_holder);
         self.locker.collect_sometimes();
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
@@ -64,19 +65,19 @@ impl Acquisition<'_> {
     }
 
     /// Abandons the last attempt's owner. Dropping its claim releases whatever the store may hold for it.
-    pub(super) async fn discard_lease(&mut self) {
+    pub(super) async fn discard_claim(&mut self) {
         // Otherwise the next attempt could find the window used by this one.
-        if let Some(claim) = self.lease.as_mut().filter(|claim| claim.may_waste_window()) {
+        if let Some(claim) = self.claim.as_mut().filter(|claim| claim.may_waste_window()) {
             // A failure is logged, and retried in the background.
             self.is_window_in_doubt |= Box::pin(claim.release()).await.is_err();
         }
-        self.lease = None;
+        self.claim = None;
     }
 
     /// Fails if a stall has carried a waiter far past its deadline, since the current window may then belong to a later
     /// scheduled time.
     #[cfg(feature = "cron")]
-    pub(super) fn check_interval(&mut self, now: Moment) -> Result<(), LockError> {
+    pub(super) fn check_schedule_overdue(&mut self, now: Moment) -> Result<(), LockError> {
         // Longer than a throttled request is retried, and shorter than the allowance for clock skew.
         const MAX_OVERDUE: Duration = Duration::from_secs(10);
 
@@ -87,21 +88,25 @@ impl Acquisition<'_> {
         if now.since(self.request.started) <= limit + MAX_OVERDUE {
             return Ok(());
         }
-        Err(self.failed(if self.answers.taken.is_some() { Reason::Busy } else { Reason::Store }))
+        Err(self.give_up_error(if self.history.blocked_by.is_some() { Reason::Busy } else { Reason::Store }))
     }
 
     /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that outlasts its wait.
     pub(super) fn has_succeeded_elsewhere(&self, remaining: Duration, now: Moment) -> bool {
-        let Request { options, mode, terms: policy, started, .. } = &self.request;
+        let LockRequest { options, mode, policy, started, .. } = &self.request;
         // A live lease may lack a holder on a custom store, but not last this long.
         let is_min_hold = remaining > policy.ttl
-            && self.answers.taken.as_ref().is_some_and(|(_, blocker)| blocker.holder.is_none());
+            && self.history.blocked_by.as_ref().is_some_and(|(_, blocker)| blocker.holder.is_none());
         let outlasts = matches!(options.wait, Wait::AtMost(limit) if limit < now.since(*started) + remaining);
-        options.rerun_failed && options.once_per.is_none() && *mode == Mode::Exclusive && is_min_hold && outlasts
+        options.rerun_failed
+            && options.once_per.is_none()
+            && *mode == Mode::Exclusive
+            && is_min_hold
+            && outlasts
     }
 
     /// Fails once the locker shuts down.
-    pub(super) fn refuse_closed(&self) -> Result<(), LockError> {
+    pub(super) fn check_open(&self) -> Result<(), LockError> {
         if self.locker.shared.is_closing() {
             return Err(LockError::ShuttingDown { locked: self.request.names[0].clone() });
         }
@@ -109,18 +114,18 @@ impl Acquisition<'_> {
     }
 
     /// The error for a request that got no lock.
-    pub(super) fn failed(&mut self, reason: Reason) -> LockError {
+    pub(super) fn give_up_error(&mut self, reason: Reason) -> LockError {
         let source = match reason {
             Reason::Busy => {
-                let (index, blocker) = self.answers.taken.take().unwrap_or_default();
+                let (index, blocker) = self.history.blocked_by.take().unwrap_or_default();
                 if !self.is_window_in_doubt || blocker.window.is_none() {
-                    return self.request.busy(index, blocker, self.locker.shared.env.now());
+                    return self.request.busy_error(index, blocker, self.locker.shared.env.now());
                 }
                 // `Busy` would imply that the job has run.
                 Arc::new(StoreError::unknown("an unused lease could not be released"))
             }
             Reason::Store => {
-                let failure = self.answers.failure.take();
+                let failure = self.history.last_error.take();
                 failure.unwrap_or_else(|| Arc::new(StoreError::unknown("timed out waiting for a response")))
             }
             Reason::TooLate => Arc::new(StoreError::unknown(
@@ -129,15 +134,15 @@ impl Acquisition<'_> {
         };
         let is_in_doubt = source.is_unknown()
             || self.is_window_in_doubt
-            || self.lease.as_ref().is_some_and(Claim::may_waste_window);
+            || self.claim.as_ref().is_some_and(Claim::may_waste_window);
         // A provisional lease reopens its window by expiring.
         if is_in_doubt && self.request.options.once_per.is_some() && !self.request.options.rerun_failed {
-            return self.store_failed(Arc::new(window_may_be_used(&source)));
+            return self.store_error(Arc::new(window_may_be_used(&source)));
         }
-        self.store_failed(source)
+        self.store_error(source)
     }
 
-    pub(super) fn store_failed(&self, source: Arc<StoreError>) -> LockError {
+    pub(super) fn store_error(&self, source: Arc<StoreError>) -> LockError {
         let (locked, store) = (self.request.names[0].clone(), self.locker.shared.store.name());
         LockError::Store { locked, step: Step::Acquire, store, retryable: source.is_retryable(), source }
     }
