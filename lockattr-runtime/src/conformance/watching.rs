@@ -103,7 +103,7 @@ async fn hold(locker: &Locker) -> Guard {
 /// took more than one request, or the store grants from its queue.
 async fn woken(locker: &Locker, faults: &Faults, free: impl Future<Output = ()>) -> (Guard, bool) {
     // No notification announces that the previous round's waitlist entry has been removed.
-    locker.shared.store_queue.drained().await;
+    locker.shared.wait_client.drained().await;
     // A waiter that expects contention starts with the waitlist, whose requests count as `Inspect`.
     let requests = || faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect);
     let before = requests();

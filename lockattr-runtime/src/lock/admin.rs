@@ -19,9 +19,9 @@ impl Locker {
     ///
     /// Returns [`LockError::InvalidKey`] if the key is invalid, or [`LockError::Store`] if the store fails.
     pub async fn inspect(&self, key: &str) -> Result<Option<Record>, LockError> {
-        check(key)?;
-        for stored in self.stored_as(key) {
-            let record = self.unthrottled(|| self.shared.store.inspect(&stored)).await;
+        check_key(key)?;
+        for stored in self.candidate_store_keys(key) {
+            let record = self.retry_while_throttled(|| self.shared.store.inspect(&stored)).await;
             if let Some(record) = record.map_err(|error| self.store_error(key, Step::Inspect, error))? {
                 return Ok(Some(self.without_prefix(record)));
             }
@@ -46,7 +46,8 @@ impl Locker {
     ) -> Result<Vec<Record>, LockError> {
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
-        let records = self.unthrottled(|| self.shared.store.list(&full, after.as_deref(), limit)).await;
+        let records =
+            self.retry_while_throttled(|| self.shared.store.list(&full, after.as_deref(), limit)).await;
         let records = records.map_err(|error| self.store_error(prefix, Step::List, error))?;
         Ok(records.into_iter().map(|record| self.without_prefix(record)).collect())
     }
@@ -71,15 +72,15 @@ impl Locker {
     /// safe.
     #[doc(alias = "break", alias = "force_unlock")]
     pub async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, LockError> {
-        check(key)?;
+        check_key(key)?;
         let holder = self.inspect(key).await.ok().flatten().and_then(|record| match record.state {
             RecordState::Held { holder, .. } => Some(holder),
             _ => None,
         });
         let mut forced = Forced::Changed;
-        for stored in self.stored_as(key) {
+        for stored in self.candidate_store_keys(key) {
             forced = self
-                .unthrottled(|| self.shared.store.force_release(&stored, token))
+                .retry_while_throttled(|| self.shared.store.force_release(&stored, token))
                 .await
                 .map_err(|error| self.store_error(key, Step::ForceRelease, error))?;
             if forced == Forced::Released {
@@ -129,7 +130,7 @@ impl Locker {
             None => (self.store_key(key), FencingToken::new(0)),
         };
         let store = self.shared.store.name();
-        let outcome = self.unthrottled(|| self.shared.store.reopen(&stored, token)).await;
+        let outcome = self.retry_while_throttled(|| self.shared.store.reopen(&stored, token)).await;
         match outcome.map_err(|error| self.store_error(key, Step::Reopen, error))? {
             Reopened::Unsupported => {
                 Err(LockError::Unsupported { locked: Locked::plain(key), feature: REOPENING, store })
@@ -162,13 +163,13 @@ impl Locker {
 
     /// The store keys to try for `key`: first as a caller would lock it, then verbatim if it is a shortened key from
     /// `list`.
-    fn stored_as(&self, key: &str) -> impl Iterator<Item = Arc<str>> {
+    fn candidate_store_keys(&self, key: &str) -> impl Iterator<Item = Arc<str>> {
         let listed = key::is_short_form(key).then(|| Arc::from([&*self.prefix, key].concat()));
         std::iter::once(self.store_key(key)).chain(listed)
     }
 
     /// Sends `request`, and retries it only while the store briefly throttles it.
-    async fn unthrottled<'a, T>(
+    async fn retry_while_throttled<'a, T>(
         &self,
         request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
@@ -195,7 +196,7 @@ impl Locker {
     }
 }
 
-fn check(key: &str) -> Result<(), LockError> {
+fn check_key(key: &str) -> Result<(), LockError> {
     key::check(key).map_err(|reason| LockError::InvalidKey { locked: Locked::plain(key), reason })
 }
 
@@ -205,7 +206,7 @@ mod tests {
     use crate::store::MemoryStore;
 
     #[tokio::test]
-    async fn a_long_key_is_found_and_ended_by_the_form_that_is_listed() {
+    async fn a_long_key_can_be_inspected_and_force_released_by_its_listed_form() {
         let locker = Locker::new(MemoryStore::new()).prefix("app:").unwrap();
         let long = "x".repeat(300);
         let _guard = locker.lock(&long).acquire().await.unwrap();
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_with_its_prefix_is_not_ended() {
+    async fn force_release_rejects_a_key_that_includes_the_prefix() {
         let locker = Locker::new(MemoryStore::new()).prefix("app:").unwrap();
         let guard = locker.lock("k").acquire().await.unwrap();
         let error = locker.force_release("app:k", guard.token()).await.unwrap_err();

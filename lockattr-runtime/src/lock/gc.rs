@@ -10,15 +10,15 @@ use crate::error::LockError;
 use crate::time::Moment;
 
 /// The minimum time between a locker's collections, and also the minimum retention.
-const EVERY: Duration = Duration::from_secs(3600);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(3600);
 /// The maximum number of records removed by one request.
-const BATCH: usize = 1_000;
-const IN_A_ROW: usize = 100;
+const BATCH_SIZE: usize = 1_000;
+const BATCHES_WITHOUT_DELAY: usize = 100;
 /// The delay between batches after the first `BATCHES_WITHOUT_DELAY`.
-const PAUSE: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Only one in this many lockers collects at its first grant. Otherwise every short-lived process would scan all
 /// records.
-const FIRST: u64 = 100;
+const STARTUP_COLLECT_ONE_IN: u64 = 100;
 
 impl Locker {
     /// Sets how long the records of unused keys are kept. Defaults to seven days, or one hour for the memory
@@ -35,7 +35,7 @@ impl Locker {
     /// Returns [`LockError::Setup`] if `retention` is shorter than one hour or than the
     /// [`lock_delay`](Self::lock_delay).
     pub fn retention(mut self, retention: Duration) -> Result<Self, LockError> {
-        let least = EVERY.max(self.lock_delay);
+        let least = COLLECT_INTERVAL.max(self.lock_delay);
         if retention < least {
             return Err(LockError::Setup {
                 reason: format!("`retention` is {retention:?}, but must be at least {least:?}"),
@@ -46,14 +46,14 @@ impl Locker {
     }
 
     /// Collects in the background if the last time was long enough ago. Called after a grant.
-    pub(crate) fn collect_sometimes(&self) {
+    pub(crate) fn collect_if_due(&self) {
         let shared = &self.shared;
         let now = shared.env.now();
-        let last = shared.collected.load(Ordering::Relaxed);
-        if last != 0 && now.since(Moment::from_nanos(last)) < EVERY {
+        let last = shared.last_collected_at.load(Ordering::Relaxed);
+        if last != 0 && now.since(Moment::from_nanos(last)) < COLLECT_INTERVAL {
             return;
         }
-        let claimed = shared.collected.compare_exchange(
+        let claimed = shared.last_collected_at.compare_exchange(
             last,
             now.as_nanos().max(1),
             Ordering::Relaxed,
@@ -62,22 +62,22 @@ impl Locker {
         if claimed.is_err() {
             return;
         }
-        if last == 0 && !shared.env.random().is_multiple_of(FIRST) {
+        if last == 0 && !shared.env.random().is_multiple_of(STARTUP_COLLECT_ONE_IN) {
             return;
         }
         // `lock_delay` may have been set after `retention` was validated.
         let retention = self.retention.unwrap_or_else(|| shared.store.retention()).max(self.lock_delay);
-        let (weak, env, end) = (Arc::downgrade(shared), Arc::clone(&shared.env), now + EVERY);
+        let (weak, env, end) = (Arc::downgrade(shared), Arc::clone(&shared.env), now + COLLECT_INTERVAL);
         shared.env.spawn(Box::pin(async move {
             for batch in 0.. {
-                if batch >= IN_A_ROW {
-                    env.sleep_until(env.now() + PAUSE).await;
+                if batch >= BATCHES_WITHOUT_DELAY {
+                    env.sleep_until(env.now() + BATCH_DELAY).await;
                 }
                 // Do not keep an unused locker alive between batches.
                 let in_use = weak.upgrade().filter(|shared| !shared.is_closing() && env.now() < end);
                 let Some(shared) = in_use else { return };
-                match shared.store.collect(retention, BATCH).await {
-                    Ok(BATCH..) => {}
+                match shared.store.collect(retention, BATCH_SIZE).await {
+                    Ok(BATCH_SIZE..) => {}
                     Ok(_) => return,
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);

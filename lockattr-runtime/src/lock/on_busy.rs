@@ -12,12 +12,12 @@ use crate::rt::fork::OfProcess;
 use crate::rt::sync::Mutex;
 
 /// The call sites that have already been warned about.
-static TOLD: OfProcess<Mutex<BTreeSet<&'static Location<'static>>>> = OfProcess::new();
+static WARNED_CALL_SITES: OfProcess<Mutex<BTreeSet<&'static Location<'static>>>> = OfProcess::new();
 
 /// Whether `error` means that the lock is busy, so that the call is skipped. Logs a self-deadlock once per call site.
-pub(crate) fn is_taken(error: &LockError) -> bool {
+pub(crate) fn should_skip(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place: call_site, .. } = error
-        && TOLD.get().lock().insert(call_site)
+        && WARNED_CALL_SITES.get().lock().insert(call_site)
     {
         observe::left_out(error);
     }
@@ -25,10 +25,10 @@ pub(crate) fn is_taken(error: &LockError) -> bool {
 }
 
 /// Converts a busy error to `None`.
-pub(crate) fn unless_taken<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
+pub(crate) fn none_if_busy<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(error) if is_taken(&error) => Ok(None),
+        Err(error) if should_skip(&error) => Ok(None),
         Err(error) => Err(error),
     }
 }

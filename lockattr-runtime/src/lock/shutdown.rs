@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::engine::shared::{RELEASE_TIMEOUT, Shared};
+use super::engine::inner::{LockerInner, RELEASE_TIMEOUT};
 use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;
@@ -31,7 +31,7 @@ use crate::time::Moment;
 /// # }
 /// ```
 pub async fn shutdown(grace: Duration) -> Vec<Held> {
-    let lockers = Shared::all();
+    let lockers = LockerInner::all();
     for shared in &lockers {
         close(shared);
     }
@@ -66,16 +66,16 @@ impl Locker {
     }
 }
 
-fn close(shared: &Shared) {
+fn close(shared: &LockerInner) {
     shared.closing.store(true, Ordering::Release);
     shared.closed.notify_waiters();
 }
 
-async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
+async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
     let after =
         |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
-    settle(&after(grace), |leases| leases.count().0 == 0).await;
+    wait_for_leases(&after(grace), |leases| leases.count_held_and_other().0 == 0).await;
     let releases = after(RELEASE_TIMEOUT);
     for shared in lockers {
         shared.grace_ended.send_replace(true);
@@ -90,12 +90,12 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
         held.holds().for_each(|hold| hold.step(|validity| validity.stop_renewing(LossCause::ShutDown)));
     }
     // An acquisition that is not being polled never notices the shutdown, so it gets less time than a release.
-    settle(&releases, |leases| leases.count().1 == 0).await;
-    settle(&latest, |leases| !leases.are_going_back()).await;
+    wait_for_leases(&releases, |leases| leases.count_held_and_other().1 == 0).await;
+    wait_for_leases(&latest, |leases| !leases.has_pending_releases()).await;
     // A leftover waitlist entry would delay the next waiter.
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
-        shared.within(limit, pin!(shared.store_queue.drained())).await;
+        shared.with_timeout(limit, pin!(shared.wait_client.drained())).await;
     }
     for shared in lockers {
         for (locked, hold) in shared.leases.unconfirmed_releases() {
@@ -115,7 +115,7 @@ async fn drain(lockers: &[Arc<Shared>], grace: Duration) -> Vec<Held> {
 }
 
 /// Waits until `done` is true for each locker's lease table, or that locker's deadline passes.
-async fn settle(lockers: &[(&Arc<Shared>, Moment)], done: impl Fn(&LeaseTable) -> bool) {
+async fn wait_for_leases(lockers: &[(&Arc<LockerInner>, Moment)], done: impl Fn(&LeaseTable) -> bool) {
     for (shared, end) in lockers {
         loop {
             let changed = shared.leases.changed.notified();

@@ -27,22 +27,22 @@ thread_local! {
 /// The guards of one unit.
 #[derive(Debug, Default)]
 pub(crate) struct Unit {
-    guards: Mutex<Guards>,
+    guards: Mutex<UnitState>,
     /// Notified when this unit, or an enclosing or nested one, acquires another lock.
-    kept: Arc<Notify>,
+    lock_added: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Guards {
+struct UnitState {
     list: Vec<Guard>,
     has_ended: bool,
 }
 
 impl Unit {
     /// Waits until `condition` is true, rechecking it whenever a lock is added.
-    async fn until(&self, condition: impl Fn() -> bool) {
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
-            let kept = self.kept.notified();
+            let kept = self.lock_added.notified();
             if condition() {
                 return;
             }
@@ -51,7 +51,7 @@ impl Unit {
     }
 
     /// Keeps `guard` until the unit ends. Returns it if the unit has ended already.
-    fn keep(&self, guard: Guard) -> Result<(), Guard> {
+    fn add_guard(&self, guard: Guard) -> Result<(), Guard> {
         let mut guards = self.guards.lock();
         if guards.has_ended {
             return Err(guard);
@@ -66,7 +66,7 @@ impl Unit {
         };
         drop(guards);
         drop(surplus);
-        self.kept.notify_waiters();
+        self.lock_added.notify_waiters();
         Ok(())
     }
 
@@ -84,22 +84,22 @@ impl HoldsLocks for Unit {
 }
 
 /// Runs `poll` as a part of this unit.
-fn within<T>(unit: &Arc<Unit>, poll: impl FnOnce() -> T) -> T {
-    struct PutBack(Option<Arc<Unit>>);
-    impl Drop for PutBack {
+fn with_current_unit<T>(unit: &Arc<Unit>, poll: impl FnOnce() -> T) -> T {
+    struct RestoreOnDrop(Option<Arc<Unit>>);
+    impl Drop for RestoreOnDrop {
         fn drop(&mut self) {
             CURRENT.with_borrow_mut(|current| *current = self.0.take());
         }
     }
     let before = CURRENT.with_borrow_mut(|current| current.replace(Arc::clone(unit)));
-    let _restore = PutBack(before);
+    let _restore = RestoreOnDrop(before);
     poll()
 }
 
 /// Ends the unit, even if its future is dropped or its work panics.
-struct Ending(Arc<Unit>);
+struct EndOnDrop(Arc<Unit>);
 
-impl Drop for Ending {
+impl Drop for EndOnDrop {
     fn drop(&mut self) {
         drop(self.0.end());
     }
@@ -150,8 +150,8 @@ impl Drop for Ending {
 ///
 /// Dropping the future drops `work`, then releases the locks in the background. Partial work is not undone.
 pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
-    let outer = CURRENT.with_borrow(|outer| outer.as_ref().map(|outer| Arc::clone(&outer.kept)));
-    let end_on_drop = Ending(Arc::new(Unit { kept: outer.unwrap_or_default(), ..Unit::default() }));
+    let outer = CURRENT.with_borrow(|outer| outer.as_ref().map(|outer| Arc::clone(&outer.lock_added)));
+    let end_on_drop = EndOnDrop(Arc::new(Unit { lock_added: outer.unwrap_or_default(), ..Unit::default() }));
     let unit = &end_on_drop.0;
     let result = {
         let mut work = pin!(work);
@@ -159,11 +159,11 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         std::future::poll_fn(|cx| {
             // The first poll decides which body or unit this one is inside of.
             let frame = frame.get_or_insert_with(|| Frame::for_unit(Arc::clone(unit) as _));
-            let check = |cx: &_| unit.guards.lock().list.iter().try_for_each(|guard| guard.look(cx));
+            let check = |cx: &_| unit.guards.lock().list.iter().try_for_each(|guard| guard.poll_check(cx));
             if let Err(lost) = check(cx) {
                 return Poll::Ready(Err(lost));
             }
-            let polled = within(unit, || frame.scoped(|| work.as_mut().poll(cx))).map(Ok);
+            let polled = with_current_unit(unit, || frame.scoped(|| work.as_mut().poll(cx))).map(Ok);
             // Check again, so that the loss of a lock acquired during this poll also wakes the unit.
             match polled {
                 Poll::Pending => check(cx).map_or_else(|lost| Poll::Ready(Err(lost)), |()| Poll::Pending),
@@ -201,7 +201,7 @@ impl LockBuilder {
     ///
     /// Same as [`acquire`](Self::acquire).
     pub async fn in_unit(self) -> Result<Held, LockError> {
-        let locked = self.locked();
+        let locked = self.name();
         let outside = || LockError::InvalidOptions {
             locked: locked.clone(),
             reason: "`in_unit` was called outside a unit of work; run the whole transaction inside \
@@ -209,7 +209,7 @@ impl LockBuilder {
                 .to_owned(),
         };
         let Some(unit) = CURRENT.with_borrow(Clone::clone) else {
-            let held = self.held_around().ok_or_else(outside)?;
+            let held = self.enclosing_lock().ok_or_else(outside)?;
             return held.check().map(|()| held);
         };
         let request = self.reentrant(true);
@@ -218,7 +218,7 @@ impl LockBuilder {
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
         // A concurrent branch of the unit may acquire one of the keys first. This request then restarts and reenters
         // it.
-        let (env, wait) = (Arc::clone(&request.locker().shared.env), request.chosen().wait);
+        let (env, wait) = (Arc::clone(&request.locker().shared.env), request.get_options().wait);
         let started = env.now();
         let guard = loop {
             let missing: Vec<_> = keys.iter().filter(|key| !is_held(key)).collect();
@@ -227,7 +227,8 @@ impl LockBuilder {
                 Wait::AtMost(limit) => Wait::AtMost(limit.saturating_sub(env.now().since(started))),
                 Wait::Forever => Wait::Forever,
             };
-            match until(pin!(unit.until(has_more)), Box::pin(request.clone().wait(remaining).acquire())).await
+            match until(pin!(unit.wait_until(has_more)), Box::pin(request.clone().wait(remaining).acquire()))
+                .await
             {
                 Some(Ok(guard)) => break guard,
                 Some(Err(error)) if !error.is_busy() || !has_more() => return Err(error),
@@ -235,14 +236,14 @@ impl LockBuilder {
             }
         };
         let held = guard.held();
-        unit.keep(guard).map_err(|_| outside())?;
+        unit.add_guard(guard).map_err(|_| outside())?;
         Ok(held)
     }
 
     /// The lock of an enclosing body that holds all the requested keys, if any.
-    fn held_around(&self) -> Option<Held> {
+    fn enclosing_lock(&self) -> Option<Held> {
         let keys: Vec<_> = self.keys().map(|key| self.locker().store_key(key)).collect();
-        let mode = request::resolve_mode(self.locker(), &self.locked(), self.chosen()).ok()?;
+        let mode = request::resolve_mode(self.locker(), &self.name(), self.get_options()).ok()?;
         let has = |held: &Held, key: &str| {
             held.holds().any(|hold| {
                 hold.store_id() == self.locker().shared.store_id()

@@ -108,7 +108,7 @@ pub fn report<T: JobOutput>(guard: &Guard, output: &Result<T, LockError>) {
 /// Whether `error` means that the lock is busy, so that `on_busy` decides the result.
 #[must_use]
 pub fn is_taken(error: &LockError) -> bool {
-    lock::is_taken(error)
+    lock::should_skip(error)
 }
 
 /// The handle that `lease = name` binds.

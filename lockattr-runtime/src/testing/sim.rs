@@ -226,7 +226,7 @@ impl Locker {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn simulated(store: impl Store, machine: &SimMachine) -> Self {
-        Self::on(erase(store), Arc::new(machine.clone()))
+        Self::from_parts(erase(store), Arc::new(machine.clone()))
     }
 }
 

@@ -16,10 +16,10 @@ use crate::lock::engine::claim::Claim;
 use crate::lock::engine::renewal;
 use crate::lock::locker::Locker;
 use crate::lock::scope;
-use crate::lock::state::budget;
+use crate::lock::state::handoff_budget;
 use crate::lock::state::queue::QueuePosition;
-use crate::lock::state::retry::{Answer, LONG_WAIT, Next, Reason, Retry};
-use crate::lock::state::table::Missed;
+use crate::lock::state::retry::{AttemptOutcome, GiveUpReason, LONG_WAIT, NextStep, Retry};
+use crate::lock::state::table::OfferExpired;
 use crate::observe;
 use crate::options::Wait;
 use crate::rt::future::until;
@@ -106,10 +106,10 @@ impl<'a> Acquisition<'a> {
         {
             return Some(handoff);
         }
-        match self.claim.as_mut()?.take_turn(&self.retry, now) {
+        match self.claim.as_mut()?.take_queue_grant(&self.retry, now) {
             Ok(Some(grant)) => Some((self.claim.take()?, grant)),
             Ok(None) => None,
-            Err(Missed) => {
+            Err(OfferExpired) => {
                 (self.claim, self.accepts_queue_grants) = (None, false);
                 None
             }
@@ -117,18 +117,19 @@ impl<'a> Acquisition<'a> {
     }
 
     /// Sends one attempt, and returns its outcome and any tokens. `None` if a queue grant arrives before the response.
-    pub(super) async fn send_attempt(&mut self, sent: Moment) -> Option<(Answer, Vec<FencingToken>)> {
+    pub(super) async fn send_attempt(&mut self, sent: Moment) -> Option<(AttemptOutcome, Vec<FencingToken>)> {
         if let Some(rejected) = self.reject_if_overloaded(sent) {
             return Some((rejected, Vec::new()));
         }
         let shared = &self.locker.shared;
-        let attempt = self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&shared.queue));
+        let attempt =
+            self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&shared.wait_queues));
         // Only the front of the local queue keeps an entry in the store's queue.
         let is_displaced = matches!(attempt, Some(QueuePosition { is_front: false, .. }))
-            && self.claim.as_ref().is_some_and(Claim::has_place);
+            && self.claim.as_ref().is_some_and(Claim::is_queued);
         let claim =
             self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
-        let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.stays(sent) };
+        let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.entry_ttl(sent) };
         let join = attempt.map(|QueuePosition { is_front, .. }| Join {
             waiting: Waiting::new(self.watch_id(), sent, entry_ttl),
             started: self.request.started,
@@ -136,21 +137,21 @@ impl<'a> Acquisition<'a> {
             is_front,
         });
         let claim = self.claim.insert(claim);
-        claim.sending(sent);
+        claim.on_send(sent);
         let (notify, entries) = self
             .queue_handle
             .as_mut()
             .map(|queued| (&queued.waiter.notify, &mut queued.store_entries))
             .unzip();
         let result = {
-            let limit = shared.timeout(self.retry.attempt_timeout(sent), claim.leases());
+            let limit = shared.adjusted_timeout(self.retry.attempt_timeout(sent), claim.leases());
             let request =
                 pin!(send(shared, claim.leases(), entries.zip(join), limit, self.retry.queue_timeout(sent)));
             let granted = pin!(async {
                 let Some(notify) = notify.filter(|_| self.accepts_queue_grants) else {
                     return pending().await;
                 };
-                while !claim.has_turn() {
+                while !claim.has_offer() {
                     notify.notified().await;
                 }
             });
@@ -158,24 +159,24 @@ impl<'a> Acquisition<'a> {
         };
         let has_timed_out = result.is_none();
         let (outcome, tokens) = self.history.record(shared, claim.leases(), sent, result);
-        claim.hears(outcome, self.history.was_rejected(outcome), sent, entry_ttl);
+        claim.on_response(outcome, self.history.was_rejected(outcome), sent, entry_ttl);
         if has_timed_out {
             self.explain_timeout(shared.env.now());
         }
         Some((outcome, tokens))
     }
 
-    pub(super) fn end_attempt(&mut self, outcome: Answer, sent: Moment, now: Moment) {
+    pub(super) fn end_attempt(&mut self, outcome: AttemptOutcome, sent: Moment, now: Moment) {
         if let Some(queued) = &mut self.queue_handle {
             let (blocked_at, response) = self.history.response_for_waiters(outcome);
-            queued.waiter.end_attempt(&self.locker.shared.queue, blocked_at, response, sent, now);
+            queued.waiter.end_attempt(&self.locker.shared.wait_queues, blocked_at, response, sent, now);
         }
     }
 
     /// The ID of the watch on which the store announces a queue grant for this call. With 0 it makes no queue grant,
     /// and leaves the key free between holders.
     fn watch_id(&self) -> u64 {
-        self.locker.shared.others.watch().filter(|_| self.accepts_queue_grants).unwrap_or_default()
+        self.locker.shared.contention.watch_id().filter(|_| self.accepts_queue_grants).unwrap_or_default()
     }
 
     /// Returns the last attempt's claim, or a new one if its token count or ranks are outdated. The claim is never
@@ -208,37 +209,41 @@ impl<'a> Acquisition<'a> {
         if !hands_off || !shared.store.supports(Feature::TokenBlocks) {
             return 1;
         }
-        budget::block(attempt.waiters_behind, attempt.last_handoff_span, &shared.others)
+        handoff_budget::token_block_size(
+            attempt.waiters_behind, attempt.last_handoff_span, &shared.contention,
+        )
     }
 
     /// Decides what follows an attempt that was sent at `sent` and ended with `outcome` at `now`.
     pub(super) fn next_step(
         &mut self,
-        outcome: Answer,
+        outcome: AttemptOutcome,
         sent: Moment,
         now: Moment,
-    ) -> Result<Next, LockError> {
+    ) -> Result<NextStep, LockError> {
         if let Some(other) = self.history.mode_conflict.take() {
             return Err(self.request.mode_conflict_error(other));
         }
         match (outcome, &self.history.last_error) {
             // The next attempt would fail in the same way.
-            (Answer::Failed { .. }, Some(failure)) if failure.is_lasting() => Ok(Next::GiveUp(Reason::Store)),
+            (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
+                Ok(NextStep::GiveUp(GiveUpReason::Store))
+            }
             // A leader election has no deadline, so the error would otherwise never be reported.
-            (Answer::Failed { .. }, Some(failure))
+            (AttemptOutcome::Failed { .. }, Some(failure))
                 if self.request.options.is_campaign && !failure.is_retryable() =>
             {
-                Ok(Next::GiveUp(Reason::Store))
+                Ok(NextStep::GiveUp(GiveUpReason::Store))
             }
-            (Answer::Failed { undone: rolled_back }, Some(failure))
+            (AttemptOutcome::Failed { rolled_back }, Some(failure))
                 if failure.is_retryable() && failure.retry_after().is_some() =>
             {
-                Ok(self.retry.throttled(now, failure, rolled_back, self.locker.shared.env.random()))
+                Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
             }
-            (Answer::Taken { remaining, .. }, _) if self.has_succeeded_elsewhere(remaining, now) => {
-                Ok(Next::GiveUp(Reason::Busy))
+            (AttemptOutcome::Held { remaining, .. }, _) if self.has_succeeded_elsewhere(remaining, now) => {
+                Ok(NextStep::GiveUp(GiveUpReason::Busy))
             }
-            _ => Ok(self.retry.answered(sent, now, outcome, self.locker.shared.env.random())),
+            _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),
         }
     }
 
@@ -250,23 +255,23 @@ impl<'a> Acquisition<'a> {
         tokens: Vec<FencingToken>,
         now: Moment,
     ) -> Option<(Claim, Grant)> {
-        let Some(claim) = self.claim.take().filter(|claim| claim.keep().is_ok()) else {
+        let Some(claim) = self.claim.take().filter(|claim| claim.accept().is_ok()) else {
             self.accepts_queue_grants = false;
             return None;
         };
         self.spread_first_renewal(&mut validity);
-        let handoff_budget = HandoffBudget::of(claim.leases(), &tokens, now);
+        let handoff_budget = HandoffBudget::for_grant(claim.leases(), &tokens, now);
         Some((claim, Grant { tokens, term: validity, relay: handoff_budget }))
     }
 
     /// Logs a failed attempt, and a wait that has become long. The caller does not see them, since more attempts follow.
-    pub(super) fn log_attempt(&mut self, outcome: Answer) {
+    pub(super) fn log_attempt(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
-            (Answer::Failed { .. }, Some(error)) => {
+            (AttemptOutcome::Failed { .. }, Some(error)) => {
                 let store = &*self.locker.shared.store;
                 observe::acquisition_failed(&self.request.names[0], store, error, self.retry.failures());
             }
-            (Answer::Taken { .. }, _) => self.log_long_wait(),
+            (AttemptOutcome::Held { .. }, _) => self.log_long_wait(),
             _ => {}
         }
     }

@@ -9,8 +9,8 @@ use super::acquisition::Acquisition;
 use crate::error::StoreError;
 use crate::held::validity::Validity;
 use crate::lock::engine::renewal;
-use crate::lock::state::flow::{Load, Rate};
-use crate::lock::state::retry::{Answer, drawn};
+use crate::lock::state::limiter::{Rate, RequestCost};
+use crate::lock::state::retry::{AttemptOutcome, uniform};
 use crate::time::Moment;
 
 const OVERLOAD_ADVICE: &str =
@@ -22,35 +22,36 @@ fn is_near_limit(renewal_rate: Rate, capacity: Rate) -> bool {
 
 impl Acquisition<'_> {
     /// Fails the attempt if the locker is overloaded.
-    pub(super) fn reject_if_overloaded(&mut self, now: Moment) -> Option<Answer> {
+    pub(super) fn reject_if_overloaded(&mut self, now: Moment) -> Option<AttemptOutcome> {
         self.history.last_error = Some(Arc::new(StoreError::refused(self.overload_message(now)?)));
-        Some(Answer::Failed { undone: false })
+        Some(AttemptOutcome::Failed { rolled_back: false })
     }
 
     /// Whether renewals are queued, and the store has not shown that it can serve many more.
     pub(super) fn is_near_capacity(&self) -> bool {
         let shared = &self.locker.shared;
-        let throughput = shared.renewals.first.throughput_if_queued();
-        throughput.is_some_and(|throughput| is_near_limit(shared.leases.load().1, throughput))
+        let throughput = shared.renewals.first_attempts.throughput_if_queued();
+        throughput
+            .is_some_and(|throughput| is_near_limit(shared.leases.held_keys_and_renewal_rate().1, throughput))
     }
 
     /// Renews a multi-key grant once, queued behind the renewals of held locks, and fails the attempt if that takes too
     /// long. Such grants can arrive faster than throughput is measured, so this admits them at the rate at which they
     /// can be renewed.
-    pub(super) async fn reject_unless_renewable(&mut self) -> Option<Answer> {
+    pub(super) async fn reject_unless_renewable(&mut self) -> Option<AttemptOutcome> {
         let (shared, leases) = (&self.locker.shared, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
             (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
         let renewal = async {
-            let cost = Load { keys: leases.len() as u64, demand: 0, deadline, timeout };
-            let mut slot = shared.renewals.first.enter(&shared.env, cost);
+            let cost = RequestCost { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
+            let mut slot = shared.renewals.first_attempts.enter(&shared.env, cost);
             while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_start(timeout)) {
                 ready.notified().await;
             }
             let sent = shared.env.now();
             renewal::renew_all(shared, leases).await.inspect(|_| slot.succeeded(sent, shared.env.now()))
         };
-        let response = shared.within(timeout, pin!(renewal)).await;
+        let response = shared.with_timeout(timeout, pin!(renewal)).await;
         let error = match (response, self.overload_message(shared.env.now())) {
             (Some(Err(error)), _) => error,
             (_, Some(overload)) => StoreError::refused(overload),
@@ -60,7 +61,7 @@ impl Acquisition<'_> {
             )),
         };
         self.history.last_error = Some(Arc::new(error));
-        Some(Answer::Failed { undone: true })
+        Some(AttemptOutcome::Failed { rolled_back: true })
     }
 
     /// If the locker is overloaded, records that as the reason why the attempt timed out.
@@ -72,8 +73,8 @@ impl Acquisition<'_> {
 
     fn overload_message(&self, now: Moment) -> Option<String> {
         let shared = &self.locker.shared;
-        let capacity = shared.renewals.saturated_at(now)?;
-        let (keys, renewal_rate) = shared.leases.load();
+        let capacity = shared.renewals.capacity_if_saturated(now)?;
+        let (keys, renewal_rate) = shared.leases.held_keys_and_renewal_rate();
         // With capacity to spare, the backlog was left by a stall and is about to drain.
         if !is_near_limit(renewal_rate, capacity) {
             return None;
@@ -91,9 +92,9 @@ impl Acquisition<'_> {
     /// renewed in one each, so their load has to show that much sooner.
     pub(super) fn spread_first_renewal(&self, validity: &mut Validity) {
         let shared = &self.locker.shared;
-        if shared.leases.are_many() {
+        if shared.leases.holds_many_keys() {
             let keys = u32::try_from(self.request.keys.len()).unwrap_or(u32::MAX);
-            validity.renew_early(|interval| drawn(interval / keys, shared.env.random()));
+            validity.renew_early(|interval| uniform(interval / keys, shared.env.random()));
         }
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
-use crate::lock::engine::shared::Shared;
+use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{Blocker, ExhaustedWindow, LastResponse};
-use crate::lock::state::retry::{Answer, News, max_attempt_timeout};
+use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout};
 use crate::rt::future::Boxed;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
@@ -24,15 +24,15 @@ type AttemptResult = Option<Result<Response, StoreError>>;
 
 /// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
 pub(super) fn send<'a>(
-    shared: &'a Shared,
+    shared: &'a LockerInner,
     leases: &'a [Lease],
     join: Option<(&'a mut Position, Join)>,
     limit: Duration,
     max_queued: Duration,
 ) -> impl Future<Output = AttemptResult> {
     let request: Boxed<'a, _> = match join {
-        Some((entries, join)) => Box::pin(shared.store_queue.join(entries, leases, join)),
-        None => Box::pin(shared.store_queue.attempt(leases, None)),
+        Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join)),
+        None => Box::pin(shared.wait_client.attempt(leases, None)),
     };
     let request = shared.throttle.apply(&shared.env, limit, request);
     await_response(shared, leases, limit, queue_timeout::scope(max_queued, request))
@@ -41,20 +41,20 @@ pub(super) fn send<'a>(
 /// Awaits `request` for `limit`, and longer if the store is responding to other attempts. Otherwise a short `wait`
 /// would abandon calls that a busy store is about to complete, and add their releases to its load.
 fn await_response<'a, T>(
-    shared: &'a Shared,
+    shared: &'a LockerInner,
     leases: &'a [Lease],
     limit: Duration,
     mut request: impl Future<Output = Result<T, StoreError>> + Unpin,
 ) -> impl Future<Output = Option<Result<T, StoreError>>> {
-    let (sent, before) = (shared.env.now(), shared.answered.load(Ordering::Relaxed));
+    let (sent, before) = (shared.env.now(), shared.responses.load(Ordering::Relaxed));
     let (mut timer, mut is_extended) = (shared.env.sleep_until(sent + limit), false);
     poll_fn(move |cx| {
         if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
-            shared.answered.fetch_add(response.is_ok().into(), Ordering::Relaxed);
+            shared.responses.fetch_add(response.is_ok().into(), Ordering::Relaxed);
             return Poll::Ready(Some(response));
         }
         while timer.as_mut().poll(cx).is_ready() {
-            if std::mem::replace(&mut is_extended, true) || shared.answered.load(Ordering::Relaxed) == before
+            if std::mem::replace(&mut is_extended, true) || shared.responses.load(Ordering::Relaxed) == before
             {
                 return Poll::Ready(None);
             }
@@ -82,11 +82,11 @@ impl AttemptHistory {
     /// Records the `result` of an attempt that was sent at `sent`. Returns its outcome, and the tokens of a grant.
     pub(super) fn record(
         &mut self,
-        shared: &Shared,
+        shared: &LockerInner,
         leases: &[Lease],
         sent: Moment,
         result: AttemptResult,
-    ) -> (Answer, Vec<FencingToken>) {
+    ) -> (AttemptOutcome, Vec<FencingToken>) {
         let response = result.as_ref().and_then(|result| result.as_ref().ok());
         let is_queued = response.is_some_and(|response| response.is_queued);
         self.next_poll = response.and_then(|response| response.next_poll);
@@ -97,9 +97,9 @@ impl AttemptHistory {
         // may still be in flight.
         let is_multi_step = !supports(Feature::OneStep);
         let wakeup = match (is_queued, supports(Feature::Watch)) {
-            (true, _) => News::Turn,
-            (false, true) => News::Freed,
-            (false, false) => News::None,
+            (true, _) => WakeupKind::QueueGrant,
+            (false, true) => WakeupKind::Freed,
+            (false, false) => WakeupKind::None,
         };
         let remark = leases.iter().find_map(Lease::take_remark);
         let silent_since = self.unresponsive_since.take();
@@ -108,58 +108,65 @@ impl AttemptHistory {
                 if let Some(Remark::TakenOver(holder)) = remark {
                     self.taken_over_from = Some(holder);
                 }
-                return (Answer::Granted { remaining }, tokens);
+                return (AttemptOutcome::Granted { remaining }, tokens);
             }
             Some(Ok(AcquiredMany::Taken { index, remaining, holder })) => {
                 let (window, wakeup) = match remark {
                     Some(Remark::WindowUsed(last_holder)) => {
                         let next = shared.env.now() + remaining;
-                        (Some(Arc::new(ExhaustedWindow { ends_at: next, last_holder })), News::Window)
+                        (Some(Arc::new(ExhaustedWindow { ends_at: next, last_holder })), WakeupKind::Window)
                     }
                     _ => (None, wakeup),
                 };
                 self.blocked_by = Some((index, Blocker { holder, window }));
-                Answer::Taken { remaining, undone: index > 0 || is_multi_step, news: wakeup }
+                AttemptOutcome::Held { remaining, rolled_back: index > 0 || is_multi_step, wakeup }
             }
             Some(Ok(AcquiredMany::OtherMode { index, mode, holder })) => {
                 self.mode_conflict = Some((index, mode, holder));
-                Answer::Taken { remaining: Duration::ZERO, undone: index > 0 || is_multi_step, news: wakeup }
+                AttemptOutcome::Held {
+                    remaining: Duration::ZERO,
+                    rolled_back: index > 0 || is_multi_step,
+                    wakeup,
+                }
             }
-            Some(Ok(AcquiredMany::Spent { .. })) => Answer::Spent,
+            Some(Ok(AcquiredMany::Spent { .. })) => AttemptOutcome::Spent,
             Some(Err(error)) => {
                 let rolled_back =
                     one_by_one && !error.granted_no_key() || is_multi_step && error.is_unknown();
                 self.last_error = Some(Arc::new(error));
-                Answer::Failed { undone: rolled_back }
+                AttemptOutcome::Failed { rolled_back }
             }
             None => {
                 let since = *self.unresponsive_since.insert(silent_since.unwrap_or(sent));
                 let silence = round_down_to_tenths(shared.env.now().since(since));
                 self.last_error =
                     Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
-                Answer::Failed { undone: one_by_one || is_multi_step }
+                AttemptOutcome::Failed { rolled_back: one_by_one || is_multi_step }
             }
         };
         (outcome, Vec::new())
     }
 
     /// Whether the attempt failed and certainly had no effect on the store.
-    pub(super) fn was_rejected(&self, outcome: Answer) -> bool {
-        let failure = self.last_error.as_ref().filter(|_| outcome == Answer::Failed { undone: false });
+    pub(super) fn was_rejected(&self, outcome: AttemptOutcome) -> bool {
+        let failure =
+            self.last_error.as_ref().filter(|_| outcome == AttemptOutcome::Failed { rolled_back: false });
         failure.is_some_and(|failure| !failure.is_unknown())
     }
 
     /// Returns the index of the key that blocks the call, and the response that the waiters behind it may report.
-    pub(super) fn response_for_waiters(&self, outcome: Answer) -> (Option<usize>, LastResponse) {
+    pub(super) fn response_for_waiters(&self, outcome: AttemptOutcome) -> (Option<usize>, LastResponse) {
         match (outcome, &self.last_error, &self.blocked_by) {
-            (Answer::Failed { .. }, Some(failure), _) => (None, LastResponse::Failed(Arc::clone(failure))),
+            (AttemptOutcome::Failed { .. }, Some(failure), _) => {
+                (None, LastResponse::Failed(Arc::clone(failure)))
+            }
             // The key is free, but reserved for a waiter in another process.
             (
-                Answer::Taken { remaining: Duration::ZERO, .. },
+                AttemptOutcome::Held { remaining: Duration::ZERO, .. },
                 _,
                 Some((index, Blocker { holder: None, .. })),
             ) if self.next_poll.is_some() => (Some(*index), LastResponse::None),
-            (Answer::Taken { .. }, _, Some((index, blocker))) if self.mode_conflict.is_none() => {
+            (AttemptOutcome::Held { .. }, _, Some((index, blocker))) if self.mode_conflict.is_none() => {
                 (Some(*index), LastResponse::Busy(blocker.clone()))
             }
             _ => (None, LastResponse::None),

@@ -12,7 +12,7 @@ use crate::held::Grant;
 use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
 use crate::lock::guard::Guard;
-use crate::lock::state::retry::Reason;
+use crate::lock::state::retry::GiveUpReason;
 use crate::observe;
 use crate::options::Wait;
 use crate::time::Moment;
@@ -28,18 +28,18 @@ impl Acquisition<'_> {
         let now = shared.env.now();
         if let Some(queued) = &self.queue_handle {
             queued.waiter.on_granted(
-                &shared.queue,
+                &shared.wait_queues,
                 &claim.leases()[0].holder,
                 self.history.blocked_by.is_some(),
                 now,
             );
         }
         let (options, locked) = (request.options, request.names[0].clone());
-        let hold = claim.begin(grant, request.names, request.call_site, options.min_hold);
+        let hold = claim.into_hold(grant, request.names, request.call_site, options.min_hold);
         hold.awaits_success.store(options.rerun_failed, Ordering::Release);
         // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
         if shared.is_closing() {
-            Claim::cancel(shared, &hold);
+            Claim::cancel_hold(shared, &hold);
             return Err(LockError::ShuttingDown { locked });
         }
         let guard = Guard::new(shared, hold, options);
@@ -56,7 +56,7 @@ impl Acquisition<'_> {
         let previous_holder =
             self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
         observe::acquired(&locked, store, waited, limit, previous_holder);
-        self.locker.collect_sometimes();
+        self.locker.collect_if_due();
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked });
@@ -88,7 +88,11 @@ impl Acquisition<'_> {
         if now.since(self.request.started) <= limit + MAX_OVERDUE {
             return Ok(());
         }
-        Err(self.give_up_error(if self.history.blocked_by.is_some() { Reason::Busy } else { Reason::Store }))
+        Err(self.give_up_error(if self.history.blocked_by.is_some() {
+            GiveUpReason::Busy
+        } else {
+            GiveUpReason::Store
+        }))
     }
 
     /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that outlasts its wait.
@@ -114,9 +118,9 @@ impl Acquisition<'_> {
     }
 
     /// The error for a request that got no lock.
-    pub(super) fn give_up_error(&mut self, reason: Reason) -> LockError {
+    pub(super) fn give_up_error(&mut self, reason: GiveUpReason) -> LockError {
         let source = match reason {
-            Reason::Busy => {
+            GiveUpReason::Busy => {
                 let (index, blocker) = self.history.blocked_by.take().unwrap_or_default();
                 if !self.is_window_in_doubt || blocker.window.is_none() {
                     return self.request.busy_error(index, blocker, self.locker.shared.env.now());
@@ -124,11 +128,11 @@ impl Acquisition<'_> {
                 // `Busy` would imply that the job has run.
                 Arc::new(StoreError::unknown("an unused lease could not be released"))
             }
-            Reason::Store => {
+            GiveUpReason::Store => {
                 let failure = self.history.last_error.take();
                 failure.unwrap_or_else(|| Arc::new(StoreError::unknown("timed out waiting for a response")))
             }
-            Reason::TooLate => Arc::new(StoreError::unknown(
+            GiveUpReason::TooLate => Arc::new(StoreError::unknown(
                 "the store responded too late, when the lease had expired or was about to; use a longer `expires`",
             )),
         };

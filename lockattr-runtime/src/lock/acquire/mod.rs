@@ -16,10 +16,10 @@ use tracing::Instrument as _;
 
 use self::acquisition::Acquisition;
 use self::request::LockRequest;
-use super::engine::shared::Shared;
+use super::engine::inner::LockerInner;
 use super::guard::Guard;
 use super::locker::Locker;
-use super::state::retry::{Next, Reason};
+use super::state::retry::{GiveUpReason, NextStep};
 use crate::error::{LockError, Locked};
 use crate::observe;
 use crate::options::{LockOptions, Wait};
@@ -73,7 +73,7 @@ impl Locker {
         acquisition.check_deadlock()?;
         let (claim, grant) = loop {
             acquisition.wait_for_attempt().await?;
-            let (sent, releases_before) = (shared.env.now(), shared.leases.settled());
+            let (sent, releases_before) = (shared.env.now(), shared.leases.finished_releases());
             if let Some(offer) = acquisition.take_offer(sent) {
                 break offer;
             }
@@ -86,25 +86,25 @@ impl Locker {
             }
             let now = shared.env.now();
             let next = acquisition.next_step(outcome, sent, now)?;
-            if let Next::Enter(validity) = &next
+            if let NextStep::Acquired(validity) = &next
                 && let Some(accepted) = acquisition.accept_grant(validity.clone(), tokens, now)
             {
                 break accepted;
             }
             acquisition.end_attempt(outcome, sent, now);
             match next {
-                Next::Enter(_) => {}
-                Next::Again { at, fresh: new_owner } => {
+                NextStep::Acquired(_) => {}
+                NextStep::Retry { at, new_owner } => {
                     acquisition.log_attempt(outcome);
                     if new_owner {
                         acquisition.discard_claim().await;
                     }
                     acquisition.schedule_retry(outcome, at);
                 }
-                Next::GiveUp(Reason::Busy) if !acquisition.has_waited_for_own_release => {
+                NextStep::GiveUp(GiveUpReason::Busy) if !acquisition.has_waited_for_own_release => {
                     Box::pin(acquisition.wait_for_own_release(outcome, releases_before)).await?;
                 }
-                Next::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
+                NextStep::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
             }
         };
         acquisition.into_guard(claim, grant)
@@ -113,7 +113,7 @@ impl Locker {
 
 /// Reports an acquisition as cancelled if its future is dropped. Updates the waiter gauge however it ends.
 struct CancelGuard<'a> {
-    shared: &'a Shared,
+    shared: &'a LockerInner,
     name: &'a Locked,
     started: Moment,
     armed: bool,
@@ -124,7 +124,7 @@ impl Drop for CancelGuard<'_> {
         if self.shared.env.is_forked() {
             return;
         }
-        self.shared.tell_waiting();
+        self.shared.report_waiters();
         if self.armed {
             let waited = self.shared.env.now().since(self.started);
             observe::acquire_cancelled(self.name, self.shared.store.name(), waited);

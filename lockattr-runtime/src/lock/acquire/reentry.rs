@@ -41,7 +41,7 @@ impl Locker {
                     return Err(hold.lost_error(cause));
                 }
                 // A lock with no guard left is being released, so its key has to be acquired again.
-                if let Some(guard) = Guard::again(&self.shared, &hold, options) {
+                if let Some(guard) = Guard::reenter(&self.shared, &hold, options) {
                     reentered.push(guard);
                     continue;
                 }
@@ -60,7 +60,7 @@ impl Locker {
                 self.acquire_from_store(rest, &options, call_site, started).await?
             }
         };
-        Ok(inner.with_those_around(reentered))
+        Ok(inner.with_outer(reentered))
     }
 
     /// Whether `key` sorts after all keys of this store that the running body holds.

@@ -14,11 +14,11 @@ use crate::held::Grant;
 use crate::held::validity::Terms;
 use crate::lease::{Holder, Mode};
 use crate::lock::engine::claim::Claim;
-use crate::lock::engine::shared::Shared;
+use crate::lock::engine::inner::LockerInner;
 use crate::lock::engine::wakeups;
 use crate::lock::scope;
 use crate::lock::state::queue::{Blocker, LastResponse, QueueClass, Waiter, WaiterStatus};
-use crate::lock::state::retry::{self, Answer, Reason, full_jitter};
+use crate::lock::state::retry::{self, AttemptOutcome, GiveUpReason, full_jitter};
 use crate::lock::state::table::Offer;
 use crate::rt::executor;
 use crate::rt::future::either;
@@ -39,13 +39,13 @@ pub(super) struct NextAttempt {
 
 /// A call's entries in the local wait queues and in the store's queue. Dropping it leaves both.
 pub(super) struct QueueHandle<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<LockerInner>,
     pub(super) waiter: Waiter,
     pub(super) store_entries: Position,
 }
 
 impl<'a> QueueHandle<'a> {
-    pub(super) fn new(shared: &'a Arc<Shared>, request: &LockRequest<'_>) -> Self {
+    pub(super) fn new(shared: &'a Arc<LockerInner>, request: &LockRequest<'_>) -> Self {
         executor::mark();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
         let class = QueueClass { is_blocking: executor::blocked().is_some(), window };
@@ -62,9 +62,9 @@ impl<'a> QueueHandle<'a> {
 
     /// Takes the lease that the previous task has handed off to this one, if enough of its TTL remains.
     pub(super) fn take_handoff(&self, policy: Terms, now: Moment) -> Option<(Claim, Grant)> {
-        let owner = self.waiter.take_handoff(&self.shared.queue)?;
-        let Ok(Some(Offer::ByTask(hold, grant))) = self.shared.leases.take(owner) else { return None };
-        let claim = Claim::left_by(self.shared, &hold);
+        let owner = self.waiter.take_handoff(&self.shared.wait_queues)?;
+        let Ok(Some(Offer::Handoff(hold, grant))) = self.shared.leases.accept(owner) else { return None };
+        let claim = Claim::from_handoff(self.shared, &hold);
         let validity = grant.term.passed_on(policy, now);
         grant.term.is_fresh(now).then_some((claim, Grant { term: validity, ..grant }))
     }
@@ -76,10 +76,10 @@ impl Drop for QueueHandle<'_> {
         if self.shared.env.is_forked() {
             return;
         }
-        if let Some(owner) = self.waiter.leave(&self.shared.queue, self.shared.env.now())
-            && let Ok(Some(Offer::ByTask(hold, _))) = self.shared.leases.take(owner)
+        if let Some(owner) = self.waiter.leave(&self.shared.wait_queues, self.shared.env.now())
+            && let Ok(Some(Offer::Handoff(hold, _))) = self.shared.leases.accept(owner)
         {
-            drop(Claim::left_by(self.shared, &hold));
+            drop(Claim::from_handoff(self.shared, &hold));
         }
     }
 }
@@ -109,11 +109,11 @@ impl Acquisition<'_> {
 
     fn count_as_waiting(&mut self) -> Result<(), LockError> {
         let (shared, Some(queued)) = (&self.locker.shared, &mut self.queue_handle) else { return Ok(()) };
-        let counted = queued.waiter.count_as_waiting(&shared.queue, self.locker.max_waiters);
+        let counted = queued.waiter.count_as_waiting(&shared.wait_queues, self.locker.max_waiters);
         if counted
             .map_err(|waiting| LockError::QueueFull { locked: self.request.names[0].clone(), waiting })?
         {
-            shared.tell_waiting();
+            shared.report_waiters();
             wakeups::start(shared);
         }
         Ok(())
@@ -126,10 +126,10 @@ impl Acquisition<'_> {
             let Some(queued) = &mut self.queue_handle else {
                 return Ok((now < self.next_attempt.at).then_some(self.next_attempt.at));
             };
-            if self.claim.as_ref().is_some_and(Claim::has_turn) {
+            if self.claim.as_ref().is_some_and(Claim::has_offer) {
                 return Ok(None);
             }
-            let (status, recheck) = queued.waiter.poll(&shared.queue, now, deadline);
+            let (status, recheck) = queued.waiter.poll(&shared.wait_queues, now, deadline);
             queued.store_entries.retain_reserved(|index| queued.waiter.is_queued_at(index));
             let due = match status {
                 WaiterStatus::Handoff => return Ok(None),
@@ -170,7 +170,7 @@ impl Acquisition<'_> {
     /// Fails a call that has timed out in the queue. Without a recent response about its keys, it makes one attempt.
     fn fail_with_last_response(&self, now: Moment) -> Result<(), LockError> {
         let Some(queued) = &self.queue_handle else { return Ok(()) };
-        match queued.waiter.last_response(&self.locker.shared.queue, self.request.started, now) {
+        match queued.waiter.last_response(&self.locker.shared.wait_queues, self.request.started, now) {
             (_, LastResponse::None) => Ok(()),
             (index, LastResponse::Busy(blocker)) => Err(self.request.busy_error(index, blocker, now)),
             (_, LastResponse::Failed(source)) => Err(self.store_error(source)),
@@ -178,19 +178,19 @@ impl Acquisition<'_> {
     }
 
     /// Schedules the attempt that follows `outcome`: at the time that the store has suggested, or else at `at`.
-    pub(super) fn schedule_retry(&mut self, outcome: Answer, at: Moment) {
+    pub(super) fn schedule_retry(&mut self, outcome: AttemptOutcome, at: Moment) {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         let now = shared.env.now();
-        let (Answer::Taken { .. }, Some((index, _))) = (outcome, &self.history.blocked_by) else {
+        let (AttemptOutcome::Held { .. }, Some((index, _))) = (outcome, &self.history.blocked_by) else {
             // A wakeup would come from this call's own cleanup, and cut its backoff short.
-            let is_queued = self.claim.as_ref().is_some_and(Claim::has_place);
+            let is_queued = self.claim.as_ref().is_some_and(Claim::is_queued);
             self.next_attempt = NextAttempt { at, wakeable_from: if is_queued { now } else { at } };
             return;
         };
         self.next_attempt = NextAttempt { at, wakeable_from: now };
         if let Some(poll) = self.history.next_poll {
             self.next_attempt.at = (now + poll.after).min(deadline);
-            if !shared.leases.going_back(&self.request.keys[*index]).is_empty() {
+            if !shared.leases.releasing(&self.request.keys[*index]).is_empty() {
                 self.next_attempt.at =
                     self.next_attempt.at.max(retry_time_behind_local_holder(shared, now, deadline));
             } else if !poll.wakes_on_release {
@@ -209,7 +209,7 @@ impl Acquisition<'_> {
     /// releases that had finished before the attempt.
     pub(super) async fn wait_for_own_release(
         &mut self,
-        outcome: Answer,
+        outcome: AttemptOutcome,
         releases_before: u64,
     ) -> Result<(), LockError> {
         self.has_waited_for_own_release = true;
@@ -219,11 +219,11 @@ impl Acquisition<'_> {
         let is_shared = self.request.mode != Mode::Exclusive;
         let releasing = match &self.history.blocked_by {
             Some((index, Blocker { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
-                shared.leases.going_back(&self.request.keys[*index])
+                shared.leases.releasing(&self.request.keys[*index])
             }
-            _ => return Err(self.give_up_error(Reason::Busy)),
+            _ => return Err(self.give_up_error(GiveUpReason::Busy)),
         };
-        let timeout = |claim: &Claim| shared.timeout(OWN_RELEASE_TIMEOUT, claim.leases());
+        let timeout = |claim: &Claim| shared.adjusted_timeout(OWN_RELEASE_TIMEOUT, claim.leases());
         let limit = shared.env.now() + self.claim.as_ref().map_or(OWN_RELEASE_TIMEOUT, timeout);
         loop {
             let changed = shared.leases.changed.notified();
@@ -232,10 +232,10 @@ impl Acquisition<'_> {
             }
             either(pin!(changed), shared.env.sleep_until(limit)).await;
         }
-        if shared.leases.settled() == releases_before {
-            return Err(self.give_up_error(Reason::Busy));
+        if shared.leases.finished_releases() == releases_before {
+            return Err(self.give_up_error(GiveUpReason::Busy));
         }
-        if matches!(outcome, Answer::Taken { undone: true, .. }) {
+        if matches!(outcome, AttemptOutcome::Held { rolled_back: true, .. }) {
             // A release of this owner may still be in flight.
             self.claim = None;
         }
@@ -245,7 +245,7 @@ impl Acquisition<'_> {
 
 /// When to contact the store if a task of this process holds the key. That task hands off its lease or wakes the front,
 /// so this only matters if it holds the lock for longer.
-fn retry_time_behind_local_holder(shared: &Shared, now: Moment, deadline: Moment) -> Moment {
-    let delay = retry::behind_local_holder(shared.others.reports_waiters(), shared.env.random());
+fn retry_time_behind_local_holder(shared: &LockerInner, now: Moment, deadline: Moment) -> Moment {
+    let delay = retry::local_holder_delay(shared.contention.reports_waiters(), shared.env.random());
     (now + delay).min(deadline.max(now))
 }

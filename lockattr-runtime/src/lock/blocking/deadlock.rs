@@ -22,26 +22,26 @@ use crate::rt::fork::OfProcess;
 use crate::rt::sync::Mutex;
 
 /// Shorter waits skip the checks, which scan all leases.
-const DELAY: Duration = Duration::from_millis(100);
+const DETECTION_DELAY: Duration = Duration::from_millis(100);
 /// A task that is not polled within this time of being woken counts as stalled.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// For each thread that waits forever, the threads of the stalled holders that it waits for.
 static WAITS_FOR: OfProcess<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = OfProcess::new();
 
 /// Runs on the keeper alongside `request`, and completes only on a deadlock. `runtime` is the caller's.
 pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> LockError {
-    let (locker, wait) = (request.locker(), request.chosen().wait);
+    let (locker, wait) = (request.locker(), request.get_options().wait);
     let (shared, env) = (&locker.shared, &locker.shared.env);
     if wait == Wait::AtMost(Duration::ZERO) {
         return std::future::pending().await;
     }
-    env.sleep_until(env.now() + DELAY).await;
+    env.sleep_until(env.now() + DETECTION_DELAY).await;
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
     keys.retain(|key| scope::find_hold(shared.store_id(), key).is_none());
     let blocked = executor::blocked();
-    let endless = blocked.filter(|_| wait == Wait::Forever).map(Blocked);
+    let endless = blocked.filter(|_| wait == Wait::Forever).map(BlockedThread);
     let mut probe: Option<JoinHandle<()>> = None;
     loop {
         // This also wakes an idle worker, which takes over I/O and timers if the blocked one was driving them.
@@ -58,14 +58,14 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
         }
         let woken = env.now();
         let Some(endless) = &endless else {
-            env.sleep_until(woken + PATIENCE).await;
+            env.sleep_until(woken + STALL_THRESHOLD).await;
             continue;
         };
         let mut holders = shared.leases.holders(&keys);
         for hold in &holders {
             hold.guards.wake_bodies();
         }
-        env.sleep_until(woken + PATIENCE).await;
+        env.sleep_until(woken + STALL_THRESHOLD).await;
         // A bare guard has no body to wake, so the probe task shows whether its runtime is stalled.
         let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
         holders.retain(|hold| {
@@ -73,7 +73,7 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
                 && hold.guards.last_polled().map_or(is_runtime_stalled, |polled| polled < woken)
         });
         if endless.closes_cycle(holders.iter().map(|hold| hold.guards.thread()).collect()) {
-            let (name, place) = (request.locked(), holders[0].place);
+            let (name, place) = (request.name(), holders[0].place);
             return LockError::Setup {
                 reason: format!(
                     "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
@@ -85,9 +85,9 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
 }
 
 /// A thread's entry in [`WAITS_FOR`].
-struct Blocked(ThreadId);
+struct BlockedThread(ThreadId);
 
-impl Blocked {
+impl BlockedThread {
     /// Records that this thread waits for `threads`, and returns whether it thereby waits for itself.
     fn closes_cycle(&self, mut threads: Vec<ThreadId>) -> bool {
         let (mut graph, mut seen) = (WAITS_FOR.get().lock(), HashSet::new());
@@ -101,7 +101,7 @@ impl Blocked {
     }
 }
 
-impl Drop for Blocked {
+impl Drop for BlockedThread {
     fn drop(&mut self) {
         WAITS_FOR.get().lock().remove(&self.0);
     }

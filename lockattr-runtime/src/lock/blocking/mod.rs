@@ -16,7 +16,7 @@ use tracing::Instrument as _;
 use super::builder::LockBuilder;
 use super::guard::Guard;
 use super::locker::Locker;
-use super::on_busy::unless_taken;
+use super::on_busy::none_if_busy;
 use super::scope;
 use super::shutdown::shutdown;
 use crate::error::{LockError, Locked};
@@ -71,7 +71,7 @@ impl Locker {
     /// Same as [`connect`](Self::connect).
     pub fn connect_blocking(url: &str) -> Result<Self, LockError> {
         let url = url.to_owned();
-        on_keeper(&Machine::new(), async move { Self::connect(&url).await })?
+        block_on_keeper(&Machine::new(), async move { Self::connect(&url).await })?
     }
 
     /// Like [`shutdown`](Self::shutdown), but blocks the current thread and needs no async runtime.
@@ -85,7 +85,7 @@ impl Locker {
             return Ok(Vec::new());
         }
         let locker = self.clone();
-        on_keeper(&*self.shared.env, async move { locker.shutdown(grace).await })
+        block_on_keeper(&*self.shared.env, async move { locker.shutdown(grace).await })
     }
 }
 
@@ -97,7 +97,7 @@ impl Locker {
 ///
 /// Returns [`LockError::Setup`] on the keeper, the background thread that runs store callbacks.
 pub fn shutdown_blocking(grace: Duration) -> Result<Vec<Held>, LockError> {
-    on_keeper(&Machine::new(), shutdown(grace))
+    block_on_keeper(&Machine::new(), shutdown(grace))
 }
 
 impl Blocking {
@@ -109,12 +109,12 @@ impl Blocking {
     /// simulated locker, on the keeper (the background thread that renews leases and runs store callbacks),
     /// or when waiting forever for an async task that needs this thread.
     pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
-        let (locked, runtime) = (request.locked(), Handle::try_current().ok());
+        let (locked, runtime) = (request.name(), Handle::try_current().ok());
         let acquire = executor::blocking_on(async move {
             let deadlock = pin!(deadlock::detect(request.clone(), runtime));
             race(pin!(request.acquire()), deadlock).await?
         });
-        wait_for(&self.locker.shared.env, locked, acquire)?
+        block_on_in_scope(&self.locker.shared.env, locked, acquire)?
     }
 
     /// Attempts to acquire the lock once, and returns `None` if it is busy. See [`LockBuilder::try_acquire`].
@@ -123,7 +123,7 @@ impl Blocking {
     ///
     /// Same as [`acquire`](Self::acquire), except for [busy errors](LockError::is_busy).
     pub fn try_acquire(&self, request: LockBuilder) -> Result<Option<Guard>, LockError> {
-        wait_for(&self.locker.shared.env, request.locked(), request.try_acquire())?
+        block_on_in_scope(&self.locker.shared.env, request.name(), request.try_acquire())?
     }
 
     /// Releases the lock and blocks until the store responds. See [`Guard::release`].
@@ -134,7 +134,7 @@ impl Blocking {
     /// which case the lock is released in the background.
     #[doc(alias = "unlock")]
     pub fn release(&self, guard: Guard) -> Result<(), LockError> {
-        wait_for(&self.locker.shared.env, guard.locked().clone(), guard.release())?
+        block_on_in_scope(&self.locker.shared.env, guard.locked().clone(), guard.release())?
     }
 
     /// Acquires the lock, runs `body` on the current thread, and releases the lock, even if `body` panics.
@@ -163,7 +163,7 @@ impl Blocking {
         request: LockBuilder,
         body: impl FnOnce(Held) -> T,
     ) -> Result<Option<T>, LockError> {
-        unless_taken(self.run(request.wait(Duration::ZERO), body))
+        none_if_busy(self.run(request.wait(Duration::ZERO), body))
     }
 }
 
@@ -174,13 +174,13 @@ impl Guard {
         let outcome = catch_unwind(AssertUnwindSafe(|| body(&self)));
         let env = Arc::clone(&self.hold().env);
         // `release` logs its own failure.
-        let _ = wait_for(&env, self.locked().clone(), self.release());
+        let _ = block_on_in_scope(&env, self.locked().clone(), self.release());
         outcome.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
 /// Runs an operation on a lock in the caller's scope, and waits for it.
-fn wait_for<T: Send + 'static>(
+fn block_on_in_scope<T: Send + 'static>(
     env: &Env,
     locked: Locked,
     work: impl Future<Output = T> + Send + 'static,
@@ -188,11 +188,11 @@ fn wait_for<T: Send + 'static>(
     if env.is_forked() {
         return Err(LockError::Forked { locked });
     }
-    on_keeper(&**env, scope::in_current_scope(work))
+    block_on_keeper(&**env, scope::in_current_scope(work))
 }
 
 /// Runs `work` on the keeper, and waits for it.
-fn on_keeper<T: Send + 'static>(
+fn block_on_keeper<T: Send + 'static>(
     env: &dyn Environment,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, LockError> {

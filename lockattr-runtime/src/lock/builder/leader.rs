@@ -13,7 +13,7 @@ use super::LockBuilder;
 use crate::error::{LockError, LossCause};
 use crate::held::Held;
 use crate::lease::{Holder, RecordState};
-use crate::lock::engine::shared::Shared;
+use crate::lock::engine::inner::LockerInner;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
 use crate::lock::state::retry::full_jitter;
@@ -34,7 +34,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Leader {
     held: Held,
-    shared: Arc<Shared>,
+    shared: Arc<LockerInner>,
     handles_shutdown: Arc<AtomicBool>,
 }
 
@@ -50,7 +50,7 @@ impl Leader {
     pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + use<> {
         self.handles_shutdown.store(true, Ordering::Release);
         let shared = Arc::clone(&self.shared);
-        async move { closing(&shared).await }
+        async move { wait_for_shutdown(&shared).await }
     }
 }
 
@@ -117,7 +117,7 @@ impl LockBuilder {
                 Ok(guard) => {
                     give_up_at = None;
                     let elected = shared.env.now();
-                    match run_term(shared, guard, body.clone()).await {
+                    match run_leader_term(shared, guard, body.clone()).await {
                         Ok(output) => return Ok(Some(output)),
                         // A term limit is not a failure.
                         Err(Some(LossCause::MaxHold)) => {
@@ -143,11 +143,11 @@ impl LockBuilder {
                 Err(error) => return Err(error),
             }
             if shared.env.is_forked() {
-                return Err(LockError::Forked { locked: self.locked() });
+                return Err(LockError::Forked { locked: self.name() });
             }
             failures = failures.saturating_add(1);
             let backoff = full_jitter(failures, shared.env.random());
-            if shared.within(backoff, pin!(closing(shared))).await.is_some() {
+            if shared.with_timeout(backoff, pin!(wait_for_shutdown(shared))).await.is_some() {
                 return Ok(None);
             }
         }
@@ -156,7 +156,7 @@ impl LockBuilder {
     pub(super) fn check_campaign(&self) -> Result<(), LockError> {
         let Some(option) = conflicting_option(&self.options) else { return Ok(()) };
         let reason = format!("leader election does not support `{option}`; remove it");
-        Err(LockError::InvalidOptions { locked: self.locked(), reason })
+        Err(LockError::InvalidOptions { locked: self.name(), reason })
     }
 }
 
@@ -178,8 +178,8 @@ impl Locker {
 }
 
 /// Fails with the cause of a loss, or with `None` if a shutdown cancelled the body.
-async fn run_term<T>(
-    shared: &Arc<Shared>,
+async fn run_leader_term<T>(
+    shared: &Arc<LockerInner>,
     mut guard: Guard,
     body: impl AsyncFnOnce(Leader) -> T,
 ) -> Result<T, Option<LossCause>> {
@@ -187,7 +187,7 @@ async fn run_term<T>(
     let leader = Leader { held: guard.held(), shared: Arc::clone(shared), handles_shutdown: Arc::default() };
     let outcome = {
         let cancelled = pin!(async {
-            closing(shared).await;
+            wait_for_shutdown(shared).await;
             if leader.handles_shutdown.load(Ordering::Acquire) {
                 drop(grace_ended.wait_for(|has_ended| *has_ended).await);
             }
@@ -202,7 +202,7 @@ async fn run_term<T>(
     }
 }
 
-async fn closing(shared: &Shared) {
+async fn wait_for_shutdown(shared: &LockerInner) {
     let closed = shared.closed.notified();
     if !shared.is_closing() {
         closed.await;

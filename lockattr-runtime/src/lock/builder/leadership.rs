@@ -22,7 +22,7 @@ use crate::rt::future::until;
 pub struct Leadership {
     state: watch::Receiver<State>,
     /// The last value that `changed` returned.
-    seen: Option<FencingToken>,
+    last_reported: Option<FencingToken>,
 }
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ enum State {
 
 impl Clone for Leadership {
     fn clone(&self) -> Self {
-        Self { state: self.state.clone(), seen: None }
+        Self { state: self.state.clone(), last_reported: None }
     }
 }
 
@@ -82,7 +82,7 @@ impl Leadership {
         let mut is_running = true;
         loop {
             let token = self.token();
-            if std::mem::replace(&mut self.seen, token) != token {
+            if std::mem::replace(&mut self.last_reported, token) != token {
                 return Ok(token);
             }
             if let Some(error) = self.error() {
@@ -123,19 +123,19 @@ impl LockBuilder {
         self.check_campaign()?;
         let env = self.locker.shared.env.clone();
         if env.is_forked() {
-            return Err(LockError::Forked { locked: self.locked() });
+            return Err(LockError::Forked { locked: self.name() });
         }
         renewal::start(&self.locker.shared)?;
         let (sender, state) = watch::channel(State::Following);
-        env.spawn(Box::pin(self.publish(sender)));
-        Ok(Leadership { state, seen: None })
+        env.spawn(Box::pin(self.run_campaign(sender)));
+        Ok(Leadership { state, last_reported: None })
     }
 
-    async fn publish(self, state: watch::Sender<State>) {
-        let (locked, store, sender) = (self.locked(), self.locker.shared.store.name(), state.clone());
+    async fn run_campaign(self, state: watch::Sender<State>) {
+        let (locked, store, sender) = (self.name(), self.locker.shared.store.name(), state.clone());
         let campaign = pin!(self.lead(async move |leader: Leader| {
             sender.send_replace(State::Leading(Held::clone(&leader)));
-            let _term = Term(sender);
+            let _term = StepDownOnDrop(sender);
             pending::<()>().await;
         }));
         let error = match until(pin!(state.closed()), campaign).await {
@@ -151,9 +151,9 @@ impl LockBuilder {
 }
 
 /// Publishes the end of a leadership term when its body is cancelled, which is before the lock is released.
-struct Term(watch::Sender<State>);
+struct StepDownOnDrop(watch::Sender<State>);
 
-impl Drop for Term {
+impl Drop for StepDownOnDrop {
     fn drop(&mut self) {
         self.0.send_replace(State::Following);
     }

@@ -1,8 +1,8 @@
 //! The lock request builder and its options.
 
+mod acquire;
 mod leader;
 mod leadership;
-mod taking;
 
 use std::panic::Location;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub struct LockBuilder {
     locker: Locker,
     keys: Vec<Locked>,
     options: LockOptions,
-    place: &'static Location<'static>,
+    call_site: &'static Location<'static>,
 }
 
 impl Locker {
@@ -48,7 +48,7 @@ impl Locker {
 impl LockBuilder {
     #[track_caller]
     pub(crate) fn new(locker: Locker, keys: Vec<Locked>) -> Self {
-        Self { locker, keys, options: LockOptions::default(), place: Location::caller() }
+        Self { locker, keys, options: LockOptions::default(), call_site: Location::caller() }
     }
 
     /// Replaces all options of this request, for example with values from your configuration.
@@ -337,11 +337,11 @@ impl LockBuilder {
     }
 
     /// The lock's name: its first key.
-    pub(crate) fn locked(&self) -> Locked {
+    pub(crate) fn name(&self) -> Locked {
         self.keys.first().cloned().unwrap_or_else(|| Locked::plain(""))
     }
 
-    pub(crate) fn chosen(&self) -> &LockOptions {
+    pub(crate) fn get_options(&self) -> &LockOptions {
         &self.options
     }
 

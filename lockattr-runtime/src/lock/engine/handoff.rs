@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::claim::Claim;
-use super::shared::Shared;
+use super::inner::LockerInner;
 use crate::held::validity::Standing;
 use crate::held::{Grant, HeldState};
 use crate::lock::state::queue::HandoffRequirements;
@@ -14,20 +14,20 @@ use crate::observe;
 use crate::store::contract::Feature;
 
 /// Ends `hold` after its last guard. Returns the claim to release, or `None` after a handoff.
-pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> {
+pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Option<Claim> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
-    if let Some(grant) = next(shared, hold) {
-        shared.leases.leave_to_next(hold, grant, now);
+    if let Some(grant) = grant_for_next_task(shared, hold) {
+        shared.leases.offer_to_next(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
-        if shared.queue.hand_off(&lease.key, requirements, lease.owner) {
+        if shared.wait_queues.hand_off(&lease.key, requirements, lease.owner) {
             observe::passed_on(hold.locked(), shared.store.name(), hold.held_for());
             return None;
         }
     }
     if let Some(budget) = hold.relay {
-        shared.queue.record_handoff_span(&lease.key, now.since(budget.since));
+        shared.wait_queues.record_handoff_span(&lease.key, now.since(budget.since));
     }
-    shared.store_queue.released(&hold.leases, now.since(hold.entered()));
+    shared.wait_client.released(&hold.leases, now.since(hold.entered()));
     let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.entered() + min_hold);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.leave_to_keeper();
@@ -35,19 +35,20 @@ pub(crate) fn end(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Option<Claim> 
         hold.close();
     }
     let has_ended = hold.last_standing() != Standing::Held;
-    if has_ended && !shared.leases.send_back(lease.owner) {
+    if has_ended && !shared.leases.start_release(lease.owner) {
         // The offer made above has already expired, so the keeper is releasing the lease.
         return None;
     }
-    Some(Claim::of_ended(shared, hold))
+    Some(Claim::from_ended_hold(shared, hold))
 }
 
 /// Closes `hold` and returns the grant for the next task, or `None` if the lease must be released.
-fn next(shared: &Shared, hold: &HeldState) -> Option<Grant> {
+fn grant_for_next_task(shared: &LockerInner, hold: &HeldState) -> Option<Grant> {
     let may_hand_off =
         hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
-    let budget = hold.relay.filter(|_| may_hand_off)?.next(&hold.leases[0].key, now, &shared.others)?;
+    let budget =
+        hold.relay.filter(|_| may_hand_off)?.after_handoff(&hold.leases[0].key, now, &shared.contention)?;
     let validity = hold.step(|validity| validity.clone());
     // A renewal in flight must finish before any other request for the lease is sent.
     let is_idle = hold.close() == Standing::Held && hold.renewing.try_lock().is_ok();

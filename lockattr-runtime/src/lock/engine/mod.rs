@@ -2,7 +2,7 @@
 
 pub(crate) mod claim;
 pub(crate) mod handoff;
+pub(crate) mod inner;
 pub(crate) mod renewal;
-pub(crate) mod shared;
 pub(crate) mod throttle;
 pub(crate) mod wakeups;

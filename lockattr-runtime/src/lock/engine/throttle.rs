@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::error::StoreError;
-use crate::lock::state::flow::{Lane, Load};
+use crate::lock::state::limiter::{AdaptiveLimiter, RequestCost};
 use crate::rt::env::Env;
 use crate::rt::future::{Boxed, either};
 use crate::rt::queue_timeout;
@@ -17,25 +17,25 @@ use crate::time::Moment;
 
 /// The concurrency limit stops growing at this latency, which renewals suffer too, unless the link itself is slow.
 const MAX_LATENCY: Duration = Duration::from_millis(250);
-const OFF: u64 = 0;
+const NOT_ENGAGED: u64 = 0;
 
-type Request<'a, T> = Boxed<'a, Result<T, StoreError>>;
+type StoreFuture<'a, T> = Boxed<'a, Result<T, StoreError>>;
 
 #[derive(Default)]
 pub(crate) struct Throttle {
     /// A `Moment` in nanoseconds, or `OFF`.
-    until: AtomicU64,
-    lane: Lane,
+    engaged_until: AtomicU64,
+    limiter: AdaptiveLimiter,
 }
 
 impl Throttle {
     pub(crate) fn engage(&self, until: Moment) {
-        self.until.fetch_max(until.as_nanos(), Ordering::Relaxed);
+        self.engaged_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
     }
 
     fn is_engaged(&self, env: &Env) -> bool {
-        let until = self.until.load(Ordering::Relaxed);
-        until != OFF && env.now().as_nanos() < until
+        let until = self.engaged_until.load(Ordering::Relaxed);
+        until != NOT_ENGAGED && env.now().as_nanos() < until
     }
 
     /// Delays `request` by up to half of its `timeout`. If there is no room by then, it fails without being sent.
@@ -43,14 +43,16 @@ impl Throttle {
         &'a self,
         env: &'a Env,
         timeout: Duration,
-        request: Request<'a, T>,
-    ) -> Request<'a, T> {
+        request: StoreFuture<'a, T>,
+    ) -> StoreFuture<'a, T> {
         if !self.is_engaged(env) {
             return request;
         }
         Box::pin(async move {
             let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
-            let mut slot = self.lane.enter(env, Load { keys: 1, demand: 0, deadline, timeout: MAX_LATENCY });
+            let mut slot = self
+                .limiter
+                .enter(env, RequestCost { keys: 1, renewal_rate: 0, deadline, timeout: MAX_LATENCY });
             if let Some(ready) = slot.ready.clone() {
                 either(env.sleep_until(deadline), pin!(ready.notified())).await;
                 if !slot.try_start(timeout / 2) {

@@ -8,42 +8,42 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::claim::Claim;
-use super::shared::Shared;
+use super::inner::LockerInner;
 use crate::error::Locked;
 use crate::rt::future::{either, until};
 use crate::store::contract::{Feature, Wake, Watch};
 
 /// How often the listener checks whether any task is still waiting.
-const LOOK: Duration = Duration::from_secs(30);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Starts the listener, unless it is running or the store has no wakeups. The calling task must already be queued: a
 /// listener that is about to exit rechecks for waiters, and would otherwise miss it.
-pub(crate) fn start(shared: &Arc<Shared>) {
-    if shared.watching.swap(true, Ordering::AcqRel) {
+pub(crate) fn start(shared: &Arc<LockerInner>) {
+    if shared.is_listener_running.swap(true, Ordering::AcqRel) {
         return;
     }
     if let Some(watch) = shared.store.watch() {
         let weak = Arc::downgrade(shared);
         watch.take_at_once(move |wake| match (weak.upgrade(), wake) {
             (Some(shared), Wake::Granted(turn)) => {
-                shared.leases.deliver(turn, shared.env.now()).map_err(Wake::Granted)
+                shared.leases.deliver_queue_grant(turn, shared.env.now()).map_err(Wake::Granted)
             }
             (Some(shared), Wake::Wanted(key)) => {
-                shared.others.want(key, shared.env.now());
+                shared.contention.record_remote_waiter(key, shared.env.now());
                 Ok(())
             }
             (_, wake) => Err(wake),
         });
-        listen_for_turns(shared, &watch);
+        enable_queue_grants(shared, &watch);
         shared.env.spawn(Box::pin(listen(watch, Arc::downgrade(shared))));
     }
 }
 
-async fn listen(mut watch: Watch, weak: Weak<Shared>) {
-    let timer = weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + LOOK));
+async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
+    let timer = weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + IDLE_CHECK_INTERVAL));
     let Some(mut idle_check) = timer else { return };
     loop {
-        let Some(dropped) = weak.upgrade().map(|shared| Arc::clone(&shared.gone)) else { return };
+        let Some(dropped) = weak.upgrade().map(|shared| Arc::clone(&shared.dropped)) else { return };
         // Poll the stream only while the locker is alive to handle a queue grant.
         let next_wake = poll_fn(|cx| match weak.upgrade() {
             Some(shared) => watch.poll(cx).map(|wake| Some((shared, wake))),
@@ -51,10 +51,10 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
         });
         let wake = until(either(pin!(dropped.notified()), &mut idle_check), pin!(next_wake)).await;
         match wake {
-            Some(Some((shared, Some(wake)))) => hear(&shared, &watch, wake),
+            Some(Some((shared, Some(wake)))) => on_wake(&shared, &watch, wake),
             // The store has ended the stream, and would end the next one too.
             Some(Some((shared, None))) => {
-                shared.others.listen(0, shared.env.now());
+                shared.contention.set_watch_id(0, shared.env.now());
                 return;
             }
             Some(None) => return,
@@ -62,20 +62,20 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
                 let Some(shared) = weak.upgrade() else { return };
                 // Disable queue grants first. Otherwise the store might grant a key to a new waiter through a stream
                 // that is no longer read.
-                shared.others.listen(0, shared.env.now());
+                shared.contention.set_watch_id(0, shared.env.now());
                 // Keep listening while leases are in use: a late queue grant that finds no listener would end its
                 // lease.
                 let may_be_granted = shared.store.supports(Feature::Queue)
-                    && (shared.leases.count() != (0, 0) || !shared.detached.lock().is_empty());
-                if shared.queue.waiter_count() > 0 || may_be_granted {
-                    listen_for_turns(&shared, &watch);
-                    idle_check = shared.env.sleep_until(shared.env.now() + LOOK);
+                    && (shared.leases.count_held_and_other() != (0, 0) || !shared.detached.lock().is_empty());
+                if shared.wait_queues.waiter_count() > 0 || may_be_granted {
+                    enable_queue_grants(&shared, &watch);
+                    idle_check = shared.env.sleep_until(shared.env.now() + IDLE_CHECK_INTERVAL);
                     continue;
                 }
                 drop(watch);
-                shared.watching.store(false, Ordering::Release);
+                shared.is_listener_running.store(false, Ordering::Release);
                 // A task may have joined the queue meanwhile, and found that the locker was listening.
-                if shared.queue.waiter_count() > 0 {
+                if shared.wait_queues.waiter_count() > 0 {
                     start(&shared);
                 }
                 return;
@@ -86,28 +86,28 @@ async fn listen(mut watch: Watch, weak: Weak<Shared>) {
 
 /// Enables queue grants through `watch`, if the store has a queue. This is rechecked each time, because a store may
 /// only learn from its server that it has none.
-fn listen_for_turns(shared: &Shared, watch: &Watch) {
+fn enable_queue_grants(shared: &LockerInner, watch: &Watch) {
     let watch_id = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
-    shared.others.listen(watch_id, shared.env.now());
+    shared.contention.set_watch_id(watch_id, shared.env.now());
 }
 
-fn hear(shared: &Arc<Shared>, watch: &Watch, wake: Wake) {
+fn on_wake(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
     match wake {
-        Wake::Freed(key) => shared.queue.wake(&key),
+        Wake::Freed(key) => shared.wait_queues.wake(&key),
         Wake::Missed => {
-            listen_for_turns(shared, watch);
-            shared.queue.wake_all();
+            enable_queue_grants(shared, watch);
+            shared.wait_queues.wake_all();
         }
         // A late response to a waiter's earlier request. If the waiter is gone, the key is released.
         Wake::Granted(turn) => {
-            if let Err(turn) = shared.leases.deliver(turn, shared.env.now())
+            if let Err(turn) = shared.leases.deliver_queue_grant(turn, shared.env.now())
                 && !shared.detached.lock().contains(&turn.owner)
             {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 shared.leases.add([turn.clone().into_lease()].into(), locked.clone(), None);
-                drop(Claim::of_nobody(shared, turn, locked));
+                drop(Claim::from_unclaimed_grant(shared, turn, locked));
             }
         }
-        Wake::Wanted(key) => shared.others.want(key, shared.env.now()),
+        Wake::Wanted(key) => shared.contention.record_remote_waiter(key, shared.env.now()),
     }
 }

@@ -13,8 +13,8 @@ use crate::lock::ticket::Ticket;
 use crate::store::contract::Feature;
 
 /// How long a notification from the store's queue may still be in flight.
-const LATE_GRANT: Duration = Duration::from_secs(120);
-const REENTERED: &str =
+const LATE_GRANT_TIMEOUT: Duration = Duration::from_secs(120);
+const REENTERED_MESSAGE: &str =
     "a reentered lock cannot be detached; detach the outermost guard after the others are gone";
 
 impl Guard {
@@ -57,38 +57,38 @@ impl Guard {
             return Err(LockError::InvalidOptions { locked, reason });
         }
         self.check()?;
-        let ticket = Ticket::of(hold);
+        let ticket = Ticket::from_hold(hold);
         // After a handoff or a long hold, only part of the lease is left.
         if ticket.renew(shared, Step::Renew).await?.is_none() {
             hold.lose(LossCause::NotOurs);
         }
-        self.done = true;
-        if !hold.guards.leave(self.number) {
-            return Err(LockError::InvalidOptions { locked, reason: REENTERED.to_owned() });
+        self.has_ended = true;
+        if !hold.guards.leave(self.id) {
+            return Err(LockError::InvalidOptions { locked, reason: REENTERED_MESSAGE.to_owned() });
         }
         if let Standing::Lost(cause) = hold.close() {
-            drop(handoff::end(shared, hold));
+            drop(handoff::end_hold(shared, hold));
             return Err(hold.lost_error(cause));
         }
         self.ignore_late_grants();
-        shared.leases.settle(hold.owner());
+        shared.leases.finish_release(hold.owner());
         // Any process may release the ticket, so local waiters must now contact the store instead of awaiting a
         // handoff.
-        shared.queue.wake(&hold.leases[0].key);
+        shared.wait_queues.wake(&hold.leases[0].key);
         tracing::debug!(template = locked.template(), store = shared.store.name(), "lock detached");
         Ok(ticket)
     }
 
     fn why_not_detachable(&self) -> Option<String> {
-        Some(if self.number != 0 || !self.around.is_empty() {
-            REENTERED.to_owned()
+        Some(if self.id != 0 || !self.outer.is_empty() {
+            REENTERED_MESSAGE.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()
         } else if self.hold.min_hold().is_some() || self.hold.step(|validity| validity.has_max_hold()) {
             "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
         } else if self.hold.has_failed() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()
-        } else if self.is_shortened {
+        } else if self.is_ttl_capped {
             let (store, limit) = (self.shared.store.name(), self.hold.leases[0].ttl);
             format!(
                 "the {store} store keeps a ticket's lease for at most {limit:?}; lower `expires` and renew more often"
@@ -107,7 +107,7 @@ impl Guard {
         let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
         shared.detached.lock().insert(owner);
         self.shared.env.spawn(Box::pin(async move {
-            shared.env.sleep_until(shared.env.now() + LATE_GRANT).await;
+            shared.env.sleep_until(shared.env.now() + LATE_GRANT_TIMEOUT).await;
             shared.detached.lock().remove(&owner);
         }));
     }

@@ -15,7 +15,7 @@ use tracing::{Instrument as _, Span};
 
 use super::engine::claim::Claim;
 use super::engine::handoff;
-use super::engine::shared::Shared;
+use super::engine::inner::LockerInner;
 use super::scope::Frame;
 use crate::error::{LockError, Locked, LossCause, Step};
 use crate::held::validity::Standing;
@@ -64,35 +64,39 @@ use std::sync::atomic::Ordering;
 #[doc(alias = "MutexGuard", alias = "LockGuard")]
 #[must_use = "if unused, the lock is released immediately"]
 pub struct Guard {
-    shared: Arc<Shared>,
+    shared: Arc<LockerInner>,
     hold: Arc<HeldState>,
     frame: Arc<Frame>,
     /// Identifies this guard among those of its hold. The first is 0; the others come from reentry.
-    number: u32,
+    id: u32,
     /// Guards that have reentered enclosing locks, which cover the rest of the requested keys.
-    around: Vec<Self>,
+    outer: Vec<Self>,
     on_lost: OnLost,
     span: Span,
-    done: bool,
+    has_ended: bool,
     /// The store's longest lease is shorter than `expires`.
-    is_shortened: bool,
+    is_ttl_capped: bool,
 }
 
 impl Guard {
     /// The first guard of `hold`.
-    pub(crate) fn new(shared: &Arc<Shared>, hold: Arc<HeldState>, options: &LockOptions) -> Self {
-        Self::of(shared, hold, 0, options)
+    pub(crate) fn new(shared: &Arc<LockerInner>, hold: Arc<HeldState>, options: &LockOptions) -> Self {
+        Self::with_id(shared, hold, 0, options)
     }
 
     /// Creates another guard for `hold`, or returns `None` if the lock is being released.
-    pub(crate) fn again(shared: &Arc<Shared>, hold: &Arc<HeldState>, options: &LockOptions) -> Option<Self> {
+    pub(crate) fn reenter(
+        shared: &Arc<LockerInner>,
+        hold: &Arc<HeldState>,
+        options: &LockOptions,
+    ) -> Option<Self> {
         let id = hold.guards.join()?;
-        let guard = Self::of(shared, Arc::clone(hold), id, options);
+        let guard = Self::with_id(shared, Arc::clone(hold), id, options);
         observe::entered_again(hold.locked(), shared.store.name());
         Some(guard)
     }
 
-    fn of(shared: &Arc<Shared>, hold: Arc<HeldState>, id: u32, options: &LockOptions) -> Self {
+    fn with_id(shared: &Arc<LockerInner>, hold: Arc<HeldState>, id: u32, options: &LockOptions) -> Self {
         let frame = Frame::new(Held::of(Arc::clone(&hold)));
         let (shared, on_lost, outer) = (Arc::clone(shared), options.on_lost, Vec::new());
         let is_shortened = hold.leases[0].ttl < options.expires;
@@ -100,12 +104,12 @@ impl Guard {
             shared,
             hold,
             frame,
-            number: id,
-            around: outer,
+            id,
+            outer,
             on_lost,
             span: Span::none(),
-            done: false,
-            is_shortened,
+            has_ended: false,
+            is_ttl_capped: is_shortened,
         };
         // Create the span after the guard, so that the lock is released if the application's subscriber panics.
         let (hold, store) = (&guard.hold, guard.shared.store.name());
@@ -114,9 +118,9 @@ impl Guard {
     }
 
     /// Attaches the guards of reentered enclosing locks.
-    pub(super) fn with_those_around(mut self, outer: Vec<Self>) -> Self {
+    pub(super) fn with_outer(mut self, outer: Vec<Self>) -> Self {
         if !outer.is_empty() {
-            self.around = outer;
+            self.outer = outer;
             self.frame = Frame::new(self.held());
         }
         self
@@ -129,7 +133,7 @@ impl Guard {
     /// Returns a cloneable handle for code that runs under the lock.
     #[must_use]
     pub fn held(&self) -> Held {
-        Held::of_all(Arc::clone(&self.hold), self.around.iter().map(|guard| Arc::clone(&guard.hold)))
+        Held::of_all(Arc::clone(&self.hold), self.outer.iter().map(|guard| Arc::clone(&guard.hold)))
     }
 
     /// Returns the fencing token. See [`Held::token`].
@@ -147,7 +151,7 @@ impl Guard {
     /// Returns the name of the lock. See [`Held::locked`].
     #[must_use]
     pub fn locked(&self) -> &Locked {
-        let outer = self.around.iter().map(|guard| &guard.hold);
+        let outer = self.outer.iter().map(|guard| &guard.hold);
         first(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.locked())
     }
 
@@ -186,7 +190,7 @@ impl Guard {
     ///
     /// This has no effect without [`rerun_failed`](crate::LockBuilder::rerun_failed), or on a reentered lock.
     pub fn mark_success(&self) {
-        if self.number == 0 {
+        if self.id == 0 {
             self.hold.awaits_success.store(false, Ordering::Release);
         }
     }
@@ -200,7 +204,7 @@ impl Guard {
         body: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<F::Output, LockError>> {
-        if let Err(error) = self.look(cx) {
+        if let Err(error) = self.poll_check(cx) {
             return Poll::Ready(Err(error));
         }
         self.in_scope(|| body.poll(cx)).map(Ok)
@@ -213,18 +217,18 @@ impl Guard {
     }
 
     /// Checks whether the body may be polled now, and registers its waker for a loss of the lock.
-    pub(crate) fn look(&self, cx: &Context<'_>) -> Result<(), LockError> {
+    pub(crate) fn poll_check(&self, cx: &Context<'_>) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.locked().clone() });
         }
-        self.hold.guards.polls(self.number, self.shared.env.now(), cx.waker());
+        self.hold.guards.polls(self.id, self.shared.env.now(), cx.waker());
         match self.hold.standing() {
             Standing::Lost(cause)
                 if self.on_lost == OnLost::Cancel && self.hold.runs_on_until().is_none() =>
             {
                 Err(self.hold.lost_error(cause))
             }
-            _ => self.around.iter().try_for_each(|guard| guard.look(cx)),
+            _ => self.outer.iter().try_for_each(|guard| guard.poll_check(cx)),
         }
     }
 
@@ -252,24 +256,24 @@ impl Guard {
             return Err(LockError::Forked { locked: self.hold.locked().clone() });
         }
         let span = observe::releasing(self.hold.locked(), self.shared.store.name());
-        self.done = true;
-        let mut last = Box::pin(self.give_back()).instrument(span).await;
+        self.has_ended = true;
+        let mut last = Box::pin(self.release_one()).instrument(span).await;
         let mut result = Ok(());
-        for mut guard in std::mem::take(&mut self.around) {
+        for mut guard in std::mem::take(&mut self.outer) {
             // The next release would probably fail just as slowly, so drop the rest, which releases them in the
             // background.
             if let Err(LockError::Store { .. }) = last {
                 break;
             }
-            guard.done = true;
+            guard.has_ended = true;
             result = result.and(last);
-            last = Box::pin(guard.give_back()).await;
+            last = Box::pin(guard.release_one()).await;
         }
         result.and(last)
     }
 
-    async fn give_back(&self) -> Result<(), LockError> {
-        let claim = self.end();
+    async fn release_one(&self) -> Result<(), LockError> {
+        let claim = self.leave_hold();
         let mut claim = match (self.hold.standing(), claim) {
             (Standing::Lost(cause), claim) => {
                 // The store still holds this lease, and the process may be about to exit, so release it now.
@@ -301,15 +305,15 @@ impl Guard {
     }
 
     /// Removes this guard from its hold. If it was the last, dropping the returned claim releases the lock.
-    fn end(&self) -> Option<Claim> {
-        self.hold.guards.leave(self.number).then(|| handoff::end(&self.shared, &self.hold)).flatten()
+    fn leave_hold(&self) -> Option<Claim> {
+        self.hold.guards.leave(self.id).then(|| handoff::end_hold(&self.shared, &self.hold)).flatten()
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if !self.done && !self.shared.env.is_forked() {
-            drop(self.end());
+        if !self.has_ended && !self.shared.env.is_forked() {
+            drop(self.leave_hold());
         }
     }
 }

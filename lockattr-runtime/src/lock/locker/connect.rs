@@ -53,8 +53,9 @@ impl Locker {
 
     async fn connect_once(url: &str) -> Result<Self, LockError> {
         let started = Moment::now();
-        let locker = Self::on(connect(url).await?, Arc::new(Machine::new())).audited().await?;
-        locker.shared.connected_in(Moment::now().since(started));
+        let locker =
+            Self::from_parts(connect(url).await?, Arc::new(Machine::new())).run_startup_audit().await?;
+        locker.shared.record_connect_time(Moment::now().since(started));
         Ok(locker)
     }
 
@@ -106,16 +107,16 @@ impl Locker {
     }
 
     /// Logs the audit's findings, and keeps the urgent ones.
-    pub(in crate::lock) async fn audited(mut self) -> Result<Self, LockError> {
+    pub(in crate::lock) async fn run_startup_audit(mut self) -> Result<Self, LockError> {
         let store = self.shared.store.name();
-        let findings = match self.in_time(self.shared.store.audit()).await {
+        let findings = match self.with_audit_timeout(self.shared.store.audit()).await {
             Ok(audit) => audit.findings,
             Err(error) => {
                 let error = self.store_error("the store's configuration", Step::Audit, error);
                 // For a store that connects lazily, the audit is the first request. A read distinguishes an outage from
                 // a forbidden diagnostic command.
                 let key = self.store_key("lockattr-connect");
-                if self.in_time(self.shared.store.inspect(&key)).await.is_err() {
+                if self.with_audit_timeout(self.shared.store.inspect(&key)).await.is_err() {
                     return Err(error);
                 }
                 vec![Finding::new(Level::None, format!("the server's settings are unverified: {error}"))]
@@ -129,11 +130,14 @@ impl Locker {
             }
         }
         let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
-        self.urgent = (!urgent.is_empty()).then(|| Arc::new(urgent));
+        self.urgent_findings = (!urgent.is_empty()).then(|| Arc::new(urgent));
         Ok(self)
     }
 
-    async fn in_time<T>(&self, request: Boxed<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
+    async fn with_audit_timeout<T>(
+        &self,
+        request: Boxed<'_, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
         let env = &self.shared.env;
         // Lazy, so that the memory store does not start the keeper.
         let timeout = pin!(async { env.sleep_until(env.now() + AUDIT_TIMEOUT).await });

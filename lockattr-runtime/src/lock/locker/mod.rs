@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::engine::shared::Shared;
+use super::engine::inner::LockerInner;
 use crate::error::{LockError, Step};
 use crate::held::Held;
 use crate::key;
@@ -14,9 +14,9 @@ use crate::rt::env::{Env, Machine};
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::contract::{Audit, Finding, Level, Store};
 
-const LONGEST_PREFIX: usize = 128;
+const MAX_PREFIX_BYTES: usize = 128;
 /// The default limit on tasks waiting in one locker.
-const MOST_WAITERS: usize = 1_000_000;
+const DEFAULT_MAX_WAITERS: usize = 1_000_000;
 
 /// A client for acquiring locks in one store.
 ///
@@ -48,21 +48,21 @@ const MOST_WAITERS: usize = 1_000_000;
 #[doc(alias = "Client", alias = "LockManager")]
 #[derive(Clone)]
 pub struct Locker {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<LockerInner>,
     pub(super) prefix: Arc<str>,
     pub(super) lock_delay: Duration,
     /// How long the record of a free key is kept, if that overrides the store's default.
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
     /// The urgent findings of `connect`. A thin pointer, since every lock request clones the locker.
-    pub(super) urgent: Option<Arc<Vec<Finding>>>,
+    pub(super) urgent_findings: Option<Arc<Vec<Finding>>>,
 }
 
 impl Locker {
     /// Creates a locker for `store` without sending any request.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        Self::on(erase(store), Arc::new(Machine::new()))
+        Self::from_parts(erase(store), Arc::new(Machine::new()))
     }
 
     /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
@@ -72,23 +72,23 @@ impl Locker {
     /// request.
     #[must_use]
     pub fn warnings(&self) -> Vec<Finding> {
-        self.urgent
+        self.urgent_findings
             .iter()
             .flat_map(|urgent| urgent.iter().cloned())
             .chain(audit_prefix(&self.prefix))
             .collect()
     }
 
-    pub(crate) fn on(store: Arc<dyn ErasedStore>, env: Env) -> Self {
+    pub(crate) fn from_parts(store: Arc<dyn ErasedStore>, env: Env) -> Self {
         let prefix = Arc::from(store.default_prefix());
-        let shared = Shared::new(store, env);
+        let shared = LockerInner::new(store, env);
         Self {
             shared,
             prefix,
             lock_delay: Duration::ZERO,
             retention: None,
-            max_waiters: MOST_WAITERS,
-            urgent: None,
+            max_waiters: DEFAULT_MAX_WAITERS,
+            urgent_findings: None,
         }
     }
 
@@ -106,9 +106,9 @@ impl Locker {
     /// Returns [`LockError::Setup`] if the prefix is longer than 128 bytes or contains control characters.
     #[doc(alias = "namespace")]
     pub fn prefix(mut self, prefix: &str) -> Result<Self, LockError> {
-        if prefix.len() > LONGEST_PREFIX {
+        if prefix.len() > MAX_PREFIX_BYTES {
             return Err(LockError::Setup {
-                reason: format!("the prefix is {} bytes long; the limit is {LONGEST_PREFIX}", prefix.len()),
+                reason: format!("the prefix is {} bytes long; the limit is {MAX_PREFIX_BYTES}", prefix.len()),
             });
         }
         if prefix.chars().any(char::is_control) {

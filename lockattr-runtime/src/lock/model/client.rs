@@ -5,28 +5,28 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::network::{Answer, Network};
-use super::system::{Bounds, far};
+use super::network::{Network, Response};
+use super::system::{Bounds, far_future};
 use super::variants::Rules;
 use crate::error::LossCause;
 use crate::held::validity::{Cleanup, Standing, Validity};
 use crate::lease::{Owner, Released};
-use crate::lock::state::retry::{Answer as Attempt, News, Next, Retry};
+use crate::lock::state::retry::{AttemptOutcome as Attempt, NextStep, Retry, WakeupKind};
 use crate::time::Moment;
 
 /// A compact owner: the client, and the sequence number of the owner within that client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Name {
+pub(super) struct OwnerId {
     pub(super) client: u8,
     number: u8,
 }
 
-impl Name {
+impl OwnerId {
     pub(super) fn owner(self) -> Owner {
         Owner::from_uuid(Uuid::from_u128(u128::from(self.client) << 8 | u128::from(self.number)))
     }
 
-    pub(super) fn of(owner: Owner) -> Self {
+    pub(super) fn from_owner(owner: Owner) -> Self {
         let [.., client, number] = *owner.as_uuid().as_bytes();
         Self { client, number }
     }
@@ -34,12 +34,12 @@ impl Name {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Client {
-    pub(super) me: u8,
+    pub(super) id: u8,
     /// How many owners it has created. The last is the current one.
-    pub(super) owners: u8,
+    pub(super) owners_created: u8,
     pub(super) phase: Phase,
     /// Abandoned owners, with what the store may still hold for them. The client keeps releasing those leases.
-    pub(super) left: Vec<(Name, Cleanup)>,
+    pub(super) abandoned: Vec<(OwnerId, Cleanup)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,7 +47,7 @@ pub(super) enum Phase {
     Idle,
     Acquiring {
         retry: Retry,
-        state: Cleanup,
+        outstanding: Cleanup,
         /// The send time of the attempt in flight. `None` between attempts.
         sent: Option<Moment>,
     },
@@ -58,29 +58,29 @@ pub(super) enum Phase {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
-    pub(super) term: Validity,
-    pub(super) state: Cleanup,
+    pub(super) validity: Validity,
+    pub(super) outstanding: Cleanup,
     pub(super) token: u64,
-    pub(super) grant: u8,
+    pub(super) grant_number: u8,
     /// The send time of the renewal in flight.
     pub(super) renewing: Option<Moment>,
-    pub(super) body: Body,
+    pub(super) body: BodyState,
     /// Whether a response was lost, and a retry by the same owner returned the same grant.
-    after_lost_answer: bool,
+    after_lost_response: bool,
 }
 
 /// The notification of a grant from the store's queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Turn {
-    pub(super) owner: Name,
+pub(super) struct QueueGrant {
+    pub(super) owner: OwnerId,
     pub(super) token: u64,
-    pub(super) grant: u8,
-    pub(super) asked: Moment,
+    pub(super) grant_number: u8,
+    pub(super) sent: Moment,
 }
 
 /// The progress of the body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Body {
+pub(super) enum BodyState {
     #[default]
     Running,
     /// It has seen that the lock is held, and is about to write, after a pause of any length.
@@ -90,56 +90,56 @@ pub(super) enum Body {
 
 impl Client {
     pub(super) fn new(me: u8) -> Self {
-        Self { me, owners: 0, phase: Phase::Idle, left: Vec::new() }
+        Self { id: me, owners_created: 0, phase: Phase::Idle, abandoned: Vec::new() }
     }
 
     /// The owner in use.
-    pub(super) fn name(&self) -> Name {
-        Name { client: self.me, number: self.owners }
+    pub(super) fn current_owner(&self) -> OwnerId {
+        OwnerId { client: self.id, number: self.owners_created }
     }
 
     /// Whether its guard reports the lock as held at `now`.
-    pub(super) fn believes(&self, now: Moment) -> bool {
-        matches!(&self.phase, Phase::Holding(holding) if holding.term.clone().check(now) == Standing::Held)
+    pub(super) fn considers_lock_held(&self, now: Moment) -> bool {
+        matches!(&self.phase, Phase::Holding(holding) if holding.validity.clone().check(now) == Standing::Held)
     }
 
     /// Whether the client is acquiring, holding or releasing a lease of `owner`.
-    pub(super) fn knows_of(&self, owner: Name) -> bool {
-        self.uses(owner) || self.left.iter().any(|(left, _)| *left == owner)
+    pub(super) fn tracks_owner(&self, owner: OwnerId) -> bool {
+        self.uses(owner) || self.abandoned.iter().any(|(left, _)| *left == owner)
     }
 
-    fn uses(&self, owner: Name) -> bool {
-        self.name() == owner && self.phase != Phase::Idle
+    fn uses(&self, owner: OwnerId) -> bool {
+        self.current_owner() == owner && self.phase != Phase::Idle
     }
 
     /// Whether a renewal has moved the deadline of the held lease, with leases of `ttl`.
     pub(super) fn has_renewed(&self, ttl: Duration) -> bool {
-        matches!(&self.phase, Phase::Holding(Holding { term: validity, .. }) if validity.stop_at() > validity.entered() + ttl)
+        matches!(&self.phase, Phase::Holding(Holding { validity, .. }) if validity.stop_at() > validity.entered() + ttl)
     }
 
     /// Whether the client learned of its grant only by retrying after a lost response.
-    pub(super) fn was_told_again(&self) -> bool {
-        matches!(self.phase, Phase::Holding(Holding { after_lost_answer: true, .. }))
+    pub(super) fn recovered_lost_grant(&self) -> bool {
+        matches!(self.phase, Phase::Holding(Holding { after_lost_response: true, .. }))
     }
 
     /// Models dropping a claim before its grant.
-    pub(super) fn give_up(&mut self, mut outstanding: Cleanup, network: &mut Network) {
-        network.forget(self.me);
+    pub(super) fn abandon_claim(&mut self, mut outstanding: Cleanup, network: &mut Network) {
+        network.stop_awaiting(self.id);
         outstanding.not_answered();
-        self.leave(self.name(), outstanding);
+        self.release_in_background(self.current_owner(), outstanding);
     }
 
     /// Starts releasing whatever the store may hold for `owner`.
-    pub(super) fn leave(&mut self, owner: Name, outstanding: Cleanup) {
+    pub(super) fn release_in_background(&mut self, owner: OwnerId, outstanding: Cleanup) {
         if !outstanding.is_clear() {
-            self.left.push((owner, outstanding));
-            self.left.sort_unstable_by_key(|(owner, _)| *owner);
+            self.abandoned.push((owner, outstanding));
+            self.abandoned.sort_unstable_by_key(|(owner, _)| *owner);
         }
     }
 
     /// Handles the store's response to a release of `owner`.
-    pub(super) fn hear_release(&mut self, owner: Name, response: Released) {
-        self.left.retain_mut(|(left, outstanding)| {
+    pub(super) fn on_release_response(&mut self, owner: OwnerId, response: Released) {
+        self.abandoned.retain_mut(|(left, outstanding)| {
             if *left == owner {
                 outstanding.released(response == Released::Released);
             }
@@ -148,16 +148,23 @@ impl Client {
     }
 
     /// Handles a timeout of the request in flight.
-    pub(super) fn hear_nothing(&mut self, now: Moment, network: &mut Network) {
-        network.forget(self.me);
+    pub(super) fn on_timeout(&mut self, now: Moment, network: &mut Network) {
+        network.stop_awaiting(self.id);
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Acquiring { retry, state: mut outstanding, sent: Some(sent) } => {
+            Phase::Acquiring { retry, mut outstanding, sent: Some(sent) } => {
                 outstanding.not_answered();
-                self.attempted(retry, outstanding, sent, now, Attempt::Failed { undone: false }, network);
+                self.on_attempt_outcome(
+                    retry,
+                    outstanding,
+                    sent,
+                    now,
+                    Attempt::Failed { rolled_back: false },
+                    network,
+                );
             }
             Phase::Holding(mut holding) => {
                 holding.renewing = None;
-                holding.term.renewal_failed(now, 0);
+                holding.validity.renewal_failed(now, 0);
                 self.phase = Phase::Holding(holding);
             }
             phase => unreachable!("nothing is waited for in {phase:?}"),
@@ -165,96 +172,119 @@ impl Client {
     }
 
     /// Handles the response to the request in flight.
-    pub(super) fn hear(
+    pub(super) fn on_response(
         &mut self,
         rules: Rules,
         bounds: Bounds,
         now: Moment,
         network: &mut Network,
-        response: Answer,
+        response: Response,
     ) {
-        network.forget(self.me);
+        network.stop_awaiting(self.id);
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Acquiring { retry, state: mut outstanding, sent: Some(sent) } => {
+            Phase::Acquiring { retry, mut outstanding, sent: Some(sent) } => {
                 let was_retried = {
                     let mut earlier = outstanding;
                     earlier.did_nothing();
                     !earlier.is_clear()
                 };
-                if rules.ends_all_doubt(response) {
+                if rules.settles_all_attempts(response) {
                     outstanding = Cleanup::default();
                 }
                 match response {
-                    Answer::Granted { remaining, .. } => {
-                        outstanding.granted(far(), bounds.ttl().saturating_sub(remaining), now.since(sent));
+                    Response::Granted { remaining, .. } => {
+                        outstanding.granted(
+                            far_future(),
+                            bounds.ttl().saturating_sub(remaining),
+                            now.since(sent),
+                        );
                     }
-                    Answer::Taken { queued } => outstanding.taken(queued.then(far)),
+                    Response::Held { queued } => outstanding.taken(queued.then(far_future)),
                     _ => outstanding.taken(None),
                 }
                 let attempt = match response {
-                    Answer::Granted { remaining, .. } => Attempt::Granted { remaining },
+                    Response::Granted { remaining, .. } => Attempt::Granted { remaining },
                     // The remaining time only determines when to retry, and the model may retry at any time.
-                    Answer::Taken { queued } => Attempt::Taken {
+                    Response::Held { queued } => Attempt::Held {
                         remaining: Duration::ZERO,
-                        undone: false,
-                        news: if queued { News::Turn } else { News::None },
+                        rolled_back: false,
+                        wakeup: if queued { WakeupKind::QueueGrant } else { WakeupKind::None },
                     },
-                    Answer::Spent => Attempt::Spent,
-                    Answer::Renewed { .. } | Answer::Lost => unreachable!("an answer to another request"),
+                    Response::Spent => Attempt::Spent,
+                    Response::Renewed { .. } | Response::Lost => unreachable!("an answer to another request"),
                 };
-                self.attempted(retry, outstanding, rules.counted_from(sent, now), now, attempt, network);
-                if let (Phase::Holding(holding), Answer::Granted { token, grant, again, .. }) =
-                    (&mut self.phase, response)
+                self.on_attempt_outcome(
+                    retry,
+                    outstanding,
+                    rules.validity_start(sent, now),
+                    now,
+                    attempt,
+                    network,
+                );
+                if let (
+                    Phase::Holding(holding),
+                    Response::Granted { token, grant_number: grant, is_repeat: again, .. },
+                ) = (&mut self.phase, response)
                 {
-                    (holding.token, holding.grant) = (token, grant);
-                    holding.after_lost_answer = again && was_retried;
+                    (holding.token, holding.grant_number) = (token, grant);
+                    holding.after_lost_response = again && was_retried;
                 }
             }
             Phase::Holding(mut holding) => {
                 let sent = holding.renewing.take().expect("a renewal that is waited for");
-                if let Answer::Renewed { remaining } = response {
-                    holding.term.renewed(rules.counted_from(sent, now), now, remaining, 0);
+                if let Response::Renewed { remaining } = response {
+                    holding.validity.renewed(rules.validity_start(sent, now), now, remaining, 0);
                 } else {
-                    holding.term.lose(LossCause::NotOurs, now);
+                    holding.validity.lose(LossCause::NotOurs, now);
                 }
                 self.phase = Phase::Holding(holding);
-                self.look(now, network);
+                self.check_expiry(now, network);
             }
             phase => unreachable!("nothing is waited for in {phase:?}"),
         }
     }
 
     /// The store's queue has granted the key to `owner`.
-    pub(super) fn hear_turn(&mut self, rules: Rules, now: Moment, network: &mut Network, turn: Turn) {
-        if !self.knows_of(turn.owner) {
+    pub(super) fn on_queue_grant(
+        &mut self,
+        rules: Rules,
+        now: Moment,
+        network: &mut Network,
+        turn: QueueGrant,
+    ) {
+        if !self.tracks_owner(turn.owner) {
             // Nobody waits for it.
             let mut outstanding = Cleanup::default();
-            outstanding.given_up(far());
-            self.leave(turn.owner, outstanding);
+            outstanding.given_up(far_future());
+            self.release_in_background(turn.owner, outstanding);
         }
         if !self.uses(turn.owner) {
             return;
         }
-        let Phase::Acquiring { retry, state: outstanding, sent } = &self.phase else { return };
-        let Some(validity) = retry.turn(rules.counted_from(turn.asked, now), now, 0) else { return };
+        let Phase::Acquiring { retry, outstanding, sent } = &self.phase else { return };
+        let Some(validity) = retry.validity_of_queue_grant(rules.validity_start(turn.sent, now), now, 0)
+        else {
+            return;
+        };
         let mut outstanding = *outstanding;
         // Two requests can share a tick, but never a real timestamp. So a turn cannot name one that has yet to arrive.
         let answers_the_last =
-            sent.is_none_or(|sent| turn.asked >= sent) && !network.carries_attempt(turn.owner);
-        outstanding.granted_by_queue(far(), if answers_the_last { far() } else { Moment::default() });
-        network.forget(self.me);
+            sent.is_none_or(|sent| turn.sent >= sent) && !network.carries_attempt(turn.owner);
+        outstanding
+            .granted_by_queue(far_future(), if answers_the_last { far_future() } else { Moment::default() });
+        network.stop_awaiting(self.id);
         self.phase = Phase::Holding(Holding {
-            term: validity,
-            state: outstanding,
+            validity,
+            outstanding,
             token: turn.token,
-            grant: turn.grant,
+            grant_number: turn.grant_number,
             renewing: None,
-            body: Body::Running,
-            after_lost_answer: false,
+            body: BodyState::Running,
+            after_lost_response: false,
         });
     }
 
-    fn attempted(
+    fn on_attempt_outcome(
         &mut self,
         mut retry: Retry,
         outstanding: Cleanup,
@@ -263,45 +293,45 @@ impl Client {
         response: Attempt,
         network: &mut Network,
     ) {
-        self.phase = match retry.answered(sent, now, response, 0) {
-            Next::Enter(validity) => Phase::Holding(Holding {
-                term: validity,
-                state: outstanding,
+        self.phase = match retry.on_outcome(sent, now, response, 0) {
+            NextStep::Acquired(validity) => Phase::Holding(Holding {
+                validity,
+                outstanding,
                 token: 0,
-                grant: 0,
+                grant_number: 0,
                 renewing: None,
-                body: Body::Running,
-                after_lost_answer: false,
+                body: BodyState::Running,
+                after_lost_response: false,
             }),
-            Next::Again { fresh: false, .. } => Phase::Acquiring { retry, state: outstanding, sent: None },
-            Next::Again { fresh: true, .. } => {
-                self.give_up(outstanding, network);
-                self.owners += 1;
-                Phase::Acquiring { retry, state: Cleanup::default(), sent: None }
+            NextStep::Retry { new_owner: false, .. } => Phase::Acquiring { retry, outstanding, sent: None },
+            NextStep::Retry { new_owner: true, .. } => {
+                self.abandon_claim(outstanding, network);
+                self.owners_created += 1;
+                Phase::Acquiring { retry, outstanding: Cleanup::default(), sent: None }
             }
-            Next::GiveUp(_) => {
-                self.give_up(outstanding, network);
+            NextStep::GiveUp(_) => {
+                self.abandon_claim(outstanding, network);
                 Phase::Idle
             }
         };
     }
 
     /// Records that the write made under grant number `written` has arrived.
-    pub(super) fn has_written(&mut self, written: u8) {
-        if let Phase::Holding(Holding { grant, body, .. }) = &mut self.phase
+    pub(super) fn on_write_arrived(&mut self, written: u8) {
+        if let Phase::Holding(Holding { grant_number: grant, body, .. }) = &mut self.phase
             && *grant == written
         {
-            *body = Body::Done;
+            *body = BodyState::Done;
         }
     }
 
     /// Marks an expired lease as lost after a tick. The real code may only notice later, but reaches the same result.
-    pub(super) fn look(&mut self, now: Moment, network: &mut Network) {
+    pub(super) fn check_expiry(&mut self, now: Moment, network: &mut Network) {
         if let Phase::Holding(holding) = &mut self.phase
-            && holding.term.check(now) != Standing::Held
+            && holding.validity.check(now) != Standing::Held
         {
-            network.forget(self.me);
-            let outstanding = holding.state;
+            network.stop_awaiting(self.id);
+            let outstanding = holding.outstanding;
             self.phase = Phase::Lost(outstanding);
         }
     }

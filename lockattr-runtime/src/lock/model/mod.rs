@@ -29,114 +29,134 @@ mod variants;
 use stateright::{Checker, Model};
 
 use crate::rt::model_check::{assert_holds, assert_violates, extra_depth};
-use system::{Bounds, GRANTS, LEFT_OVER, ONE_BELIEVER, System, TOKENS, WRITES};
+use system::{
+    Bounds, GRANTS_DO_NOT_OVERLAP, MUTUAL_EXCLUSION, NO_LEAKED_LEASE, NO_STALE_WRITES, System,
+    TOKENS_INCREASE,
+};
 use variants::Rules;
 
 /// One acquisition each, with a message that arrives twice.
-const DOUBLED: Bounds = Bounds {
+const WITH_DUPLICATES: Bounds = Bounds {
     ttl: 2,
     wait: 1,
     ticks: 3,
     owners: 2,
     requests: 3,
-    doubles: 1,
+    duplicates: 1,
     short_renewals: false,
     queue: false,
 };
 /// Three acquisitions.
-const THREE: Bounds = Bounds { owners: 3, doubles: 0, ..DOUBLED };
+const THREE_ACQUISITIONS: Bounds = Bounds { owners: 3, duplicates: 0, ..WITH_DUPLICATES };
 /// Renewals that request less time than the lease has left.
-const SHORT: Bounds = Bounds { ttl: 3, ticks: 4, doubles: 0, short_renewals: true, ..DOUBLED };
+const SHORT_RENEWALS: Bounds =
+    Bounds { ttl: 3, ticks: 4, duplicates: 0, short_renewals: true, ..WITH_DUPLICATES };
 
 /// A store with a queue.
-const QUEUED: Bounds = Bounds { ttl: 3, ticks: 4, doubles: 0, queue: true, ..DOUBLED };
+const WITH_QUEUE: Bounds = Bounds { ttl: 3, ticks: 4, duplicates: 0, queue: true, ..WITH_DUPLICATES };
 
-const CASES: [(&str, Bounds); 4] =
-    [("doubled", DOUBLED), ("three", THREE), ("short", SHORT), ("queued", QUEUED)];
+const CASES: [(&str, Bounds); 4] = [
+    ("doubled", WITH_DUPLICATES),
+    ("three", THREE_ACQUISITIONS),
+    ("short", SHORT_RENEWALS),
+    ("queued", WITH_QUEUE),
+];
 
-fn holds(case: &str) {
+fn assert_case_is_safe(case: &str) {
     let (_, bounds) = CASES.into_iter().find(|(name, _)| *name == case).unwrap();
     let deeper = extra_depth();
     let bounds = Bounds { ticks: bounds.ticks + deeper, requests: bounds.requests + deeper, ..bounds };
     assert_holds(case, System { rules: Rules::Sound, bounds });
 }
 
-fn breaks(rules: Rules, bounds: Bounds, property: &'static str) {
+fn assert_bug_is_found(rules: Rules, bounds: Bounds, property: &'static str) {
     assert_violates(rules, System { rules, bounds }, property);
 }
 
 #[test]
-fn all_holds_while_messages_are_late_lost_and_doubled() {
-    holds("doubled");
+fn properties_hold_with_delayed_lost_and_duplicated_messages() {
+    assert_case_is_safe("doubled");
 }
 
 #[test]
-fn all_holds_over_three_acquisitions() {
-    holds("three");
+fn properties_hold_over_three_acquisitions() {
+    assert_case_is_safe("three");
 }
 
 #[test]
-fn all_holds_when_renewals_ask_for_less() {
-    holds("short");
+fn properties_hold_with_short_renewals() {
+    assert_case_is_safe("short");
 }
 
 #[test]
-fn all_holds_when_a_queue_hands_the_key_on() {
-    holds("queued");
+fn properties_hold_with_queue_grants() {
+    assert_case_is_safe("queued");
 }
 
 #[test]
-fn a_turn_that_counts_from_receipt_makes_two_believers() {
-    breaks(Rules::ValidityFromReceipt, QUEUED, ONE_BELIEVER);
+fn counting_a_queue_grant_from_receipt_breaks_mutual_exclusion() {
+    assert_bug_is_found(Rules::ValidityFromReceipt, WITH_QUEUE, MUTUAL_EXCLUSION);
 }
 
 #[test]
-fn validity_from_receipt_makes_two_believers() {
-    breaks(Rules::ValidityFromReceipt, DOUBLED, ONE_BELIEVER);
+fn counting_validity_from_receipt_breaks_mutual_exclusion() {
+    assert_bug_is_found(Rules::ValidityFromReceipt, WITH_DUPLICATES, MUTUAL_EXCLUSION);
 }
 
 #[test]
-fn a_renewal_that_shortens_makes_two_believers() {
-    breaks(Rules::RenewalShortens, SHORT, ONE_BELIEVER);
+fn a_renewal_that_shortens_the_lease_breaks_mutual_exclusion() {
+    assert_bug_is_found(Rules::RenewalShortens, SHORT_RENEWALS, MUTUAL_EXCLUSION);
 }
 
 #[test]
-fn a_release_by_anyone_makes_two_believers() {
-    breaks(Rules::ReleaseByAnyone, THREE, ONE_BELIEVER);
+fn a_release_without_an_owner_check_breaks_mutual_exclusion() {
+    assert_bug_is_found(Rules::ReleaseByAnyone, THREE_ACQUISITIONS, MUTUAL_EXCLUSION);
 }
 
 #[test]
-fn one_answer_for_all_attempts_leaves_something_behind() {
-    breaks(Rules::OneAnswerEndsAllDoubt, THREE, LEFT_OVER);
+fn forgetting_earlier_attempts_after_a_held_response_leaks_a_lease() {
+    assert_bug_is_found(Rules::HeldSettlesAllAttempts, THREE_ACQUISITIONS, NO_LEAKED_LEASE);
 }
 
 #[test]
-fn a_grant_that_ends_all_doubt_leaves_something_behind() {
-    breaks(Rules::OneGrantEndsAllDoubt, THREE, LEFT_OVER);
+fn forgetting_earlier_attempts_after_a_grant_leaks_a_lease() {
+    assert_bug_is_found(Rules::GrantSettlesAllAttempts, THREE_ACQUISITIONS, NO_LEAKED_LEASE);
 }
 
 #[test]
 fn a_register_that_does_not_check_applies_a_stale_write_after_a_pause() {
-    breaks(Rules::RegisterWithoutCheck, Bounds { requests: 2, doubles: 0, ..DOUBLED }, WRITES);
+    assert_bug_is_found(
+        Rules::RegisterWithoutCheck,
+        Bounds { requests: 2, duplicates: 0, ..WITH_DUPLICATES },
+        NO_STALE_WRITES,
+    );
 }
 
 #[test]
-fn a_store_that_forgets_makes_two_believers() {
-    breaks(Rules::StoreForgets, THREE, ONE_BELIEVER);
-    breaks(Rules::StoreForgets, THREE, GRANTS);
+fn a_store_that_loses_its_data_breaks_mutual_exclusion() {
+    assert_bug_is_found(Rules::StoreForgets, THREE_ACQUISITIONS, MUTUAL_EXCLUSION);
+    assert_bug_is_found(Rules::StoreForgets, THREE_ACQUISITIONS, GRANTS_DO_NOT_OVERLAP);
 }
 
 #[test]
-fn a_store_that_forgets_still_lets_no_stale_write_through() {
-    let bounds = Bounds { requests: 2, doubles: 0, ..DOUBLED };
+fn fencing_still_rejects_stale_writes_after_the_store_loses_its_data() {
+    let bounds = Bounds { requests: 2, duplicates: 0, ..WITH_DUPLICATES };
     let checker = System { rules: Rules::StoreForgets, bounds }.checker().spawn_dfs().join();
     let found = checker.discoveries();
-    assert!(found.contains_key(ONE_BELIEVER), "it did not forget");
-    assert!(!found.contains_key(TOKENS) && !found.contains_key(WRITES), "{found:#?}");
+    assert!(found.contains_key(MUTUAL_EXCLUSION), "it did not forget");
+    assert!(!found.contains_key(TOKENS_INCREASE) && !found.contains_key(NO_STALE_WRITES), "{found:#?}");
 }
 
 #[test]
 fn a_store_that_forgets_its_counter_applies_a_stale_write() {
-    breaks(Rules::StoreForgetsItsCounter, Bounds { requests: 2, doubles: 0, ..DOUBLED }, WRITES);
-    breaks(Rules::StoreForgetsItsCounter, Bounds { requests: 2, doubles: 0, ..DOUBLED }, TOKENS);
+    assert_bug_is_found(
+        Rules::StoreForgetsItsCounter,
+        Bounds { requests: 2, duplicates: 0, ..WITH_DUPLICATES },
+        NO_STALE_WRITES,
+    );
+    assert_bug_is_found(
+        Rules::StoreForgetsItsCounter,
+        Bounds { requests: 2, duplicates: 0, ..WITH_DUPLICATES },
+        TOKENS_INCREASE,
+    );
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::client::{Body, Client, Phase};
+use super::client::{BodyState, Client, Phase};
 use super::network::{Message, Network};
-use super::system::{Bounds, far};
+use super::system::{Bounds, far_future};
 use crate::held::validity::{Cleanup, Due, Standing, Terms};
 use crate::lock::state::retry::Retry;
 use crate::options::Wait;
@@ -16,9 +16,9 @@ pub(super) enum Move {
     /// Begins an acquisition.
     Acquire,
     /// Sends the next attempt, after its backoff or earlier on a wakeup.
-    AskAgain,
+    RetryAcquire,
     /// Stops waiting for a response.
-    HearNothing,
+    TimeOut,
     /// The caller drops the future.
     DropFuture,
     Renew {
@@ -32,20 +32,26 @@ pub(super) enum Move {
 
 impl Move {
     /// Whether this move sends an acquire or renew request.
-    pub(super) fn asks(self) -> bool {
-        matches!(self, Self::Acquire | Self::AskAgain | Self::Renew { .. })
+    pub(super) fn sends_request(self) -> bool {
+        matches!(self, Self::Acquire | Self::RetryAcquire | Self::Renew { .. })
     }
 }
 
 /// What the bounds still allow.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Left {
+pub(super) struct RemainingBudget {
     pub(super) owners: u8,
     pub(super) requests: u8,
 }
 
 impl Client {
-    pub(super) fn moves(&self, bounds: Bounds, remaining: Left, now: Moment, moves: &mut Vec<Move>) {
+    pub(super) fn enabled_moves(
+        &self,
+        bounds: Bounds,
+        remaining: RemainingBudget,
+        now: Moment,
+        moves: &mut Vec<Move>,
+    ) {
         let may_send = remaining.requests > 0;
         match &self.phase {
             Phase::Idle => {
@@ -55,24 +61,24 @@ impl Client {
             }
             Phase::Acquiring { sent, .. } => {
                 if sent.is_some() {
-                    moves.push(Move::HearNothing);
+                    moves.push(Move::TimeOut);
                 } else if may_send {
-                    moves.push(Move::AskAgain);
+                    moves.push(Move::RetryAcquire);
                 }
                 moves.push(Move::DropFuture);
             }
             Phase::Holding(holding) => {
                 if holding.renewing.is_some() {
-                    moves.push(Move::HearNothing);
-                } else if may_send && holding.term.clone().due(now) == Due::Renew {
-                    moves.extend(bounds.renewals().map(|ttl| Move::Renew { ttl }));
+                    moves.push(Move::TimeOut);
+                } else if may_send && holding.validity.clone().due(now) == Due::Renew {
+                    moves.extend(bounds.renewal_ttls().map(|ttl| Move::Renew { ttl }));
                 }
-                if holding.body == Body::Running && self.believes(now) {
+                if holding.body == BodyState::Running && self.considers_lock_held(now) {
                     moves.push(Move::Write);
                 }
                 // A guard is released only after its body has ended, unless the lock is lost, which may cancel the body
                 // anywhere.
-                if holding.body != Body::Writing {
+                if holding.body != BodyState::Writing {
                     moves.push(Move::Release);
                 }
             }
@@ -81,63 +87,63 @@ impl Client {
     }
 
     /// Performs one of [`Client::enabled_moves`].
-    pub(super) fn go(&mut self, bounds: Bounds, now: Moment, network: &mut Network, action: Move) {
+    pub(super) fn apply_move(&mut self, bounds: Bounds, now: Moment, network: &mut Network, action: Move) {
         match action {
             Move::Acquire => {
-                self.owners += 1;
+                self.owners_created += 1;
                 let policy = Terms { ttl: bounds.ttl(), renews: true, max_hold: None };
                 let retry = Retry::new(policy, Wait::AtMost(bounds.wait()), now);
-                self.ask(bounds, retry, Cleanup::default(), now, network);
+                self.send_attempt(bounds, retry, Cleanup::default(), now, network);
             }
-            Move::AskAgain => {
-                if let Phase::Acquiring { retry, state: outstanding, .. } = self.stop() {
-                    self.ask(bounds, retry, outstanding, now, network);
+            Move::RetryAcquire => {
+                if let Phase::Acquiring { retry, outstanding, .. } = self.take_phase() {
+                    self.send_attempt(bounds, retry, outstanding, now, network);
                 }
             }
-            Move::HearNothing => self.hear_nothing(now, network),
+            Move::TimeOut => self.on_timeout(now, network),
             Move::DropFuture => {
-                if let Phase::Acquiring { state: outstanding, .. } = self.stop() {
-                    self.give_up(outstanding, network);
+                if let Phase::Acquiring { outstanding, .. } = self.take_phase() {
+                    self.abandon_claim(outstanding, network);
                 }
             }
             Move::Renew { ttl } => {
-                network.send(Message::Renew { owner: self.name(), ttl, awaited: true });
+                network.send(Message::Renew { owner: self.current_owner(), ttl, awaited: true });
                 if let Phase::Holding(holding) = &mut self.phase {
                     holding.renewing = Some(now);
                 }
             }
             Move::Write => {
                 if let Phase::Holding(holding) = &mut self.phase {
-                    holding.body = Body::Writing;
-                    network.send(Message::Write { token: holding.token, grant: holding.grant });
+                    holding.body = BodyState::Writing;
+                    network.send(Message::Write { token: holding.token, grant_number: holding.grant_number });
                 }
             }
             Move::Release => {
                 // A renewal in flight is dropped before the release is sent, but may still reach the store.
-                network.forget(self.me);
-                let mut outstanding = match self.stop() {
+                network.stop_awaiting(self.id);
+                let mut outstanding = match self.take_phase() {
                     Phase::Holding(mut holding) => {
-                        holding.term.close(now);
+                        holding.validity.close(now);
                         assert!(
-                            holding.term.check(now) == Standing::Closed,
+                            holding.validity.check(now) == Standing::Closed,
                             "what is given back is not held"
                         );
-                        holding.state
+                        holding.outstanding
                     }
                     Phase::Lost(outstanding) => outstanding,
                     phase => unreachable!("nothing is held in {phase:?}"),
                 };
-                outstanding.given_up(far());
-                self.leave(self.name(), outstanding);
+                outstanding.given_up(far_future());
+                self.release_in_background(self.current_owner(), outstanding);
             }
         }
     }
 
-    fn stop(&mut self) -> Phase {
+    fn take_phase(&mut self) -> Phase {
         std::mem::replace(&mut self.phase, Phase::Idle)
     }
 
-    fn ask(
+    fn send_attempt(
         &mut self,
         bounds: Bounds,
         retry: Retry,
@@ -145,9 +151,9 @@ impl Client {
         now: Moment,
         network: &mut Network,
     ) {
-        outstanding.asked(far());
+        outstanding.asked(far_future());
         let asked = if bounds.queue { now } else { Moment::default() };
-        network.send(Message::Acquire { owner: self.name(), awaited: true, asked });
-        self.phase = Phase::Acquiring { retry, state: outstanding, sent: Some(now) };
+        network.send(Message::Acquire { owner: self.current_owner(), awaited: true, sent: asked });
+        self.phase = Phase::Acquiring { retry, outstanding, sent: Some(now) };
     }
 }

@@ -5,51 +5,51 @@
 
 use std::time::Duration;
 
-use super::client::Name;
+use super::client::OwnerId;
 use crate::time::Moment;
 
 /// A message in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Message {
     Acquire {
-        owner: Name,
+        owner: OwnerId,
         awaited: bool,
         /// When it was sent, where the store has a queue.
-        asked: Moment,
+        sent: Moment,
     },
     Renew {
-        owner: Name,
+        owner: OwnerId,
         ttl: Duration,
         awaited: bool,
     },
     /// The write of a body that has checked the lock, after a pause of any length.
     Write {
         token: u64,
-        grant: u8,
+        grant_number: u8,
     },
-    Answer {
+    Response {
         to: u8,
-        answer: Answer,
+        response: Response,
     },
     /// A grant from the store's queue, in response to the request sent at `sent`.
-    Turn {
-        owner: Name,
+    QueueGrant {
+        owner: OwnerId,
         token: u64,
-        grant: u8,
-        asked: Moment,
+        grant_number: u8,
+        sent: Moment,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// `is_repeat` is set if the store has returned this grant before.
     Granted {
         token: u64,
         remaining: Duration,
-        grant: u8,
-        again: bool,
+        grant_number: u8,
+        is_repeat: bool,
     },
-    Taken {
+    Held {
         queued: bool,
     },
     Spent,
@@ -70,19 +70,19 @@ impl Network {
     }
 
     /// Removes one copy of `message`.
-    pub(super) fn take(&mut self, message: Message) {
+    pub(super) fn remove(&mut self, message: Message) {
         if let Ok(at) = self.0.binary_search(&message) {
             self.0.remove(at);
         }
     }
 
     /// Records that `client` no longer awaits a response. Its request may still arrive.
-    pub(super) fn forget(&mut self, client: u8) {
+    pub(super) fn stop_awaiting(&mut self, client: u8) {
         for message in std::mem::take(&mut self.0) {
             match message {
-                Message::Answer { to, .. } if to == client => {}
-                Message::Acquire { owner, awaited: true, asked } if owner.client == client => {
-                    self.send(Message::Acquire { owner, awaited: false, asked });
+                Message::Response { to, .. } if to == client => {}
+                Message::Acquire { owner, awaited: true, sent: asked } if owner.client == client => {
+                    self.send(Message::Acquire { owner, awaited: false, sent: asked });
                 }
                 Message::Renew { owner, ttl, awaited: true } if owner.client == client => {
                     self.send(Message::Renew { owner, ttl, awaited: false });
@@ -93,12 +93,12 @@ impl Network {
     }
 
     /// Whether a queue grant for `next` is in flight.
-    pub(super) fn hands_over(&self, next: Name) -> bool {
-        self.0.iter().any(|message| matches!(message, Message::Turn { owner, .. } if *owner == next))
+    pub(super) fn carries_queue_grant(&self, next: OwnerId) -> bool {
+        self.0.iter().any(|message| matches!(message, Message::QueueGrant { owner, .. } if *owner == next))
     }
 
     /// Whether the attempt that `sender` is awaiting has yet to reach the store.
-    pub(super) fn carries_attempt(&self, sender: Name) -> bool {
+    pub(super) fn carries_attempt(&self, sender: OwnerId) -> bool {
         self.0.iter().any(
             |message| matches!(message, Message::Acquire { owner, awaited: true, .. } if *owner == sender),
         )

@@ -7,8 +7,8 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use super::client::{Name, Turn};
-use super::network::Answer;
+use super::client::{OwnerId, QueueGrant};
+use super::network::Response;
 use super::variants::Rules;
 use crate::lease::{Acquired, Lease, Released, Renewed, Waiting};
 use crate::store::rules::clock::Reading;
@@ -17,31 +17,31 @@ use crate::store::rules::ops::{Acquire, Join, News, step};
 use crate::time::Moment;
 
 /// Longer than any run of the model, so queue entries never expire.
-const STAYS: Duration = Duration::from_secs(3600);
+const QUEUE_ENTRY_TTL: Duration = Duration::from_secs(3600);
 /// Some stores under-report a lease's remaining time by this much.
-const ROUNDED: Duration = Duration::from_millis(1);
+const ROUNDING_ERROR: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Server {
     record: Record,
-    last: Option<Grant>,
-    grants: u8,
+    last_grant: Option<Grant>,
+    grant_count: u8,
     register: Register,
-    pub(super) broken: Broken,
+    pub(super) violations: Violations,
 }
 
 /// The last grant, according to the store's responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Grant {
-    owner: Name,
+    owner: OwnerId,
     token: u64,
-    end: End,
+    end: GrantEnd,
     /// Whether the previous grant expired without being released.
     took_over: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum End {
+enum GrantEnd {
     At(Moment),
     Expired,
     Released,
@@ -51,12 +51,12 @@ enum End {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Register {
     token: u64,
-    grant: u8,
+    grant_number: u8,
 }
 
 /// Which guarantees have been violated so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Broken {
+pub(super) struct Violations {
     pub(super) grants_overlapped: bool,
     pub(super) token_did_not_grow: bool,
     pub(super) stale_write_applied: bool,
@@ -65,7 +65,7 @@ pub(super) struct Broken {
 impl Server {
     /// Whether the current grant took over an expired one.
     pub(super) fn took_over(&self) -> bool {
-        self.last.is_some_and(|grant| grant.took_over && matches!(grant.end, End::At(_)))
+        self.last_grant.is_some_and(|grant| grant.took_over && matches!(grant.end, GrantEnd::At(_)))
     }
 
     /// Handles an acquire request. `sent` is its send time if the store has a queue, and `None` otherwise.
@@ -73,54 +73,59 @@ impl Server {
         &mut self,
         rules: Rules,
         lease: &Lease,
-        owner: Name,
+        owner: OwnerId,
         sent: Option<Moment>,
         now: Moment,
-    ) -> Answer {
-        let (record, at) = (&mut self.record.0, reading(rules, now));
+    ) -> Response {
+        let (record, at) = (&mut self.record.0, clock_reading(rules, now));
         let response = match sent {
-            Some(sent) => step(record, Join(lease, Waiting::new(1, sent, STAYS)), at),
+            Some(sent) => step(record, Join(lease, Waiting::new(1, sent, QUEUE_ENTRY_TTL)), at),
             None => step(record, Acquire(lease), at),
         };
         match response.expect("a token below the largest").0 {
             Acquired::Granted { token, remaining } => {
-                let again = self.granted(owner, token.get(), now, now + remaining);
-                let remaining = remaining.saturating_sub(ROUNDED);
-                Answer::Granted { token: token.get(), remaining, grant: self.grants, again }
+                let again = self.record_grant(owner, token.get(), now, now + remaining);
+                let remaining = remaining.saturating_sub(ROUNDING_ERROR);
+                Response::Granted {
+                    token: token.get(),
+                    remaining,
+                    grant_number: self.grant_count,
+                    is_repeat: again,
+                }
             }
-            Acquired::Taken { queued, .. } => Answer::Taken { queued },
-            Acquired::OtherMode { .. } => Answer::Taken { queued: false },
-            Acquired::Spent => Answer::Spent,
+            Acquired::Taken { queued, .. } => Response::Held { queued },
+            Acquired::OtherMode { .. } => Response::Held { queued: false },
+            Acquired::Spent => Response::Spent,
         }
     }
 
     /// Records a grant, and returns whether it repeats the last one.
-    fn granted(&mut self, owner: Name, token: u64, now: Moment, until: Moment) -> bool {
+    fn record_grant(&mut self, owner: OwnerId, token: u64, now: Moment, until: Moment) -> bool {
         let mut took_over = false;
-        if let Some(last) = self.last {
+        if let Some(last) = self.last_grant {
             if (last.owner, last.token) == (owner, token) {
                 return true;
             }
-            self.broken.token_did_not_grow |= token <= last.token;
-            self.broken.grants_overlapped |= matches!(last.end, End::At(end) if end > now);
-            took_over = last.end == End::Expired;
+            self.violations.token_did_not_grow |= token <= last.token;
+            self.violations.grants_overlapped |= matches!(last.end, GrantEnd::At(end) if end > now);
+            took_over = last.end == GrantEnd::Expired;
         }
-        self.grants += 1;
-        self.last = Some(Grant { owner, token, end: End::At(until), took_over });
+        self.grant_count += 1;
+        self.last_grant = Some(Grant { owner, token, end: GrantEnd::At(until), took_over });
         false
     }
 
-    pub(super) fn renew(&mut self, rules: Rules, lease: &Lease, owner: Name, now: Moment) -> Answer {
-        match rules.renew(&mut self.record.0, lease, reading(rules, now)) {
+    pub(super) fn renew(&mut self, rules: Rules, lease: &Lease, owner: OwnerId, now: Moment) -> Response {
+        match rules.renew(&mut self.record.0, lease, clock_reading(rules, now)) {
             Renewed::Renewed { remaining } => {
-                if let Some(Grant { owner: last, end: End::At(end), .. }) = &mut self.last
+                if let Some(Grant { owner: last, end: GrantEnd::At(end), .. }) = &mut self.last_grant
                     && *last == owner
                 {
                     *end = (*end).max(now + remaining);
                 }
-                Answer::Renewed { remaining }
+                Response::Renewed { remaining }
             }
-            Renewed::Lost => Answer::Lost,
+            Renewed::Lost => Response::Lost,
         }
     }
 
@@ -129,55 +134,55 @@ impl Server {
         &mut self,
         rules: Rules,
         lease: &Lease,
-        owner: Name,
+        owner: OwnerId,
         now: Moment,
-    ) -> (Released, Option<Turn>) {
-        let (response, event) = rules.release(&mut self.record.0, lease, reading(rules, now));
-        if let Some(last) = &mut self.last
+    ) -> (Released, Option<QueueGrant>) {
+        let (response, event) = rules.release(&mut self.record.0, lease, clock_reading(rules, now));
+        if let Some(last) = &mut self.last_grant
             && (last.owner, response) == (owner, Released::Released)
         {
-            last.end = End::Released;
+            last.end = GrantEnd::Released;
         }
         let Some(News::Granted(_, turn)) = event else { return (response, None) };
-        let (owner, token) = (Name::of(turn.owner), turn.token.get());
-        self.granted(owner, token, now, now + lease.ttl);
-        (response, Some(Turn { owner, token, grant: self.grants, asked: turn.asked }))
+        let (owner, token) = (OwnerId::from_owner(turn.owner), turn.token.get());
+        self.record_grant(owner, token, now, now + lease.ttl);
+        (response, Some(QueueGrant { owner, token, grant_number: self.grant_count, sent: turn.asked }))
     }
 
     pub(super) fn write(&mut self, rules: Rules, token: u64, grant: u8) {
-        if rules.refuses(token, self.register.token) {
+        if rules.rejects_write(token, self.register.token) {
             return;
         }
-        self.broken.stale_write_applied |= grant < self.register.grant;
-        self.register = Register { token, grant };
+        self.violations.stale_write_applied |= grant < self.register.grant_number;
+        self.register = Register { token, grant_number: grant };
     }
 
     /// Restarts without the record.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn lose_record(&mut self) {
         self.record = Record::default();
     }
 
-    pub(super) fn knows_something(&self) -> bool {
+    pub(super) fn has_issued_token(&self) -> bool {
         self.record.0.token > 0
     }
 
     /// The owner that holds the key at `now`, by the last grant.
-    pub(super) fn holder(&self, now: Moment) -> Option<Name> {
+    pub(super) fn holder(&self, now: Moment) -> Option<OwnerId> {
         let owner = Some(&self.record.0).filter(|record| record.expires > Some(now))?.owner;
-        self.last.map(|grant| grant.owner).filter(|last| Some(last.owner()) == owner)
+        self.last_grant.map(|grant| grant.owner).filter(|last| Some(last.owner()) == owner)
     }
 
-    pub(super) fn look(&mut self, now: Moment) {
-        if let Some(Grant { end, .. }) = &mut self.last
-            && matches!(*end, End::At(at) if at <= now)
+    pub(super) fn check_expiry(&mut self, now: Moment) {
+        if let Some(Grant { end, .. }) = &mut self.last_grant
+            && matches!(*end, GrantEnd::At(at) if at <= now)
         {
-            *end = End::Expired;
+            *end = GrantEnd::Expired;
         }
     }
 }
 
-fn reading(rules: Rules, now: Moment) -> Reading {
-    Reading { now, wall: rules.wall(now) }
+fn clock_reading(rules: Rules, now: Moment) -> Reading {
+    Reading { now, wall: rules.wall_clock(now) }
 }
 
 /// The record of the one key. Two records are equal if they differ only in fields that no step of this model
@@ -187,7 +192,7 @@ struct Record(Entry);
 
 impl Record {
     /// The fields that the steps of this model read.
-    fn seen(&self) -> impl Hash + PartialEq {
+    fn relevant_fields(&self) -> impl Hash + PartialEq {
         let Entry { owner, last_owner, token, expires, ttl, queue, .. } = &self.0;
         (*owner, *last_owner, *token, *expires, *ttl, queue.owners().collect::<Vec<_>>())
     }
@@ -195,7 +200,7 @@ impl Record {
 
 impl PartialEq for Record {
     fn eq(&self, other: &Self) -> bool {
-        self.seen() == other.seen()
+        self.relevant_fields() == other.relevant_fields()
     }
 }
 
@@ -203,6 +208,6 @@ impl Eq for Record {}
 
 impl Hash for Record {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.seen().hash(state);
+        self.relevant_fields().hash(state);
     }
 }

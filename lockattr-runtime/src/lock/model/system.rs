@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use stateright::{Model, Property};
 
-use super::client::{Client, Name, Turn};
-use super::moves::{Left, Move};
+use super::client::{Client, OwnerId, QueueGrant};
+use super::moves::{Move, RemainingBudget};
 use super::network::{Message, Network};
 use super::server::Server;
 use super::variants::Rules;
@@ -17,11 +17,11 @@ use crate::time::Moment;
 /// One step of the clock, which all parts share. Anything may happen any number of times between two steps.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
-pub(super) const ONE_BELIEVER: &str = "never two believers";
-pub(super) const GRANTS: &str = "grants never overlap";
-pub(super) const TOKENS: &str = "tokens grow in the order of grants";
-pub(super) const WRITES: &str = "a stale write is never applied";
-pub(super) const LEFT_OVER: &str = "a lease that no client knows of is being given back";
+pub(super) const MUTUAL_EXCLUSION: &str = "never two believers";
+pub(super) const GRANTS_DO_NOT_OVERLAP: &str = "grants never overlap";
+pub(super) const TOKENS_INCREASE: &str = "tokens grow in the order of grants";
+pub(super) const NO_STALE_WRITES: &str = "a stale write is never applied";
+pub(super) const NO_LEAKED_LEASE: &str = "a lease that no client knows of is being given back";
 
 /// The limits of the state space.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Bounds {
     /// How many acquire and renew requests they send in total.
     pub(super) requests: u8,
     /// How many of all messages arrive twice.
-    pub(super) doubles: u8,
+    pub(super) duplicates: u8,
     /// Whether a renewal may also request one tick instead of the TTL.
     pub(super) short_renewals: bool,
     /// Whether the store keeps a queue, and grants the key to the next waiter on release.
@@ -54,7 +54,7 @@ impl Bounds {
     }
 
     /// The TTLs that a renewal may request.
-    pub(super) fn renewals(self) -> impl Iterator<Item = Duration> {
+    pub(super) fn renewal_ttls(self) -> impl Iterator<Item = Duration> {
         [Some(self.ttl()), self.short_renewals.then_some(TICK)].into_iter().flatten()
     }
 }
@@ -65,7 +65,7 @@ pub(super) fn moment(ticks: u8) -> Moment {
 }
 
 /// The expiry assumed for a lease that a request without a response may get. Requests can take any time in this model.
-pub(super) fn far() -> Moment {
+pub(super) fn far_future() -> Moment {
     moment(u8::MAX)
 }
 
@@ -87,7 +87,7 @@ pub(super) struct State {
     network: Network,
     server: Server,
     requests: u8,
-    doubled: u8,
+    duplicated: u8,
 }
 
 impl State {
@@ -95,14 +95,15 @@ impl State {
         moment(self.ticks)
     }
 
-    fn believers(&self) -> usize {
-        self.clients.iter().filter(|client| client.believes(self.now())).count()
+    fn holder_count(&self) -> usize {
+        self.clients.iter().filter(|client| client.considers_lock_held(self.now())).count()
     }
 
     /// Whether the lease that the store holds is known to its client, or its queue grant is in flight.
-    fn is_looked_after(&self) -> bool {
+    fn is_lease_tracked(&self) -> bool {
         self.server.holder(self.now()).is_none_or(|owner| {
-            self.clients[usize::from(owner.client)].knows_of(owner) || self.network.hands_over(owner)
+            self.clients[usize::from(owner.client)].tracks_owner(owner)
+                || self.network.carries_queue_grant(owner)
         })
     }
 }
@@ -113,46 +114,46 @@ pub(super) enum Action {
     Client(u8, Move),
     Deliver(Message),
     /// The message arrives, and will arrive once more.
-    Double(Message),
+    Duplicate(Message),
     /// The release of an abandoned owner reaches the store.
-    Release(Name),
+    Release(OwnerId),
     /// The store restarts without its record, which takes a tick.
-    Forget,
+    LoseRecord,
 }
 
 impl System {
     fn deliver(&self, state: &mut State, message: Message) {
         let (rules, now) = (self.rules, state.now());
-        let lease = |owner: Name, ttl| Lease::new(key(), owner.owner(), ttl);
+        let lease = |owner: OwnerId, ttl| Lease::new(key(), owner.owner(), ttl);
         match message {
-            Message::Acquire { owner, awaited, asked } => {
+            Message::Acquire { owner, awaited, sent: asked } => {
                 let asked = self.bounds.queue.then_some(asked);
                 let lease = lease(owner, self.bounds.ttl());
                 let response = state.server.acquire(rules, &lease, owner, asked, now);
                 if awaited {
-                    state.network.send(Message::Answer { to: owner.client, answer: response });
+                    state.network.send(Message::Response { to: owner.client, response });
                 }
             }
             Message::Renew { owner, ttl, awaited } => {
                 let response = state.server.renew(rules, &lease(owner, ttl), owner, now);
                 if awaited {
-                    state.network.send(Message::Answer { to: owner.client, answer: response });
+                    state.network.send(Message::Response { to: owner.client, response });
                 }
             }
-            Message::Turn { owner, token, grant, asked } => {
-                let turn = Turn { owner, token, grant, asked };
+            Message::QueueGrant { owner, token, grant_number: grant, sent: asked } => {
+                let turn = QueueGrant { owner, token, grant_number: grant, sent: asked };
                 let client = &mut state.clients[usize::from(owner.client)];
-                client.hear_turn(rules, now, &mut state.network, turn);
+                client.on_queue_grant(rules, now, &mut state.network, turn);
             }
-            Message::Write { token, grant } => {
+            Message::Write { token, grant_number: grant } => {
                 state.server.write(rules, token, grant);
                 for client in &mut state.clients {
-                    client.has_written(grant);
+                    client.on_write_arrived(grant);
                 }
             }
-            Message::Answer { to, answer: response } => {
+            Message::Response { to, response } => {
                 let client = &mut state.clients[usize::from(to)];
-                client.hear(rules, self.bounds, now, &mut state.network, response);
+                client.on_response(rules, self.bounds, now, &mut state.network, response);
             }
         }
     }
@@ -169,19 +170,19 @@ impl Model for System {
             network: Network::default(),
             server: Server::default(),
             requests: 0,
-            doubled: 0,
+            duplicated: 0,
         }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.ticks < self.bounds.ticks {
             actions.push(Action::Tick);
-            if self.rules.forgets() && state.server.knows_something() {
-                actions.push(Action::Forget);
+            if self.rules.may_lose_record() && state.server.has_issued_token() {
+                actions.push(Action::LoseRecord);
             }
         }
-        let owners_used = state.clients.iter().map(|client| client.owners).sum();
-        let left = Left {
+        let owners_used = state.clients.iter().map(|client| client.owners_created).sum();
+        let left = RemainingBudget {
             owners: self.bounds.owners.saturating_sub(owners_used),
             requests: self.bounds.requests - state.requests,
         };
@@ -189,17 +190,17 @@ impl Model for System {
         let begun = if owners_used > 0 { 2 } else { 1 };
         let mut moves = Vec::new();
         for (index, client) in (0..).zip(&state.clients[..begun]) {
-            client.moves(self.bounds, left, state.now(), &mut moves);
+            client.enabled_moves(self.bounds, left, state.now(), &mut moves);
             actions.extend(moves.drain(..).map(|action| Action::Client(index, action)));
         }
-        let left = state.clients.iter().flat_map(|client| &client.left);
+        let left = state.clients.iter().flat_map(|client| &client.abandoned);
         actions.extend(left.map(|(owner, _)| Action::Release(*owner)));
         for message in state.network.distinct() {
             actions.push(Action::Deliver(message));
             // A duplicate response would be ignored.
-            let once = matches!(message, Message::Answer { .. } | Message::Turn { .. });
-            if !once && state.doubled < self.bounds.doubles {
-                actions.push(Action::Double(message));
+            let once = matches!(message, Message::Response { .. } | Message::QueueGrant { .. });
+            if !once && state.duplicated < self.bounds.duplicates {
+                actions.push(Action::Duplicate(message));
             }
         }
     }
@@ -207,36 +208,41 @@ impl Model for System {
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut state = state.clone();
         match action {
-            Action::Tick | Action::Forget => {
-                if action == Action::Forget {
-                    state.server.forget();
+            Action::Tick | Action::LoseRecord => {
+                if action == Action::LoseRecord {
+                    state.server.lose_record();
                 }
                 state.ticks += 1;
                 let now = state.now();
-                state.server.look(now);
+                state.server.check_expiry(now);
                 for client in &mut state.clients {
-                    client.look(now, &mut state.network);
+                    client.check_expiry(now, &mut state.network);
                 }
             }
             Action::Client(index, todo) => {
-                state.requests += u8::from(todo.asks());
+                state.requests += u8::from(todo.sends_request());
                 let now = state.now();
-                state.clients[usize::from(index)].go(self.bounds, now, &mut state.network, todo);
+                state.clients[usize::from(index)].apply_move(self.bounds, now, &mut state.network, todo);
             }
             Action::Release(owner) => {
                 let (now, lease) = (state.now(), Lease::new(key(), owner.owner(), self.bounds.ttl()));
                 let (response, next) = state.server.release(self.rules, &lease, owner, now);
-                if let Some(Turn { owner, token, grant, asked }) = next {
-                    state.network.send(Message::Turn { owner, token, grant, asked });
+                if let Some(QueueGrant { owner, token, grant_number: grant, sent: asked }) = next {
+                    state.network.send(Message::QueueGrant {
+                        owner,
+                        token,
+                        grant_number: grant,
+                        sent: asked,
+                    });
                 }
-                state.clients[usize::from(owner.client)].hear_release(owner, response);
+                state.clients[usize::from(owner.client)].on_release_response(owner, response);
             }
             Action::Deliver(message) => {
-                state.network.take(message);
+                state.network.remove(message);
                 self.deliver(&mut state, message);
             }
-            Action::Double(message) => {
-                state.doubled += 1;
+            Action::Duplicate(message) => {
+                state.duplicated += 1;
                 self.deliver(&mut state, message);
             }
         }
@@ -245,24 +251,28 @@ impl Model for System {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ONE_BELIEVER, |_, state: &State| state.believers() < 2),
-            Property::always(GRANTS, |_, state: &State| !state.server.broken.grants_overlapped),
-            Property::always(TOKENS, |_, state: &State| !state.server.broken.token_did_not_grow),
-            Property::always(WRITES, |_, state: &State| !state.server.broken.stale_write_applied),
+            Property::always(MUTUAL_EXCLUSION, |_, state: &State| state.holder_count() < 2),
+            Property::always(GRANTS_DO_NOT_OVERLAP, |_, state: &State| {
+                !state.server.violations.grants_overlapped
+            }),
+            Property::always(TOKENS_INCREASE, |_, state: &State| !state.server.violations.token_did_not_grow),
+            Property::always(NO_STALE_WRITES, |_, state: &State| {
+                !state.server.violations.stale_write_applied
+            }),
             // A duplicate request that arrives after all responses may leak a lease, since a store remembers only one
             // previous owner.
-            Property::always(LEFT_OVER, |model: &Self, state: &State| {
-                model.bounds.doubles > 0 || state.is_looked_after()
+            Property::always(NO_LEAKED_LEASE, |model: &Self, state: &State| {
+                model.bounds.duplicates > 0 || state.is_lease_tracked()
             }),
-            Property::sometimes("a lock is taken", |_, state: &State| state.believers() > 0),
+            Property::sometimes("a lock is taken", |_, state: &State| state.holder_count() > 0),
             Property::sometimes("a lock is taken over after it ran out", |_, state: &State| {
-                state.server.took_over() && state.believers() > 0
+                state.server.took_over() && state.holder_count() > 0
             }),
             Property::sometimes("a lock is renewed", |model: &Self, state: &State| {
                 state.clients.iter().any(|client| client.has_renewed(model.bounds.ttl()))
             }),
             Property::sometimes("an answer is lost and asking again helps", |_, state: &State| {
-                state.clients.iter().any(Client::was_told_again)
+                state.clients.iter().any(Client::recovered_lost_grant)
             }),
         ]
     }

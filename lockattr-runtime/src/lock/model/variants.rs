@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::network::Answer;
+use super::network::Response;
 use super::system::{TICK, moment};
 use crate::lease::{Lease, Released, Renewed};
 use crate::store::rules::clock::Reading;
@@ -23,9 +23,9 @@ pub(super) enum Rules {
     /// The store accepts a release from any owner.
     ReleaseByAnyone,
     /// A `Held` response to one attempt is assumed to settle all earlier attempts.
-    OneAnswerEndsAllDoubt,
+    HeldSettlesAllAttempts,
     /// A grant is assumed to settle all earlier attempts.
-    OneGrantEndsAllDoubt,
+    GrantSettlesAllAttempts,
     /// The register applies every write.
     RegisterWithoutCheck,
     /// The store may restart without its record.
@@ -36,15 +36,15 @@ pub(super) enum Rules {
 
 impl Rules {
     /// When the validity of a lease starts, given the times of its request and response.
-    pub(super) fn counted_from(self, sent: Moment, received: Moment) -> Moment {
+    pub(super) fn validity_start(self, sent: Moment, received: Moment) -> Moment {
         if self == Self::ValidityFromReceipt { received } else { sent }
     }
 
     /// Whether this variant assumes that, after `response`, no earlier attempt can still be granted.
-    pub(super) fn ends_all_doubt(self, response: Answer) -> bool {
+    pub(super) fn settles_all_attempts(self, response: Response) -> bool {
         match response {
-            Answer::Granted { .. } => self == Self::OneGrantEndsAllDoubt,
-            _ => self == Self::OneAnswerEndsAllDoubt,
+            Response::Granted { .. } => self == Self::GrantSettlesAllAttempts,
+            _ => self == Self::HeldSettlesAllAttempts,
         }
     }
 
@@ -63,17 +63,17 @@ impl Rules {
     }
 
     /// Whether the register rejects a write with `token` after one with `highest`.
-    pub(super) fn refuses(self, token: u64, highest: u64) -> bool {
+    pub(super) fn rejects_write(self, token: u64, highest: u64) -> bool {
         self != Self::RegisterWithoutCheck && token < highest
     }
 
-    pub(super) fn forgets(self) -> bool {
+    pub(super) fn may_lose_record(self) -> bool {
         matches!(self, Self::StoreForgets | Self::StoreForgetsItsCounter)
     }
 
     /// The store's wall clock, from which tokens are made. It moves one microsecond a tick. So after a tick a
     /// token comes from the clock, and within a tick from the last token.
-    pub(super) fn wall(self, now: Moment) -> Duration {
+    pub(super) fn wall_clock(self, now: Moment) -> Duration {
         if self == Self::StoreForgetsItsCounter {
             return Duration::ZERO;
         }

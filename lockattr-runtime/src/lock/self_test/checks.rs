@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::probe::{Grant, Probe, Stop, join_all};
+use super::probe::{CheckError, KeyProbe, ProbeLease, join_all};
 use crate::lease::{Released, Renewed};
 use crate::rt::future::Boxed;
 
-pub(super) type Run = for<'a> fn(&'a Probe<'a>) -> Boxed<'a, Result<(), Stop>>;
+pub(super) type CheckFn = for<'a> fn(&'a KeyProbe<'a>) -> Boxed<'a, Result<(), CheckError>>;
 
-pub(super) const ALL: [(&str, &str, Run); 6] = [
+pub(super) const ALL: [(&str, &str, CheckFn); 6] = [
     ("exclusion", "a held key cannot be acquired", |probe| Box::pin(exclusion(probe))),
     ("race", "a race has one winner", |probe| Box::pin(race(probe))),
     ("ownership", "a wrong owner can neither renew nor release", |probe| Box::pin(ownership(probe))),
@@ -22,76 +22,76 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EXPIRY_SLACK: Duration = Duration::from_secs(2);
 
 /// Repetitions expose intermittent faults. A distant server gets fewer, to keep the test short.
-fn rounds(probe: &Probe<'_>, max: usize) -> impl Iterator<Item = usize> {
+fn rounds(probe: &KeyProbe<'_>, max: usize) -> impl Iterator<Item = usize> {
     let deadline = probe.now() + probe.short_ttl;
     (0..max).take_while(move |&round| round < 2 || probe.now() < deadline)
 }
 
-async fn exclusion(probe: &Probe<'_>) -> Result<(), Stop> {
+async fn exclusion(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     for round in rounds(probe, 10) {
         let held = acquire_free(probe, round % 2, probe.long_ttl).await?;
-        expect_refusal(probe, &held, "a second connection acquired a held key").await?;
+        expect_rejection(probe, &held, "a second connection acquired a held key").await?;
         release(probe, &held).await?;
     }
     Ok(())
 }
 
-async fn race(probe: &Probe<'_>) -> Result<(), Stop> {
-    let mut result = Err(Stop::Inconclusive);
+async fn race(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
+    let mut result = Err(CheckError::Inconclusive);
     for _ in rounds(probe, 10) {
         let responses = join_all([0, 1, 0, 1].map(|side| probe.try_acquire(side, probe.long_ttl))).await;
-        let winners: Vec<Grant> =
+        let winners: Vec<ProbeLease> =
             responses.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
         match &winners[..] {
             [] if probe.allows_ties() => {}
-            [] => return Err(Stop::violation("no contender acquired a free key")),
+            [] => return Err(CheckError::violation("no contender acquired a free key")),
             [winner] => {
                 release(probe, winner).await?;
                 result = Ok(());
             }
             [first, ..] => {
                 let reason = format!("{} contenders acquired the same key", winners.len());
-                return Err(unless_expired(probe, first, &reason));
+                return Err(violation_unless_expired(probe, first, &reason));
             }
         }
     }
     result
 }
 
-async fn ownership(probe: &Probe<'_>) -> Result<(), Stop> {
+async fn ownership(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let held = acquire_free(probe, 0, probe.long_ttl).await?;
     let stranger = probe.lease(1, probe.long_ttl);
     if probe.renew(1, &stranger).await? != Renewed::Lost {
-        return Err(Stop::violation("the store confirmed a renewal by a wrong owner"));
+        return Err(CheckError::violation("the store confirmed a renewal by a wrong owner"));
     }
     if probe.release(1, &stranger).await? != Released::NotHeld {
-        return Err(Stop::violation("the store confirmed a release by a wrong owner"));
+        return Err(CheckError::violation("the store confirmed a release by a wrong owner"));
     }
-    expect_refusal(probe, &held, "the key was free after a wrong owner tried to release it").await?;
+    expect_rejection(probe, &held, "the key was free after a wrong owner tried to release it").await?;
     release(probe, &held).await
 }
 
-async fn renewal(probe: &Probe<'_>) -> Result<(), Stop> {
+async fn renewal(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let mut held = acquire_free(probe, 0, probe.short_ttl).await?;
     for _ in 0..3 {
         // On a store without a clock, the rival measures the lease from when it first sees the record.
-        expect_refusal(probe, &held, "a second connection acquired a key between renewals").await?;
+        expect_rejection(probe, &held, "a second connection acquired a key between renewals").await?;
         probe.sleep_until(held.received + probe.short_ttl / 5).await;
         let sent = probe.now();
         if probe.renew(0, &held.lease).await? == Renewed::Lost {
-            return Err(unless_expired(probe, &held, "the owner could not renew its lease"));
+            return Err(violation_unless_expired(probe, &held, "the owner could not renew its lease"));
         }
         (held.sent, held.received) = (sent, probe.now());
     }
     expect_expiry(probe, &held, "renewed").await
 }
 
-async fn expiry(probe: &Probe<'_>) -> Result<(), Stop> {
+async fn expiry(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let held = acquire_free(probe, 0, probe.short_ttl).await?;
     expect_expiry(probe, &held, "granted").await
 }
 
-async fn tokens(probe: &Probe<'_>) -> Result<(), Stop> {
+async fn tokens(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let mut last = acquire_free(probe, 1, probe.long_ttl).await?;
     for round in rounds(probe, 40) {
         release(probe, &last).await?;
@@ -102,42 +102,48 @@ async fn tokens(probe: &Probe<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn acquire_free(probe: &Probe<'_>, side: usize, ttl: Duration) -> Result<Grant, Stop> {
+async fn acquire_free(probe: &KeyProbe<'_>, side: usize, ttl: Duration) -> Result<ProbeLease, CheckError> {
     match probe.try_acquire(side, ttl).await? {
         Some(grant) => Ok(grant),
         // A slow node of a quorum may still count an earlier attempt.
-        None if probe.allows_ties() => Err(Stop::Inconclusive),
-        None => Err(Stop::violation("a new or released key could not be acquired")),
+        None if probe.allows_ties() => Err(CheckError::Inconclusive),
+        None => Err(CheckError::violation("a new or released key could not be acquired")),
     }
 }
 
-async fn release(probe: &Probe<'_>, held: &Grant) -> Result<(), Stop> {
-    match probe.release(held.side, &held.lease).await? {
+async fn release(probe: &KeyProbe<'_>, held: &ProbeLease) -> Result<(), CheckError> {
+    match probe.release(held.locker_index, &held.lease).await? {
         Released::Released | Released::AlreadyReleased => Ok(()),
-        Released::NotHeld => Err(unless_expired(probe, held, "the owner could not release its lease")),
+        Released::NotHeld => {
+            Err(violation_unless_expired(probe, held, "the owner could not release its lease"))
+        }
     }
 }
 
-async fn expect_refusal(probe: &Probe<'_>, held: &Grant, otherwise: &str) -> Result<(), Stop> {
-    match probe.try_acquire(1 - held.side, probe.long_ttl).await? {
-        Some(_) => Err(unless_expired(probe, held, otherwise)),
+async fn expect_rejection(
+    probe: &KeyProbe<'_>,
+    held: &ProbeLease,
+    otherwise: &str,
+) -> Result<(), CheckError> {
+    match probe.try_acquire(1 - held.locker_index, probe.long_ttl).await? {
+        Some(_) => Err(violation_unless_expired(probe, held, otherwise)),
         None => Ok(()),
     }
 }
 
 /// Polls from the other connection until it takes the key over.
-async fn expect_expiry(probe: &Probe<'_>, held: &Grant, event: &str) -> Result<(), Stop> {
+async fn expect_expiry(probe: &KeyProbe<'_>, held: &ProbeLease, event: &str) -> Result<(), CheckError> {
     let ttl = held.lease.ttl;
     let (mut first_seen, mut last_rejected) = (None, held.received);
     let successor = loop {
         let sent = probe.now();
-        if let Some(successor) = probe.try_acquire(1 - held.side, probe.long_ttl).await? {
+        if let Some(successor) = probe.try_acquire(1 - held.locker_index, probe.long_ttl).await? {
             break successor;
         }
         last_rejected = sent;
         let age = sent.since(*first_seen.get_or_insert(probe.now()));
         if age > ttl + EXPIRY_SLACK {
-            return Err(Stop::violation(format!(
+            return Err(CheckError::violation(format!(
                 "a lease of {ttl:?} was still held {age:.1?} after it was {event}"
             )));
         }
@@ -145,27 +151,27 @@ async fn expect_expiry(probe: &Probe<'_>, held: &Grant, event: &str) -> Result<(
     };
     if is_valid(probe, held) {
         let age = successor.received.since(held.sent);
-        return Err(Stop::violation(format!(
+        return Err(CheckError::violation(format!(
             "a lease of {ttl:?} was taken over {age:.1?} after it was {event}"
         )));
     }
     expect_larger_token(held, &successor)?;
     // Only a rejection late in the lease proves that it lasted.
-    if last_rejected.since(held.received) < ttl * 2 / 3 { Err(Stop::Inconclusive) } else { Ok(()) }
+    if last_rejected.since(held.received) < ttl * 2 / 3 { Err(CheckError::Inconclusive) } else { Ok(()) }
 }
 
-fn expect_larger_token(before: &Grant, after: &Grant) -> Result<(), Stop> {
+fn expect_larger_token(before: &ProbeLease, after: &ProbeLease) -> Result<(), CheckError> {
     if after.token > before.token {
         return Ok(());
     }
-    Err(Stop::violation(format!("token {} followed token {}", after.token, before.token)))
+    Err(CheckError::violation(format!("token {} followed token {}", after.token, before.token)))
 }
 
 /// Whether the lease cannot have expired yet, allowing for the drift and rounding that `Store` permits.
-fn is_valid(probe: &Probe<'_>, held: &Grant) -> bool {
+fn is_valid(probe: &KeyProbe<'_>, held: &ProbeLease) -> bool {
     probe.now().since(held.sent) + Duration::from_millis(12) < held.lease.ttl * 99 / 100
 }
 
-fn unless_expired(probe: &Probe<'_>, held: &Grant, violation: &str) -> Stop {
-    if is_valid(probe, held) { Stop::violation(violation) } else { Stop::Inconclusive }
+fn violation_unless_expired(probe: &KeyProbe<'_>, held: &ProbeLease, violation: &str) -> CheckError {
+    if is_valid(probe, held) { CheckError::violation(violation) } else { CheckError::Inconclusive }
 }

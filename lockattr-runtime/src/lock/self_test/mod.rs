@@ -8,7 +8,7 @@ mod probe;
 
 use std::fmt;
 
-use self::probe::{Probe, Stop, join_all};
+use self::probe::{CheckError, KeyProbe, join_all};
 use super::locker::Locker;
 use crate::error::LockError;
 
@@ -118,17 +118,17 @@ impl Locker {
     }
 }
 
-async fn run(lockers: [&Locker; 2], check: checks::Run) -> CheckOutcome {
+async fn run(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
     // A distant or stalled server needs longer leases before its responses prove anything.
     for scale in [1, 3, 9] {
-        let probe = Probe::new(lockers, scale);
+        let probe = KeyProbe::new(lockers, scale);
         let result = check(&probe).await;
         probe.clean_up().await;
         match result {
             Ok(()) => return CheckOutcome::Passed,
-            Err(Stop::Violation(reason)) => return CheckOutcome::Failed(reason),
-            Err(Stop::Store(reason)) => return CheckOutcome::NotRun(reason),
-            Err(Stop::Inconclusive) => {}
+            Err(CheckError::Violation(reason)) => return CheckOutcome::Failed(reason),
+            Err(CheckError::Store(reason)) => return CheckOutcome::NotRun(reason),
+            Err(CheckError::Inconclusive) => {}
         }
     }
     CheckOutcome::NotRun("the store responds too slowly; check its load and the network".to_owned())

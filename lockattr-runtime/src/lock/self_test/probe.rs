@@ -20,30 +20,30 @@ const LONG_TTL: Duration = Duration::from_secs(20);
 const SHORT_TTL: Duration = Duration::from_millis(1900);
 
 /// Why a check ended without passing.
-pub(super) enum Stop {
+pub(super) enum CheckError {
     Violation(String),
     Store(String),
     /// The responses came too late to show whether the store is correct.
     Inconclusive,
 }
 
-impl Stop {
+impl CheckError {
     pub(super) fn violation(reason: impl Into<String>) -> Self {
         Self::Violation(reason.into())
     }
 }
 
 /// A lease, and the interval in which the store granted or last renewed it.
-pub(super) struct Grant {
+pub(super) struct ProbeLease {
     /// The index of the locker that holds it.
-    pub(super) side: usize,
+    pub(super) locker_index: usize,
     pub(super) lease: Lease,
     pub(super) token: FencingToken,
     pub(super) sent: Moment,
     pub(super) received: Moment,
 }
 
-pub(super) struct Probe<'a> {
+pub(super) struct KeyProbe<'a> {
     lockers: [&'a Locker; 2],
     key: String,
     pub(super) short_ttl: Duration,
@@ -52,7 +52,7 @@ pub(super) struct Probe<'a> {
     outstanding: Mutex<Vec<(usize, Lease)>>,
 }
 
-impl<'a> Probe<'a> {
+impl<'a> KeyProbe<'a> {
     pub(super) fn new(lockers: [&'a Locker; 2], scale: u32) -> Self {
         let shared = &lockers[0].shared;
         let range = shared.store.ttl_range();
@@ -85,26 +85,30 @@ impl<'a> Probe<'a> {
         Lease { holder: Arc::clone(&locker.shared.host), ..lease }
     }
 
-    pub(super) async fn try_acquire(&self, side: usize, ttl: Duration) -> Result<Option<Grant>, Stop> {
+    pub(super) async fn try_acquire(
+        &self,
+        side: usize,
+        ttl: Duration,
+    ) -> Result<Option<ProbeLease>, CheckError> {
         let (lease, sent) = (self.lease(side, ttl), self.now());
         self.outstanding.lock().push((side, lease.clone()));
         match self.send(self.lockers[side].shared.store.acquire(&lease)).await? {
             Acquired::Granted { token, .. } => {
-                Ok(Some(Grant { side, lease, token, sent, received: self.now() }))
+                Ok(Some(ProbeLease { locker_index: side, lease, token, sent, received: self.now() }))
             }
             Acquired::Taken { .. } => {
                 self.forget(lease.owner);
                 Ok(None)
             }
-            other => Err(Stop::violation(format!("a new owner got the response {other:?}"))),
+            other => Err(CheckError::violation(format!("a new owner got the response {other:?}"))),
         }
     }
 
-    pub(super) async fn renew(&self, side: usize, lease: &Lease) -> Result<Renewed, Stop> {
+    pub(super) async fn renew(&self, side: usize, lease: &Lease) -> Result<Renewed, CheckError> {
         self.send(self.lockers[side].shared.store.renew(lease)).await
     }
 
-    pub(super) async fn release(&self, side: usize, lease: &Lease) -> Result<Released, Stop> {
+    pub(super) async fn release(&self, side: usize, lease: &Lease) -> Result<Released, CheckError> {
         let released = self.send(self.lockers[side].shared.store.release(lease, None)).await?;
         self.forget(lease.owner);
         Ok(released)
@@ -117,11 +121,11 @@ impl<'a> Probe<'a> {
             .await;
     }
 
-    async fn send<T>(&self, request: Boxed<'_, Result<T, StoreError>>) -> Result<T, Stop> {
-        let response = self.lockers[0].shared.within(REQUEST_TIMEOUT, request).await;
+    async fn send<T>(&self, request: Boxed<'_, Result<T, StoreError>>) -> Result<T, CheckError> {
+        let response = self.lockers[0].shared.with_timeout(REQUEST_TIMEOUT, request).await;
         let response =
-            response.ok_or_else(|| Stop::Store(format!("no response within {REQUEST_TIMEOUT:?}")))?;
-        response.map_err(|error| Stop::Store(causes(&error)))
+            response.ok_or_else(|| CheckError::Store(format!("no response within {REQUEST_TIMEOUT:?}")))?;
+        response.map_err(|error| CheckError::Store(causes(&error)))
     }
 
     fn forget(&self, owner: Owner) {

@@ -1,8 +1,8 @@
 //! A locker's tables and decisions. No I/O.
 
-pub(crate) mod budget;
 pub(crate) mod contention;
-pub(crate) mod flow;
+pub(crate) mod handoff_budget;
+pub(crate) mod limiter;
 pub(crate) mod queue;
 pub(crate) mod retry;
 pub(crate) mod table;

@@ -4,14 +4,14 @@ use super::*;
 use crate::current;
 use crate::store::{Fault, FaultStore, Verb};
 
-fn counted() -> (Locker, FaultStore<MemoryStore>) {
+fn counting_locker() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_enters_without_asking_the_store_and_with_the_same_token() {
-    let (locker, store) = counted();
+async fn reentry_sends_no_request_and_keeps_the_token() {
+    let (locker, store) = counting_locker();
     let request = locker.lock_many(["a", "b"]).reentrant(true);
     let ran = request.clone().run(async |held| {
         let acquires = store.faults().calls(Verb::Acquire);
@@ -22,43 +22,43 @@ async fn it_enters_without_asking_the_store_and_with_the_same_token() {
                 assert_eq!(current().map(|held| held.token()), Some(held.token()));
             });
             inner.await.expect("it is held");
-            assert!(held.is_held() && is_taken(&locker, "a").await);
+            assert!(held.is_held() && is_key_held(&locker, "a").await);
         }
         assert_eq!((store.faults().calls(Verb::Acquire), store.faults().calls(Verb::Release)), (acquires, 0));
     });
     ran.await.expect("they are free");
-    assert!(!is_taken(&locker, "a").await && !is_taken(&locker, "b").await);
+    assert!(!is_key_held(&locker, "a").await && !is_key_held(&locker, "b").await);
     assert!(locker.held().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_given_back_with_the_last_guard_whichever_that_is() {
+async fn a_reentered_lock_is_released_with_its_last_guard() {
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true).expires(3 * SECOND);
     let inner = request.clone().run(async |_| request.acquire().await.expect("it is held")).await;
     let inner = inner.expect("it is free");
     tokio::time::sleep(30 * SECOND).await;
-    assert!(inner.is_held() && is_taken(&locker, "k").await);
+    assert!(inner.is_held() && is_key_held(&locker, "k").await);
     assert_eq!(locker.held().len(), 1);
     inner.release().await.expect("it was ours");
-    assert!(!is_taken(&locker, "k").await && locker.held().is_empty());
+    assert!(!is_key_held(&locker, "k").await && locker.held().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_guard_that_is_dropped_inside_frees_nothing() {
+async fn dropping_the_inner_guard_keeps_the_lock_held() {
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true);
     let outer = request.clone().run(async |held| {
         drop(request.clone().acquire().await.expect("it is held"));
         tokio::time::sleep(SECOND).await;
-        assert!(held.is_held() && is_taken(&locker, "k").await);
+        assert!(held.is_held() && is_key_held(&locker, "k").await);
     });
     outer.await.expect("it is free");
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_did_not_ask_for_it_is_told_both_places() {
+async fn a_non_reentrant_nested_call_reports_both_call_sites() {
     let (locker, _) = locker();
     let line = line!() + 1;
     let outer = locker.lock("k").reentrant(true).run(async |_| {
@@ -73,13 +73,13 @@ async fn a_caller_that_did_not_ask_for_it_is_told_both_places() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_of_some_of_the_keys_takes_the_others() {
-    let (locker, store) = counted();
+async fn partial_reentry_acquires_only_the_missing_keys() {
+    let (locker, store) = counting_locker();
     let outer = locker.lock("b").run(async |held| {
         for keys in [["b", "c"], ["b", "a"]] {
             let both = locker.lock_many(keys).reentrant(true).wait(Wait::Forever);
             let inner = both.run(async |reentered| {
-                assert!(keys.iter().all(|key| crate::holds(key)) && is_taken(&locker, keys[1]).await);
+                assert!(keys.iter().all(|key| crate::holds(key)) && is_key_held(&locker, keys[1]).await);
                 assert_eq!(reentered.token_of("b"), Some(held.token()));
                 assert!(reentered.token() >= held.token() && reentered.remaining() <= held.remaining());
                 let mut sorted = keys;
@@ -93,7 +93,7 @@ async fn a_holder_of_some_of_the_keys_takes_the_others() {
                 assert_eq!(handed.await.expect("no panic").expect("it has all").token(), reentered.token());
             });
             inner.await.expect("it is free");
-            assert!(held.is_held() && !is_taken(&locker, keys[1]).await);
+            assert!(held.is_held() && !is_key_held(&locker, keys[1]).await);
         }
     });
     outer.await.expect("it is free");
@@ -102,8 +102,8 @@ async fn a_holder_of_some_of_the_keys_takes_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_of_several_locks_around_are_entered_together() {
-    let (locker, store) = counted();
+async fn one_request_can_reenter_several_enclosing_locks() {
+    let (locker, store) = counting_locker();
     let both = || locker.lock_many(["a", "b"]).reentrant(true);
     let outer = locker.lock("b").run(async |b| {
         let inner = locker.lock("a").run(async |a| {
@@ -115,9 +115,9 @@ async fn keys_of_several_locks_around_are_entered_together() {
             guard
         });
         let guard = inner.await.expect("it is free");
-        assert!(is_taken(&locker, "a").await);
+        assert!(is_key_held(&locker, "a").await);
         guard.release().await.expect("it is ours");
-        assert!(!is_taken(&locker, "a").await && b.is_held());
+        assert!(!is_key_held(&locker, "a").await && b.is_held());
     });
     outer.await.expect("it is free");
     assert_eq!(store.faults().calls(Verb::Acquire), 2);
@@ -126,7 +126,7 @@ async fn keys_of_several_locks_around_are_entered_together() {
 
 /// Each of the two bodies holds one key and wants the other's as well.
 #[tokio::test(start_paused = true)]
-async fn two_holders_of_a_part_never_wait_for_each_other() {
+async fn two_partial_reentries_do_not_deadlock() {
     let (locker, _) = locker();
     let started = tokio::time::Instant::now();
     let want_both = |mine: &'static str| {
@@ -146,7 +146,7 @@ async fn two_holders_of_a_part_never_wait_for_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_loss_of_either_part_stops_the_body() {
+async fn losing_the_reentered_or_the_new_key_stops_the_body() {
     let (locker, _) = locker();
     for lost in ["a", "b"] {
         let outer = locker.lock("a").on_lost(crate::OnLost::Continue).run(async |_| {
@@ -161,13 +161,13 @@ async fn the_loss_of_either_part_stops_the_body() {
             inner.await.expect_err("it is lost").is_lost()
         });
         assert!(tokio::time::timeout(100 * SECOND, outer).await.expect("it is stopped").expect("it goes on"));
-        settled(&locker, "a").await;
-        settled(&locker, "b").await;
+        wait_until_free(&locker, "a").await;
+        wait_until_free(&locker, "b").await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_scope_is_the_body_and_tasks_that_were_handed_it() {
+async fn a_spawned_task_can_reenter_only_inside_the_locks_scope() {
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true);
     let outer = request.clone().run(async |held| {
@@ -190,7 +190,7 @@ async fn the_scope_is_the_body_and_tasks_that_were_handed_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_scope_outlives_a_lost_lock_too() {
+async fn the_scope_of_a_lost_lock_acquires_from_the_store_again() {
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true).expires(3 * SECOND);
     let mut scope = None;
@@ -204,7 +204,7 @@ async fn a_scope_outlives_a_lost_lock_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_store_is_waited_for_once_also_after_a_loss() {
+async fn releasing_reentered_locks_waits_for_one_timeout_even_after_a_loss() {
     let store = FaultStore::new(store());
     let machine = SimMachine::new(1);
     let locker = Locker::simulated(store.clone(), &machine);
@@ -254,7 +254,7 @@ async fn a_loss_stops_every_body_also_in_another_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_lock_is_not_entered_again() {
+async fn a_lost_lock_cannot_be_reentered() {
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true).expires(3 * SECOND).on_lost(crate::OnLost::Continue);
     let outer = request.clone().run(async |held| {
@@ -276,7 +276,7 @@ async fn a_minimum_hold_counts_from_the_grant_whichever_guard_is_the_last() {
     tokio::time::sleep(10 * SECOND).await;
     inner.release().await.expect("it was ours");
     tokio::time::sleep(19 * SECOND).await;
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
     tokio::time::sleep(2 * SECOND).await;
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }

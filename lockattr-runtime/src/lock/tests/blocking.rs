@@ -27,7 +27,7 @@ fn threads_take_turns_without_a_runtime() {
 }
 
 #[test]
-fn what_is_taken_is_busy_and_a_guard_gives_it_back() {
+fn a_held_key_is_busy_until_its_guard_is_released() {
     let locker = Locker::new(MemoryStore::new());
     let locks = locker.blocking();
     let guard = locks.acquire(locker.lock("k")).expect("it is free");
@@ -41,7 +41,7 @@ fn what_is_taken_is_busy_and_a_guard_gives_it_back() {
 }
 
 #[test]
-fn a_body_cannot_wait_for_itself_and_may_enter_again() {
+fn a_blocking_body_detects_self_deadlock_and_can_reenter() {
     let locker = Locker::new(MemoryStore::new());
     let locks = locker.blocking();
     let ran = locks.run(locker.lock("k"), |held| {
@@ -61,7 +61,7 @@ fn a_body_cannot_wait_for_itself_and_may_enter_again() {
 }
 
 #[test]
-fn the_keepers_own_thread_is_refused() {
+fn blocking_on_the_keeper_thread_is_rejected() {
     let locker = Locker::new(MemoryStore::new());
     let (sender, receiver) = mpsc::channel();
     let inside = locker.clone();
@@ -73,14 +73,14 @@ fn the_keepers_own_thread_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_simulated_locker_is_refused() {
+async fn blocking_on_a_simulated_locker_is_rejected() {
     let (locker, _) = locker();
     let error = locker.blocking().acquire(locker.lock("k")).expect_err("there is no keeper");
     assert!(matches!(error, LockError::Setup { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn in_a_runtime_it_goes_under_spawn_blocking() {
+async fn the_blocking_api_works_inside_spawn_blocking() {
     let locker = Locker::new(MemoryStore::new());
     let blocking = locker.clone();
     let work =

@@ -12,15 +12,15 @@ use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
 
 const ROUND_TRIP: Duration = Duration::from_millis(125);
-const WINDOW: Duration = Duration::from_secs(5);
+const MEASUREMENT_PERIOD: Duration = Duration::from_secs(5);
 
 /// A store on which an acquisition is a read and a write.
-struct Distant {
+struct SlowCells {
     dispatcher: Dispatcher,
     values: Arc<Mutex<HashMap<String, Vec<u8>>>>,
 }
 
-impl Distant {
+impl SlowCells {
     async fn request<T: Send + 'static>(
         &self,
         key: &str,
@@ -35,7 +35,7 @@ impl Distant {
     }
 }
 
-impl Cells for Distant {
+impl Cells for SlowCells {
     type Version = Vec<u8>;
 
     fn name(&self) -> &'static str {
@@ -76,9 +76,9 @@ impl Cells for Distant {
     }
 }
 
-type Kind = fn(&Locker, String) -> LockBuilder;
+type RequestKind = fn(&Locker, String) -> LockBuilder;
 
-const KINDS: [Kind; 6] = [
+const REQUEST_KINDS: [RequestKind; 6] = [
     |locker, key| locker.lock(key),
     |locker, key| locker.lock_many([format!("{key}:from"), format!("{key}:to")]),
     |locker, key| locker.lock(key).read(true),
@@ -87,16 +87,16 @@ const KINDS: [Kind; 6] = [
     |locker, key| locker.lock(key).min_hold(30 * SECOND),
 ];
 
-fn distant_locker() -> Locker {
+fn slow_locker() -> Locker {
     let dispatcher = Dispatcher::simulated(Limits { renewals: 4, releases: 3, others: 3 });
-    let store = CellStore::new(Distant { dispatcher: dispatcher.clone(), values: Arc::default() });
+    let store = CellStore::new(SlowCells { dispatcher: dispatcher.clone(), values: Arc::default() });
     Locker::simulated(store.dispatched_by(dispatcher), &SimMachine::new(1))
 }
 
 /// Returns how many calls of a tenfold burst complete, and how many a steady load would.
-async fn burst(kind: Kind, wait: Duration) -> (usize, usize) {
-    let locker = distant_locker();
-    let end = Instant::now() + wait.max(WINDOW);
+async fn burst(kind: RequestKind, wait: Duration) -> (usize, usize) {
+    let locker = slow_locker();
+    let end = Instant::now() + wait.max(MEASUREMENT_PERIOD);
     let steady = (0..8).map(|task| {
         let locker = locker.clone();
         async move {
@@ -122,8 +122,8 @@ async fn burst(kind: Kind, wait: Duration) -> (usize, usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overload_costs_only_the_excess() {
-    for (number, kind) in KINDS.into_iter().enumerate() {
+async fn a_burst_rejects_only_the_calls_beyond_capacity() {
+    for (number, kind) in REQUEST_KINDS.into_iter().enumerate() {
         let mut without_wait = None;
         for wait in [Duration::ZERO, SECOND / 2, 15 * SECOND] {
             let (completed, capacity) = burst(kind, wait).await;
@@ -138,8 +138,8 @@ async fn overload_costs_only_the_excess() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_calls_do_not_delay_the_release_of_a_held_lock() {
-    for (number, kind) in KINDS.into_iter().enumerate() {
-        let locker = distant_locker();
+    for (number, kind) in REQUEST_KINDS.into_iter().enumerate() {
+        let locker = slow_locker();
         let held = locker.lock("held").acquire().await.expect("the key is free");
         // The store keeps up with one release for each of these calls, but not with all their repetitions.
         for call in 0..60 {

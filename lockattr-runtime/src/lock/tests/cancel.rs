@@ -4,7 +4,7 @@ use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 
 /// The faults to inject into the first requests of an operation.
-const TROUBLE: [Option<Fault>; 6] = [
+const FAULTS: [Option<Fault>; 6] = [
     None,
     Some(Fault::LoseAnswer),
     Some(Fault::LoseRequest),
@@ -13,7 +13,7 @@ const TROUBLE: [Option<Fault>; 6] = [
     Some(Fault::Repeat(Duration::from_millis(300))),
 ];
 
-fn faulty(verb: Verb, fault: Option<Fault>) -> (Locker, FaultStore<MemoryStore>) {
+fn faulty_locker(verb: Verb, fault: Option<Fault>) -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     if let Some(fault) = fault {
         store.faults().times(verb, 2, fault);
@@ -23,10 +23,10 @@ fn faulty(verb: Verb, fault: Option<Fault>) -> (Locker, FaultStore<MemoryStore>)
 
 /// Polls `future` up to `times` times, with a little time between, and drops it. Returns whether it was
 /// ready.
-async fn polled<F: Future>(future: F, times: usize) -> bool {
+async fn poll_then_drop<F: Future>(future: F, times: usize) -> bool {
     let mut future = Box::pin(future);
     for _ in 0..times {
-        if futures_poll(future.as_mut()).await {
+        if poll_once(future.as_mut()).await {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(13)).await;
@@ -35,19 +35,20 @@ async fn polled<F: Future>(future: F, times: usize) -> bool {
 }
 
 /// Asserts that a ten-second lease is gone well before it would expire, whatever was still in flight.
-async fn nothing_stays(locker: &Locker, case: &str) {
+async fn assert_no_lease_leaked(locker: &Locker, case: &str) {
     tokio::time::sleep(Duration::from_millis(3_500)).await;
-    assert!(!is_taken(locker, "k").await, "{case}");
+    assert!(!is_key_held(locker, "k").await, "{case}");
     assert!(locker.held().is_empty(), "{case}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acquisition_given_up_at_any_await_leaves_nothing() {
-    for fault in TROUBLE {
+async fn an_acquisition_cancelled_at_any_await_leaks_no_lease() {
+    for fault in FAULTS {
         for polls in 0.. {
-            let (locker, _) = faulty(Verb::Acquire, fault);
-            let ready = polled(locker.lock("k").expires(10 * SECOND).wait(SECOND).acquire(), polls).await;
-            nothing_stays(&locker, &format!("{fault:?}, {polls} polls")).await;
+            let (locker, _) = faulty_locker(Verb::Acquire, fault);
+            let ready =
+                poll_then_drop(locker.lock("k").expires(10 * SECOND).wait(SECOND).acquire(), polls).await;
+            assert_no_lease_leaked(&locker, &format!("{fault:?}, {polls} polls")).await;
             if ready {
                 break;
             }
@@ -56,21 +57,21 @@ async fn an_acquisition_given_up_at_any_await_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_this_process_gives_back_is_not_busy() {
-    let (locker, _) = faulty(Verb::Release, Some(Fault::LateRequest(Duration::from_millis(300))));
+async fn a_key_that_this_process_is_releasing_is_not_busy() {
+    let (locker, _) = faulty_locker(Verb::Release, Some(Fault::LateRequest(Duration::from_millis(300))));
     drop(locker.lock("k").acquire().await.expect("it is free"));
     let _guard = locker.lock("k").acquire().await.expect("it comes back");
     assert!(locker.lock("k").acquire().await.expect_err("it is held").is_busy());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_given_up_at_any_await_goes_on() {
-    for fault in TROUBLE {
+async fn a_release_cancelled_at_any_await_continues_in_the_background() {
+    for fault in FAULTS {
         for polls in 0.. {
-            let (locker, _) = faulty(Verb::Release, fault);
+            let (locker, _) = faulty_locker(Verb::Release, fault);
             let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
-            let ready = polled(guard.release(), polls).await;
-            nothing_stays(&locker, &format!("{fault:?}, {polls} polls")).await;
+            let ready = poll_then_drop(guard.release(), polls).await;
+            assert_no_lease_leaked(&locker, &format!("{fault:?}, {polls} polls")).await;
             if ready {
                 break;
             }
@@ -79,19 +80,18 @@ async fn a_release_given_up_at_any_await_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn several_keys_given_up_at_any_await_leave_nothing() {
-    for (fault, verb) in
-        TROUBLE.into_iter().flat_map(|fault| [(fault, Verb::Acquire), (fault, Verb::Release)])
+async fn a_multi_key_call_cancelled_at_any_await_leaks_no_lease() {
+    for (fault, verb) in FAULTS.into_iter().flat_map(|fault| [(fault, Verb::Acquire), (fault, Verb::Release)])
     {
         for polls in 0.. {
-            let (locker, store) = faulty(verb, fault);
+            let (locker, store) = faulty_locker(verb, fault);
             store.faults().hide(Feature::AtomicMany);
             let keys = ["k", "l", "m"];
             let work = locker.lock_many(keys).expires(10 * SECOND).wait(SECOND).run(async |_| ());
-            let ready = polled(work, polls).await;
-            nothing_stays(&locker, &format!("{verb:?} {fault:?}, {polls} polls")).await;
+            let ready = poll_then_drop(work, polls).await;
+            assert_no_lease_leaked(&locker, &format!("{verb:?} {fault:?}, {polls} polls")).await;
             assert!(
-                !is_taken(&locker, "l").await && !is_taken(&locker, "m").await,
+                !is_key_held(&locker, "l").await && !is_key_held(&locker, "m").await,
                 "{fault:?}, {polls} polls"
             );
             if ready {
@@ -102,10 +102,10 @@ async fn several_keys_given_up_at_any_await_leave_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_asked_for_again_by_the_same_owner_and_is_not_busy() {
+async fn a_lost_response_is_retried_with_the_same_owner_and_is_not_busy() {
     for wait in [Duration::ZERO, SECOND] {
         for fault in [Fault::LoseAnswer, Fault::LateAnswer(7 * SECOND), Fault::LateRequest(7 * SECOND)] {
-            let (locker, store) = faulty(Verb::Acquire, None);
+            let (locker, store) = faulty_locker(Verb::Acquire, None);
             store.faults().once(Verb::Acquire, fault);
             let guard = locker.lock("k").expires(30 * SECOND).wait(wait).acquire().await;
             let guard = guard.unwrap_or_else(|error| panic!("{wait:?} {fault:?}: {error}"));
@@ -113,14 +113,14 @@ async fn a_lost_answer_is_asked_for_again_by_the_same_owner_and_is_not_busy() {
             tokio::time::sleep(10 * SECOND).await;
             assert!(guard.is_held());
             guard.release().await.expect("it was ours");
-            assert!(!is_taken(&locker, "k").await, "{wait:?} {fault:?}");
+            assert!(!is_key_held(&locker, "k").await, "{wait:?} {fault:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_store_refused_is_not_given_back() {
-    let (locker, store) = faulty(Verb::Acquire, None);
+async fn a_rejected_request_needs_no_release() {
+    let (locker, store) = faulty_locker(Verb::Acquire, None);
     store.faults().always(Verb::Acquire, Fault::Refuse);
     let error = locker.lock("k").acquire().await.expect_err("the store refuses");
     assert!(matches!(error, LockError::Store { .. }), "{error}");
@@ -129,18 +129,18 @@ async fn what_the_store_refused_is_not_given_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_may_have_been_granted_is_given_back_until_it_is_over() {
-    let (locker, store) = faulty(Verb::Acquire, None);
+async fn a_possible_grant_is_released_repeatedly_until_it_would_have_expired() {
+    let (locker, store) = faulty_locker(Verb::Acquire, None);
     // The request arrives 20 seconds after the caller has given up.
     store.faults().always(Verb::Acquire, Fault::LateRequest(20 * SECOND));
     let error = locker.lock("k").acquire().await.expect_err("there is no answer");
     assert!(matches!(error, LockError::Store { .. }), "{error}");
     let mut seen = false;
     for _ in 0..1_000 {
-        seen |= is_taken(&locker, "k").await;
+        seen |= is_key_held(&locker, "k").await;
         tokio::time::sleep(Duration::from_millis(21)).await;
     }
-    assert!(seen && !is_taken(&locker, "k").await);
+    assert!(seen && !is_key_held(&locker, "k").await);
     tokio::time::sleep(60 * SECOND).await;
     let calls = store.faults().calls(Verb::Release);
     tokio::time::sleep(60 * SECOND).await;
@@ -149,17 +149,17 @@ async fn what_may_have_been_granted_is_given_back_until_it_is_over() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_release_never_replaces_the_bodys_result() {
-    let (locker, store) = faulty(Verb::Release, None);
+    let (locker, store) = faulty_locker(Verb::Release, None);
     store.faults().always(Verb::Release, Fault::LoseRequest);
     assert_eq!(locker.lock("k").expires(SECOND).run(async |_| 7).await.expect("it is free"), 7);
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
     store.faults().heal();
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 /// A timed-out attempt arrives long after its owner has released the key and others have held it.
 #[tokio::test(start_paused = true)]
-async fn a_request_that_arrives_after_its_owner_has_left_keeps_the_key_for_a_second_at_most() {
+async fn a_request_that_arrives_after_its_release_holds_the_key_for_at_most_a_second() {
     let store = store();
     let late = FaultStore::new(store.clone());
     let [locker, other] = [1, 2].map(|seed| Locker::simulated(late.clone(), &SimMachine::new(seed)));
@@ -168,13 +168,13 @@ async fn a_request_that_arrives_after_its_owner_has_left_keeps_the_key_for_a_sec
     let started = tokio::time::Instant::now();
     long(&locker).await.expect("it asks again").release().await.expect("it was ours");
     long(&other).await.expect("it is free").release().await.expect("it was ours");
-    while !is_taken(&other, "k").await {
+    while !is_key_held(&other, "k").await {
         assert!(started.elapsed() < 8 * SECOND, "the request never arrives");
         tokio::time::sleep(SECOND / 1_000).await;
     }
     assert!(started.elapsed() >= 7 * SECOND);
     tokio::time::sleep(SECOND).await;
-    assert!(!is_taken(&other, "k").await);
+    assert!(!is_key_held(&other, "k").await);
     // Once it has arrived, nothing more is released.
     let released = late.faults().calls(Verb::Release);
     tokio::time::sleep(60 * SECOND).await;
@@ -183,12 +183,12 @@ async fn a_request_that_arrives_after_its_owner_has_left_keeps_the_key_for_a_sec
 
 /// Each of these requests may still arrive, so its lease is released again and again until it would have expired.
 #[tokio::test(start_paused = true)]
-async fn many_requests_without_an_answer_leave_the_store_time_for_others() {
-    let (locker, store) = faulty(Verb::Acquire, None);
+async fn releases_for_many_lost_requests_do_not_flood_the_store() {
+    let (locker, store) = faulty_locker(Verb::Acquire, None);
     store.faults().always(Verb::Acquire, Fault::LoseRequest);
     for number in 0..1_000 {
         let key = format!("k{number}");
-        assert!(!polled(locker.lock(key).expires(600 * SECOND).acquire(), 1).await);
+        assert!(!poll_then_drop(locker.lock(key).expires(600 * SECOND).acquire(), 1).await);
     }
     tokio::time::sleep(60 * SECOND).await;
     let before = store.faults().calls(Verb::Release);

@@ -3,17 +3,17 @@
 use super::*;
 use crate::store::{Fault, FaultStore, Faults, Level, Verb};
 
-fn faulty() -> (Locker, Faults) {
+fn faulty_locker() -> (Locker, Faults) {
     let store = FaultStore::new(store());
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store.faults())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_audit_prevents_only_require() {
+async fn a_failed_audit_fails_require_but_not_connect() {
     for fault in [Fault::Refuse, Fault::Hang] {
-        let (locker, faults) = faulty();
+        let (locker, faults) = faulty_locker();
         faults.once(Verb::Audit, fault);
-        let locker = locker.audited().await.expect("the store is reachable");
+        let locker = locker.run_startup_audit().await.expect("the store is reachable");
         drop(locker.lock("k").acquire().await.expect("the key is free"));
         faults.once(Verb::Audit, Fault::Refuse);
         assert!(locker.require(Level::P1).await.is_err());
@@ -22,16 +22,16 @@ async fn a_failed_audit_prevents_only_require() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_store_fails_to_connect() {
-    let (locker, faults) = faulty();
+    let (locker, faults) = faulty_locker();
     faults.cut();
-    assert!(locker.audited().await.is_err_and(|error| error.is_retryable()));
+    assert!(locker.run_startup_audit().await.is_err_and(|error| error.is_retryable()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_store_gets_longer_timeouts() {
     for (connected_in, succeeds) in [(SECOND / 100, false), (2 * SECOND, true)] {
-        let (locker, faults) = faulty();
-        locker.shared.connected_in(connected_in);
+        let (locker, faults) = faulty_locker();
+        locker.shared.record_connect_time(connected_in);
         faults.always(Verb::Acquire, Fault::LateAnswer(3 * SECOND));
         assert_eq!(locker.lock("k").wait(SECOND).acquire().await.is_ok(), succeeds);
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{SECOND, is_taken, store};
+use super::{SECOND, is_key_held, store};
 use crate::lease::Owner;
 use crate::rt::env::Environment;
 use crate::rt::future::Boxed;
@@ -12,9 +12,9 @@ use crate::{LockError, Locker, Moment, SimMachine};
 
 /// An environment that can simulate a fork, after which its background threads are gone.
 #[derive(Debug)]
-struct Forking(SimMachine, AtomicBool);
+struct ForkableEnv(SimMachine, AtomicBool);
 
-impl Environment for Forking {
+impl Environment for ForkableEnv {
     fn now(&self) -> Moment {
         self.0.now()
     }
@@ -49,8 +49,8 @@ impl Environment for Forking {
 
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_in_a_forked_child_ends_at_once_and_leaves_the_parents_locks() {
-    let env = Arc::new(Forking(SimMachine::new(1), AtomicBool::new(false)));
-    let locker = Locker::on(erase(store()), env.clone());
+    let env = Arc::new(ForkableEnv(SimMachine::new(1), AtomicBool::new(false)));
+    let locker = Locker::from_parts(erase(store()), env.clone());
     let guard = locker.lock("k").acquire().await.expect("it is free");
     env.1.store(true, Ordering::SeqCst);
     assert!(locker.held().is_empty());
@@ -58,5 +58,5 @@ async fn a_shutdown_in_a_forked_child_ends_at_once_and_leaves_the_parents_locks(
     assert!(ended.expect("nothing here would end it later").is_empty());
     let error = guard.release().await.expect_err("it is the parent's");
     assert!(matches!(error, LockError::Forked { .. }), "{error}");
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
 }

@@ -9,27 +9,27 @@ use tracing::{Dispatch, Event, Metadata, Subscriber};
 
 /// Records every span and event as text, with the name of the enclosing span.
 #[derive(Clone)]
-pub(super) struct Log(Arc<Mutex<Written>>);
+pub(super) struct Log(Arc<Mutex<LogState>>);
 
 /// If only one subscriber exists, tracing disables a callsite globally when a thread without a subscriber hits it
 /// first. This second one prevents that.
-static ANOTHER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Log(Arc::default())));
+static SECOND_SUBSCRIBER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Log(Arc::default())));
 
 impl Default for Log {
     fn default() -> Self {
-        Self::keep_events_on();
+        Self::keep_callsites_enabled();
         Self(Arc::default())
     }
 }
 
 #[derive(Default)]
-struct Written {
+struct LogState {
     text: String,
     names: Vec<&'static str>,
     entered: Vec<u64>,
 }
 
-impl Visit for Written {
+impl Visit for LogState {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         let _ = write!(self.text, " {}={value:?}", field.name());
     }
@@ -37,11 +37,11 @@ impl Visit for Written {
 
 impl Log {
     /// Call this in a test that installs a different subscriber.
-    pub(super) fn keep_events_on() {
-        LazyLock::force(&ANOTHER);
+    pub(super) fn keep_callsites_enabled() {
+        LazyLock::force(&SECOND_SUBSCRIBER);
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut Written) -> T) -> T {
+    fn with<T>(&self, f: impl FnOnce(&mut LogState) -> T) -> T {
         f(&mut self.0.lock().expect("no panic"))
     }
 

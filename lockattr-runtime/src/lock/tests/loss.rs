@@ -10,7 +10,7 @@ use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 use crate::{Held, OnLost};
 
-fn faulty() -> (Locker, FaultStore<MemoryStore>) {
+fn faulty_locker() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
@@ -25,7 +25,7 @@ fn cause(error: &LockError) -> Option<LossCause> {
 #[tokio::test(start_paused = true)]
 async fn failed_renewals_are_no_loss_until_the_deadline() {
     for fault in [Fault::LoseRequest, Fault::Refuse, Fault::Hang, Fault::LoseAnswer] {
-        let (locker, store) = faulty();
+        let (locker, store) = faulty_locker();
         let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
         store.faults().always(Verb::Renew, fault);
         // A hanging attempt and its backoff may take 2.5 seconds, and one more attempt must fit before the deadline.
@@ -40,7 +40,7 @@ async fn failed_renewals_are_no_loss_until_the_deadline() {
         assert_eq!(guard.check().err().as_ref().and_then(cause), Some(LossCause::Expired), "{fault:?}");
         // A loss is final, even if the store recovers before the lease expires there.
         store.faults().heal();
-        assert!(is_taken(&locker, "k").await, "{fault:?}");
+        assert!(is_key_held(&locker, "k").await, "{fault:?}");
         tokio::time::sleep(30 * SECOND).await;
         assert!(!guard.is_held(), "{fault:?}");
     }
@@ -49,7 +49,7 @@ async fn failed_renewals_are_no_loss_until_the_deadline() {
 #[tokio::test(start_paused = true)]
 async fn a_loss_carries_the_renewal_error_unless_renewal_recovered() {
     for (fault, is_timeout) in [(Fault::Refuse, false), (Fault::Hang, true)] {
-        let (locker, store) = faulty();
+        let (locker, store) = faulty_locker();
         let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
         store.faults().once(Verb::Renew, fault);
         tokio::time::sleep(10 * SECOND).await;
@@ -63,8 +63,8 @@ async fn a_loss_carries_the_renewal_error_unless_renewal_recovered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_never_makes_a_record_again() {
-    let (locker, store) = faulty();
+async fn a_renewal_never_recreates_a_record() {
+    let (locker, store) = faulty_locker();
     let guard = locker.lock("k").expires(3 * SECOND).acquire().await.expect("it is free");
     store.inner().forget_all();
     guard.lost().await;
@@ -74,7 +74,7 @@ async fn a_renewal_never_makes_a_record_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_holder_does_not_free_the_next_one() {
+async fn an_expired_holder_cannot_release_its_successors_lease() {
     let (slow, machine) = locker();
     let store = store();
     let slow = Locker { shared: Locker::simulated(store.clone(), &machine).shared, ..slow };
@@ -86,29 +86,29 @@ async fn an_expired_holder_does_not_free_the_next_one() {
     assert!(!held_up.is_held() && next.token() > held_up.token());
     drop(held_up);
     tokio::time::sleep(10 * SECOND).await;
-    assert!(next.is_held() && is_taken(&other, "k").await);
+    assert!(next.is_held() && is_key_held(&other, "k").await);
 }
 
 /// The store renews the lease that the delayed request acquired, and never reports a loss.
 #[tokio::test(start_paused = true)]
 async fn a_late_request_does_not_hide_that_others_have_had_the_key() {
-    let (locker, store) = faulty();
+    let (locker, store) = faulty_locker();
     store.faults().once(Verb::Acquire, Fault::LateRequest(8 * SECOND));
     let guard = locker.lock("k").expires(30 * SECOND).wait(20 * SECOND).acquire().await.expect("it is free");
     let operator = Locker::simulated(store.inner().clone(), &SimMachine::new(2));
     operator.force_release("k", guard.token()).await.expect("the store answers");
     let other = operator.lock("k").acquire().await.expect("it was ended");
     other.release().await.expect("it was ours");
-    assert!(guard.is_held() && !is_taken(&operator, "k").await);
+    assert!(guard.is_held() && !is_key_held(&operator, "k").await);
     tokio::time::timeout(30 * SECOND, guard.lost()).await.expect("it learns of that");
     assert_eq!(guard.check().err().as_ref().and_then(cause), Some(LossCause::NotOurs));
     drop(guard);
     tokio::time::sleep(SECOND).await;
-    assert!(!is_taken(&operator, "k").await);
+    assert!(!is_key_held(&operator, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_lost_a_key_may_ask_for_it_again() {
+async fn a_body_may_reacquire_a_key_that_it_has_lost() {
     let (locker, _) = locker();
     let ended = locker.lock("k").expires(SECOND).renew(false).on_lost(OnLost::Continue);
     let again = ended.run(async |held| {
@@ -162,40 +162,40 @@ async fn a_renewal_that_panics_is_a_loss_and_is_reported_as_one() {
     let locker = Locker::simulated(PanicsAtRenewal(store()), &SimMachine::new(1));
     let ended = locker.lock("k").expires(3 * SECOND).run(async |_| std::future::pending::<()>().await).await;
     assert_eq!(ended.err().as_ref().and_then(cause), Some(LossCause::RenewalDied));
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 /// A body that records each poll and its drop, and whether the lock was held at that moment.
-struct Noting {
+struct RecordingBody {
     locker: Locker,
     held: Held,
-    notes: Arc<Mutex<Vec<(&'static str, bool)>>>,
+    events: Arc<Mutex<Vec<(&'static str, bool)>>>,
     tick: tokio::time::Interval,
 }
 
-impl Noting {
-    fn note(&self, what: &'static str) {
-        self.notes.lock().expect("no panic").push((what, self.held.is_held()));
+impl RecordingBody {
+    fn record(&self, what: &'static str) {
+        self.events.lock().expect("no panic").push((what, self.held.is_held()));
     }
 }
 
-impl Future for Noting {
+impl Future for RecordingBody {
     type Output = ();
 
     fn poll(mut self: std::pin::Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> std::task::Poll<()> {
-        self.note("polled");
+        self.record("polled");
         while self.tick.poll_tick(cx).is_ready() {}
         std::task::Poll::Pending
     }
 }
 
-impl Drop for Noting {
+impl Drop for RecordingBody {
     fn drop(&mut self) {
         // The memory store responds on the first poll.
-        let mut inspect = Box::pin(is_taken(&self.locker, "k"));
+        let mut inspect = Box::pin(is_key_held(&self.locker, "k"));
         let taken = inspect.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         assert_eq!(taken, std::task::Poll::Ready(true), "the lock was given back under its body");
-        self.note("dropped");
+        self.record("dropped");
     }
 }
 
@@ -206,7 +206,7 @@ async fn a_body_is_never_polled_after_the_loss_and_is_gone_before_the_release() 
         let notes = Arc::default();
         let tick = tokio::time::interval(Duration::from_millis(7));
         let body = async |held: Held| {
-            Noting { locker: locker.clone(), held, notes: Arc::clone(&notes), tick }.await;
+            RecordingBody { locker: locker.clone(), held, events: Arc::clone(&notes), tick }.await;
         };
         let running = locker.lock("k").expires(10 * SECOND).renew(false).run(body);
         let jumping = async {
@@ -219,7 +219,7 @@ async fn a_body_is_never_polled_after_the_loss_and_is_gone_before_the_release() 
         let (last, before) = notes.split_last().expect("it was polled");
         assert_eq!(*last, ("dropped", false));
         assert!(before.len() > 100 && before.iter().all(|note| *note == ("polled", true)));
-        settled(&locker, "k").await;
+        wait_until_free(&locker, "k").await;
     }
 }
 
@@ -234,11 +234,11 @@ async fn with_on_lost_continue_the_body_ends_by_itself_and_its_result_is_kept() 
     };
     let ended = locker.lock("k").expires(SECOND).renew(false).on_lost(OnLost::Continue).run(body).await;
     assert_eq!(ended.expect("the body's own result"), 7);
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_the_body_gives_the_lock_back() {
+async fn a_panic_in_the_body_releases_the_lock() {
     let (locker, _) = locker();
     let running = tokio::spawn({
         let locker = locker.clone();
@@ -246,25 +246,25 @@ async fn a_panic_in_the_body_gives_the_lock_back() {
     });
     let ended: Result<Result<(), LockError>, _> = running.await;
     assert!(ended.expect_err("the panic goes on").is_panic());
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn losing_one_of_several_keys_is_losing_all_and_the_rest_is_given_back() {
+async fn losing_one_key_loses_the_lock_and_releases_the_other_keys() {
     let (locker, _) = locker();
     let running = locker.lock_many(["a", "b", "c"]).expires(3 * SECOND).run(async |held| {
         locker.force_release("b", held.token_of("b").expect("it is held")).await.expect("it is held");
         std::future::pending::<()>().await;
     });
     assert_eq!(running.await.err().as_ref().and_then(cause), Some(LossCause::NotOurs));
-    settled(&locker, "a").await;
-    settled(&locker, "c").await;
+    wait_until_free(&locker, "a").await;
+    wait_until_free(&locker, "c").await;
 }
 
 /// A subscriber that panics on each event of this level.
-struct Broken(Level);
+struct PanicsAtLevel(Level);
 
-impl Subscriber for Broken {
+impl Subscriber for PanicsAtLevel {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target().starts_with("lockattr")
     }
@@ -283,34 +283,34 @@ impl Subscriber for Broken {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_panics_at_a_loss_keeps_that_from_nobody() {
-    Log::keep_events_on();
-    let _log = tracing::subscriber::set_default(Broken(Level::ERROR));
+async fn a_loss_is_signalled_even_if_logging_it_panics() {
+    Log::keep_callsites_enabled();
+    let _log = tracing::subscriber::set_default(PanicsAtLevel(Level::ERROR));
     let (locker, _) = locker();
     let guard = locker.lock("k").expires(SECOND).renew(false).acquire().await.expect("it is free");
     tokio::time::timeout(10 * SECOND, guard.lost()).await.expect("it is told");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_panics_at_a_warning_ends_no_renewals() {
-    Log::keep_events_on();
-    let _log = tracing::subscriber::set_default(Broken(Level::WARN));
+async fn renewal_continues_if_logging_a_warning_panics() {
+    Log::keep_callsites_enabled();
+    let _log = tracing::subscriber::set_default(PanicsAtLevel(Level::WARN));
     let (locker, _) = locker();
     let mut running =
         Box::pin(locker.lock("k").expires(SECOND).run(async |_| std::future::pending::<()>().await));
-    while !is_taken(&locker, "k").await {
-        assert!(!futures_poll(running.as_mut()).await);
+    while !is_key_held(&locker, "k").await {
+        assert!(!poll_once(running.as_mut()).await);
     }
     // Its thread may be blocked: the warning says that the body is not being polled.
     tokio::time::sleep(60 * SECOND).await;
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
 }
 
 /// The process may end as soon as the call has returned.
 #[tokio::test(start_paused = true)]
-async fn after_max_hold_the_lock_is_given_back_before_the_call_returns() {
+async fn after_max_hold_the_lock_is_released_before_the_call_returns() {
     let (locker, _) = locker();
     let running = locker.lock("k").max_hold(SECOND).run(async |_| std::future::pending::<()>().await);
     assert_eq!(running.await.err().as_ref().and_then(cause), Some(LossCause::MaxHold));
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }

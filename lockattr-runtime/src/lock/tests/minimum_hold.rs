@@ -3,16 +3,16 @@
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 
-fn without_keep() -> (Locker, FaultStore<MemoryStore>) {
+fn locker_without_min_hold_support() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     store.faults().hide(Feature::Keep);
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_keeper_keeps_it_and_nobody_holds_it() {
+async fn the_keeper_renews_a_released_lock_until_its_minimum_hold_ends() {
     for dropped in [false, true] {
-        let (locker, _) = without_keep();
+        let (locker, _) = locker_without_min_hold_support();
         let guard = locker.lock("k").expires(3 * SECOND).min_hold(30 * SECOND).acquire().await;
         let guard = guard.expect("it is free");
         let held = guard.held();
@@ -26,15 +26,15 @@ async fn the_keeper_keeps_it_and_nobody_holds_it() {
         held.lost().await;
         assert!(!held.is_held() && held.remaining().is_zero());
         tokio::time::sleep(29 * SECOND).await;
-        assert!(is_taken(&locker, "k").await);
+        assert!(is_key_held(&locker, "k").await);
         tokio::time::sleep(2 * SECOND).await;
-        assert!(!is_taken(&locker, "k").await && locker.held().is_empty());
+        assert!(!is_key_held(&locker, "k").await && locker.held().is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_was_lost_before_its_minimum_hold_leaves_the_list() {
-    let (locker, _) = without_keep();
+async fn a_lock_lost_during_its_minimum_hold_is_not_listed_as_held() {
+    let (locker, _) = locker_without_min_hold_support();
     let guard =
         locker.lock("k").expires(3 * SECOND).min_hold(30 * SECOND).acquire().await.expect("it is free");
     locker.force_release("k", guard.token()).await.expect("it is held");
@@ -45,18 +45,18 @@ async fn a_lock_that_was_lost_before_its_minimum_hold_leaves_the_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_release_at_its_end_is_tried_again() {
-    let (locker, store) = without_keep();
+async fn the_release_after_a_minimum_hold_is_retried() {
+    let (locker, store) = locker_without_min_hold_support();
     let guard =
         locker.lock("k").expires(10 * SECOND).min_hold(30 * SECOND).acquire().await.expect("it is free");
     guard.release().await.expect("it was ours");
     store.faults().times(Verb::Release, 2, Fault::LoseRequest);
     tokio::time::sleep(31 * SECOND).await;
-    assert!(!is_taken(&locker, "k").await, "it waits for its lease to run out");
+    assert!(!is_key_held(&locker, "k").await, "it waits for its lease to run out");
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_holds_after_an_error_and_a_panic_too() {
+async fn a_minimum_hold_applies_after_a_panic() {
     let (locker, _) = locker();
     let running = tokio::spawn({
         let locker = locker.clone();
@@ -67,7 +67,7 @@ async fn it_holds_after_an_error_and_a_panic_too() {
     });
     let _: Result<Result<(), LockError>, _> = running.await;
     tokio::time::sleep(9 * SECOND).await;
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
     tokio::time::sleep(2 * SECOND).await;
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }

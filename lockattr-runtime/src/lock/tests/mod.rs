@@ -13,25 +13,25 @@ mod again;
 mod blocking;
 mod burst;
 mod cancel;
-mod collecting;
 mod connecting;
-#[cfg(feature = "metrics")]
-mod counted;
 mod forked;
+mod gc;
 mod handoff;
 mod log;
 mod loss;
-mod many;
+#[cfg(feature = "metrics")]
+mod metric_values;
 mod minimum_hold;
+mod multi_key;
 mod observed;
 mod on_busy;
 mod pinned;
 mod sharing;
 mod shutdown;
 mod sizes;
+mod store_queue;
 mod threads;
 mod throttle;
-mod turns;
 mod units;
 mod unused_windows;
 mod waiting;
@@ -54,18 +54,18 @@ fn locker() -> (Locker, SimMachine) {
 }
 
 #[track_caller]
-fn here() -> &'static Location<'static> {
+fn caller_location() -> &'static Location<'static> {
     Location::caller()
 }
 
-async fn is_taken(locker: &Locker, key: &str) -> bool {
+async fn is_key_held(locker: &Locker, key: &str) -> bool {
     let record = locker.inspect(key).await.expect("the store answers");
     record.is_some_and(|record| record.state != RecordState::Free)
 }
 
-async fn settled(locker: &Locker, key: &str) {
+async fn wait_until_free(locker: &Locker, key: &str) {
     for _ in 0..1_000 {
-        if !is_taken(locker, key).await {
+        if !is_key_held(locker, key).await {
             return;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -74,32 +74,32 @@ async fn settled(locker: &Locker, key: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_held_and_given_back() {
+async fn a_lock_is_acquired_and_released() {
     let (locker, _) = locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
-    assert!(guard.is_held() && is_taken(&locker, "k").await);
+    assert!(guard.is_held() && is_key_held(&locker, "k").await);
     let error = locker.lock("k").acquire().await.expect_err("it is held");
     assert!(matches!(error, LockError::Busy { holder: Some(_), .. }), "{error}");
     guard.release().await.expect("it was ours");
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_renewed_for_as_long_as_it_is_held() {
+async fn a_lease_is_renewed_while_its_guard_lives() {
     let (locker, _) = locker();
     let guard = locker.lock("k").expires(SECOND).acquire().await.expect("it is free");
     tokio::time::sleep(100 * SECOND).await;
-    assert!(guard.is_held() && is_taken(&locker, "k").await);
+    assert!(guard.is_held() && is_key_held(&locker, "k").await);
     drop(guard);
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_renewal_it_is_lost_before_others_get_it() {
+async fn without_renewal_a_lock_is_lost_before_its_key_is_free() {
     let (locker, _) = locker();
     let guard = locker.lock("k").expires(SECOND).renew(false).acquire().await.expect("it is free");
     guard.lost().await;
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
     let error = guard.check().expect_err("it is lost");
     assert!(matches!(error, LockError::Lost { cause: LossCause::Expired, .. }));
     assert!(guard.release().await.expect_err("a lost lock is never released as if it were held").is_lost());
@@ -117,7 +117,7 @@ async fn a_forced_release_is_noticed_and_stops_the_body() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_get_it_in_order() {
+async fn waiters_acquire_in_fifo_order() {
     let (locker, _) = locker();
     let order = Arc::new(std::sync::Mutex::new(Vec::new()));
     let first = locker.lock("k").acquire().await.expect("it is free");
@@ -153,7 +153,7 @@ async fn a_wait_ends_at_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn locking_again_inside_the_body_is_refused_at_once() {
+async fn a_nested_request_for_the_same_key_fails_with_would_deadlock() {
     let (locker, _) = locker();
     let inner = locker.lock("k").run(async |_| locker.lock("k").wait(Wait::Forever).acquire().await);
     let error = inner.await.expect("the body ran").expect_err("it would wait for itself");
@@ -161,20 +161,20 @@ async fn locking_again_inside_the_body_is_refused_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_future_dropped_at_any_poll_leaves_nothing() {
+async fn a_future_dropped_at_any_poll_leaks_no_lease() {
     for polls in 0..40 {
         let (locker, _) = locker();
         let mut future =
             Box::pin(locker.lock("k").wait(SECOND).run(async |_| tokio::task::yield_now().await));
         let mut done = false;
         for _ in 0..polls {
-            done = futures_poll(future.as_mut()).await;
+            done = poll_once(future.as_mut()).await;
             if done {
                 break;
             }
         }
         drop(future);
-        settled(&locker, "k").await;
+        wait_until_free(&locker, "k").await;
         if done {
             return;
         }
@@ -182,19 +182,19 @@ async fn a_future_dropped_at_any_poll_leaves_nothing() {
     panic!("it never ended");
 }
 
-async fn futures_poll<F: Future>(mut future: std::pin::Pin<&mut F>) -> bool {
+async fn poll_once<F: Future>(mut future: std::pin::Pin<&mut F>) -> bool {
     std::future::poll_fn(|cx| std::task::Poll::Ready(future.as_mut().poll(cx).is_ready())).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minimum_hold_keeps_the_key_taken() {
+async fn a_minimum_hold_keeps_the_key_held_after_release() {
     let (locker, _) = locker();
     let guard = locker.lock("k").min_hold(30 * SECOND).acquire().await.expect("it is free");
     guard.release().await.expect("it was ours");
     tokio::time::sleep(29 * SECOND).await;
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
     tokio::time::sleep(2 * SECOND).await;
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,11 +203,11 @@ async fn a_maximum_hold_ends_the_body() {
     let ended =
         locker.lock("k").max_hold(10 * SECOND).run(async |_| std::future::pending::<()>().await).await;
     assert!(matches!(ended, Err(LockError::Lost { cause: LossCause::MaxHold, .. })));
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_lets_bodies_end_and_refuses_new_ones() {
+async fn shutdown_lets_bodies_finish_and_rejects_new_requests() {
     let (locker, _) = locker();
     let held = locker.lock("long").expires(2 * SECOND).acquire().await.expect("it is free");
     let short = locker.lock("short").acquire().await.expect("it is free");
@@ -225,7 +225,7 @@ async fn shutdown_lets_bodies_end_and_refuses_new_ones() {
     assert_eq!(still_held.iter().map(|held| held.key().to_owned()).collect::<Vec<_>>(), ["long"]);
     assert!(matches!(waiting.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
     assert!(matches!(locker.lock("new").acquire().await, Err(LockError::ShuttingDown { .. })));
-    assert!(!is_taken(&locker, "short").await);
+    assert!(!is_key_held(&locker, "short").await);
     held.lost().await;
     let cause = held.check().expect_err("it ran out");
     assert!(matches!(cause, LockError::Lost { cause: LossCause::ShutDown, .. }));
@@ -252,21 +252,21 @@ async fn a_thousand_tasks_on_one_key_never_overlap() {
     }
 }
 
-fn is_send<T: Send>(future: T) -> T {
+fn assert_send<T: Send>(future: T) -> T {
     future
 }
 
 #[tokio::test]
 async fn futures_and_guards_are_send() {
     let locker = Locker::new(MemoryStore::new());
-    let guard = is_send(locker.lock("k").acquire()).await.expect("it is free");
-    is_send(guard.release()).await.expect("it was ours");
-    is_send(locker.lock("k").run(async |_| ())).await.expect("it is free");
-    is_send(locker.shutdown(SECOND)).await;
+    let guard = assert_send(locker.lock("k").acquire()).await.expect("it is free");
+    assert_send(guard.release()).await.expect("it was ours");
+    assert_send(locker.lock("k").run(async |_| ())).await.expect("it is free");
+    assert_send(locker.shutdown(SECOND)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_behind_the_head_are_told_what_it_was_told() {
+async fn queued_waiters_report_the_front_waiters_last_response() {
     let machine = SimMachine::new(1);
     let store = crate::store::FaultStore::new(store());
     let faults = store.faults();
@@ -284,7 +284,7 @@ async fn those_behind_the_head_are_told_what_it_was_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_was_forced_is_never_released_as_if_it_had_been_ours() {
+async fn releasing_a_force_released_lock_reports_the_loss() {
     let (locker, _) = locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     locker.force_release("k", guard.token()).await.expect("it is held");

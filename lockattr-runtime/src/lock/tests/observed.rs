@@ -15,7 +15,7 @@ use crate::store::{Fault, FaultStore, Store as _, Verb};
 pub(super) const TEMPLATE: &str = "user:{email}";
 const KEY: &str = "user:ann@example.org";
 
-pub(super) fn user() -> Vec<Locked> {
+pub(super) fn user_key() -> Vec<Locked> {
     vec![Locked::new(TEMPLATE, KEY)]
 }
 
@@ -25,28 +25,42 @@ pub(super) fn options(expires: Duration, wait: Duration) -> LockOptions {
 
 /// Triggers every reported event: acquired, busy, cancelled, failed renewal, lost and failed release. Returns the first
 /// owner.
-pub(super) async fn all_that_happens(locker: &Locker, store: &FaultStore<MemoryStore>) -> String {
-    let guard = locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+pub(super) async fn trigger_every_event(locker: &Locker, store: &FaultStore<MemoryStore>) -> String {
+    let guard = locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect("it is free");
     let owner = guard.hold().leases[0].owner.as_uuid().to_string();
-    locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect_err("it is held");
-    locker.acquire(user(), options(SECOND, 2 * SECOND), here()).await.expect_err("it is held");
-    let given_up = locker.acquire(user(), options(SECOND, 20 * SECOND), here());
+    locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect_err("it is held");
+    locker.acquire(user_key(), options(SECOND, 2 * SECOND), caller_location()).await.expect_err("it is held");
+    let given_up = locker.acquire(user_key(), options(SECOND, 20 * SECOND), caller_location());
     tokio::time::timeout(SECOND, given_up).await.expect_err("it is held");
     store.faults().times(Verb::Renew, 2, Fault::Refuse);
     tokio::time::sleep(2 * SECOND).await;
     store.faults().once(Verb::Release, Fault::LoseRequest);
     guard.release().await.expect_err("it is not confirmed");
-    settled(locker, KEY).await;
-    let guard = locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    wait_until_free(locker, KEY).await;
+    let guard = locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect("it is free");
     store.faults().always(Verb::Renew, Fault::Refuse);
     guard.lost().await;
     store.faults().always(Verb::Acquire, Fault::Refuse);
-    locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect_err("the store fails");
+    locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect_err("the store fails");
     drop(guard);
     store.faults().heal();
-    settled(locker, KEY).await;
-    let mut guard =
-        locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    wait_until_free(locker, KEY).await;
+    let mut guard = locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect("it is free");
     {
         let mut body = std::pin::pin!(async { tracing::info!("the body's own") });
         std::future::poll_fn(|cx| guard.poll_body(body.as_mut(), cx)).await.expect("it is held");
@@ -55,7 +69,7 @@ pub(super) async fn all_that_happens(locker: &Locker, store: &FaultStore<MemoryS
     owner
 }
 
-pub(super) fn faulty() -> (Locker, FaultStore<MemoryStore>) {
+pub(super) fn faulty_locker() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
@@ -64,8 +78,8 @@ pub(super) fn faulty() -> (Locker, FaultStore<MemoryStore>) {
 async fn spans_and_events_carry_the_template_and_never_the_key_or_the_owner() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
-    let (locker, store) = faulty();
-    let owner = all_that_happens(&locker, &store).await;
+    let (locker, store) = faulty_locker();
+    let owner = trigger_every_event(&locker, &store).await;
     let text = log.text();
     assert!(!text.contains("ann@") && !text.contains(&owner), "{text}");
     for expected in [
@@ -87,10 +101,10 @@ async fn spans_and_events_carry_the_template_and_never_the_key_or_the_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_of_the_store_is_told_in_two_lines_and_each_lost_lock_in_one() {
+async fn an_outage_logs_two_lines_plus_one_per_lost_lock() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
-    let (locker, store) = faulty();
+    let (locker, store) = faulty_locker();
     let mut guards = Vec::new();
     for key in ["a", "b", "c"] {
         guards.push(locker.lock(key).expires(10 * SECOND).acquire().await.expect("it is free"));
@@ -115,11 +129,11 @@ async fn an_outage_of_the_store_is_told_in_two_lines_and_each_lost_lock_in_one()
 
 /// A shorter lease has a shorter renewal timeout.
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_silent_fails_however_short_the_lease_is() {
+async fn an_unresponsive_store_is_logged_as_unavailable_for_any_ttl() {
     for seconds in [1, 5, 30] {
         let log = Log::default();
         let _default = tracing::subscriber::set_default(log.clone());
-        let (locker, store) = faulty();
+        let (locker, store) = faulty_locker();
         store.faults().always(Verb::Renew, Fault::Hang);
         let guard = locker.lock("k").expires(seconds * SECOND).acquire().await.expect("it is free");
         guard.lost().await;
@@ -139,10 +153,10 @@ async fn a_store_that_is_silent_fails_however_short_the_lease_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_fails_for_one_call_fills_no_log() {
+async fn brief_store_failures_log_no_warnings() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
-    let (locker, store) = faulty();
+    let (locker, store) = faulty_locker();
     for _ in 0..100 {
         store.faults().times(Verb::Acquire, 2, Fault::Refuse);
         locker.lock("a").wait(Duration::ZERO).acquire().await.expect_err("the store fails");
@@ -155,7 +169,7 @@ async fn a_store_that_fails_for_one_call_fills_no_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_that_stood_still_is_the_reason_for_the_loss() {
+async fn a_process_pause_is_logged_as_the_cause_of_a_loss() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let machine = SimMachine::new(1);
@@ -167,13 +181,15 @@ async fn a_machine_that_stood_still_is_the_reason_for_the_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_the_store_no_longer_has_is_explained() {
+async fn the_log_explains_why_the_store_no_longer_has_a_lease() {
     for (is_forced, why) in [(false, "the store has no record of it"), (true, "it was force-released")] {
         let log = Log::default();
         let _default = tracing::subscriber::set_default(log.clone());
-        let (locker, store) = faulty();
-        let guard =
-            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let (locker, store) = faulty_locker();
+        let guard = locker
+            .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+            .await
+            .expect("it is free");
         if is_forced {
             locker.force_release(KEY, guard.token()).await.expect("it is held");
         } else {
@@ -187,8 +203,10 @@ async fn a_lock_that_the_store_no_longer_has_is_explained() {
         assert!(log.text().contains(why), "{}", log.text());
         // The loss is logged even if the diagnosis gets no response.
         store.faults().always(Verb::Inspect, Fault::Hang);
-        let guard =
-            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let guard = locker
+            .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+            .await
+            .expect("it is free");
         store.inner().forget_all();
         guard.lost().await;
         assert_eq!(log.text().matches("event ERROR").count(), 2, "{}", log.text());
@@ -196,7 +214,7 @@ async fn a_lock_that_the_store_no_longer_has_is_explained() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loss_before_the_end_of_a_job_that_has_its_result_is_no_error() {
+async fn a_loss_noticed_after_the_body_finished_is_not_logged_as_an_error() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let machine = SimMachine::new(1);
@@ -212,7 +230,7 @@ async fn a_loss_before_the_end_of_a_job_that_has_its_result_is_no_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loss_that_only_the_release_shows_is_told_for_dropped_guards_too() {
+async fn a_loss_found_by_a_background_release_is_logged() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
@@ -226,7 +244,7 @@ async fn a_loss_that_only_the_release_shows_is_told_for_dropped_guards_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_runs_out_on_its_way_back_was_not_lost() {
+async fn a_lease_that_expires_during_its_release_is_not_lost() {
     let store = FaultStore::new(store());
     let [one, other] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let guard = one.lock("k").expires(3 * SECOND).acquire().await.expect("it is free");
@@ -240,10 +258,12 @@ async fn a_lease_that_runs_out_on_its_way_back_was_not_lost() {
 async fn a_release_in_the_middle_of_a_renewal_reports_no_failure() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
-    let (locker, store) = faulty();
+    let (locker, store) = faulty_locker();
     store.faults().always(Verb::Renew, Fault::LateAnswer(SECOND));
-    let guard =
-        locker.acquire(user(), options(30 * SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let guard = locker
+        .acquire(user_key(), options(30 * SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect("it is free");
     while store.faults().calls(Verb::Renew) == 0 {
         tokio::time::sleep(SECOND / 10).await;
     }
@@ -258,8 +278,10 @@ async fn a_body_that_nobody_polls_is_warned_about_once() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
-    let mut guard =
-        locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let mut guard = locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect("it is free");
     let polls = AtomicU64::new(0);
     let mut body = std::pin::pin!(std::future::poll_fn(|_| {
         polls.fetch_add(1, Ordering::Relaxed);
@@ -278,7 +300,10 @@ async fn a_body_that_nobody_polls_is_warned_about_once() {
 #[tokio::test(start_paused = true)]
 async fn the_record_names_its_holder() {
     let (locker, _) = locker();
-    let guard = locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+    let guard = locker
+        .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+        .await
+        .expect("it is free");
     tokio::time::sleep(SECOND / 2).await;
     let record = locker.inspect(KEY).await.expect("the store answers").expect("it is held");
     assert_eq!(record.token, guard.token());
@@ -287,13 +312,14 @@ async fn the_record_names_its_holder() {
     assert_eq!((holder.pid, holder.label.as_str()), (std::process::id(), TEMPLATE));
     assert!(!holder.host.is_empty());
     let labelled = LockOptions { label: Some("nightly".to_owned()), ..options(SECOND, Duration::ZERO) };
-    let _other = locker.acquire(vec![Locked::plain("k")], labelled, here()).await.expect("it is free");
+    let _other =
+        locker.acquire(vec![Locked::plain("k")], labelled, caller_location()).await.expect("it is free");
     let record = locker.inspect("k").await.expect("the store answers").expect("it is held");
     assert!(matches!(record.state, RecordState::Held { holder, .. } if holder.label == "nightly"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_was_not_given_back_names_its_last_holder() {
+async fn taking_over_an_expired_lease_logs_its_last_holder() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let store = store();
@@ -305,7 +331,7 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
         dead
     };
     hold(10).await;
-    let taken = locker.acquire(user(), options(SECOND, 15 * SECOND), here()).await;
+    let taken = locker.acquire(user_key(), options(SECOND, 15 * SECOND), caller_location()).await;
     taken.expect("the lease is over").release().await.expect("it is held");
     let text = log.text();
     let lines = text.lines().filter(|line| line.ends_with("before=process 7 on web-1 (user:{email})"));
@@ -314,7 +340,7 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
 
     let last = hold(600).await;
     let waits = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
-    let waiting = locker.acquire(user(), waits, here());
+    let waiting = locker.acquire(user_key(), waits, caller_location());
     tokio::time::timeout(90 * SECOND, waiting).await.expect_err("it is held");
     store.release(&last, None).await.expect("it is held");
     let warnings = log.text().matches("still waiting for a held lock").count();
@@ -322,9 +348,9 @@ async fn a_lock_that_was_not_given_back_names_its_last_holder() {
 }
 
 /// A subscriber that panics when the `lock.hold` span is created.
-struct Panics;
+struct PanicsAtHoldSpan;
 
-impl Subscriber for Panics {
+impl Subscriber for PanicsAtHoldSpan {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.name() == "lock.hold"
     }
@@ -344,19 +370,19 @@ impl Subscriber for Panics {
 async fn a_subscriber_that_panics_leaves_no_lock() {
     let locker = Locker::simulated(store(), &SimMachine::new(1));
     {
-        let _subscriber = tracing::subscriber::set_default(Panics);
+        let _subscriber = tracing::subscriber::set_default(PanicsAtHoldSpan);
         let acquired = tokio::spawn(locker.lock("k").acquire()).await;
         assert!(acquired.expect_err("the subscriber panics").is_panic());
     }
     tokio::time::sleep(SECOND).await;
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_ticket_and_its_owner_stay_out_of_the_log() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
-    let (locker, store) = faulty();
+    let (locker, store) = faulty_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let owner = *guard.hold().leases[0].owner.as_uuid();
     let ticket = guard.detach().await.expect("it is held");

@@ -21,7 +21,7 @@ async fn a_body_runs_only_if_the_lock_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_its_own_body_keeps_out_is_told_about_once_for_each_place() {
+async fn a_call_skipped_because_of_its_enclosing_lock_warns_once_per_call_site() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();

@@ -7,7 +7,7 @@ use crate::lease::{Holder, Mode, Owner};
 use crate::store::{Fault, FaultStore, Quorum, Store as _, Verb};
 
 #[tokio::test(start_paused = true)]
-async fn readers_of_one_process_wait_neither_for_each_other_nor_in_line() {
+async fn local_readers_acquire_without_waiting() {
     let (locker, _) = locker();
     let request = locker.lock("k").read(true).wait(Wait::Forever);
     let started = tokio::time::Instant::now();
@@ -24,11 +24,11 @@ async fn readers_of_one_process_wait_neither_for_each_other_nor_in_line() {
     tokio::time::sleep(200 * SECOND).await;
     assert!(guards.iter().all(crate::Guard::is_held));
     drop(guards);
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_that_waited_for_a_writer_follow_each_other_at_once() {
+async fn waiting_readers_all_acquire_promptly_after_the_writer() {
     let (locker, _) = locker();
     let writer = locker.lock("k").acquire().await.expect("it is free");
     let mut readers = tokio::task::JoinSet::new();
@@ -44,7 +44,7 @@ async fn readers_that_waited_for_a_writer_follow_each_other_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_gets_its_turn_however_many_readers_come() {
+async fn readers_do_not_starve_a_writer() {
     let store = store();
     let lockers = [1, 2, 3].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let [writers, here, there] = lockers;
@@ -70,7 +70,7 @@ async fn a_writer_gets_its_turn_however_many_readers_come() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_of_several_keys_gets_its_turn_however_long_each_is_read() {
+async fn long_readers_do_not_starve_a_multi_key_writer() {
     let store = store();
     let lockers = [1, 2, 3].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let [writers, here, there] = lockers;
@@ -135,7 +135,7 @@ async fn a_writer_waits_behind_an_earlier_waiter_for_a_permit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_for_more_than_the_body_has_is_told_so() {
+async fn upgrading_a_read_lock_fails_with_would_deadlock() {
     let (locker, _) = locker();
     let read = || locker.lock("k").read(true).reentrant(true);
     let body = read().run(async |held| {
@@ -159,7 +159,7 @@ async fn a_request_for_more_than_the_body_has_is_told_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_number_of_permits_is_told_at_once() {
+async fn a_different_permit_count_fails_immediately() {
     let (locker, _) = locker();
     let _three = locker.lock("k").permits(3).label("crawler").acquire().await.expect("it is free");
     let error = locker.lock("k").permits(5).wait(Wait::Forever).acquire().await.expect_err("they differ");
@@ -185,7 +185,7 @@ async fn permits_and_a_minimum_hold_limit_a_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_shared_is_refused_and_the_store_not_asked() {
+async fn invalid_sharing_options_are_rejected_without_a_request() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     for wrong in [
@@ -205,7 +205,7 @@ async fn what_cannot_be_shared_is_refused_and_the_store_not_asked() {
 
 /// The store names another holder, which has the other permit.
 #[tokio::test(start_paused = true)]
-async fn a_permit_that_this_process_gives_back_is_not_busy() {
+async fn a_permit_that_this_process_is_releasing_is_not_busy() {
     let store = FaultStore::new(store());
     let mut elsewhere = Lease::new("k", Owner::random(), 60 * SECOND);
     elsewhere.mode = Mode::Permits(NonZeroU32::new(2).expect("it is two"));

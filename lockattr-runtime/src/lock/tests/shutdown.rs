@@ -4,7 +4,7 @@ use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 
 #[tokio::test(start_paused = true)]
-async fn those_in_line_get_nothing_when_the_lock_is_freed_at_the_same_time() {
+async fn waiters_fail_even_if_the_lock_is_released_during_shutdown() {
     let (locker, _) = locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let waiters: Vec<_> =
@@ -15,24 +15,24 @@ async fn those_in_line_get_nothing_when_the_lock_is_freed_at_the_same_time() {
     for waiter in waiters {
         assert!(matches!(waiter.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
     }
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grant_that_arrives_after_it_is_given_back_before_shutdown_is_done() {
+async fn a_late_grant_is_released_before_shutdown_returns() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
     let acquiring = tokio::spawn(locker.lock("k").wait(Wait::Forever).acquire());
     tokio::time::sleep(SECOND / 2).await;
-    assert!(is_taken(&locker, "k").await);
+    assert!(is_key_held(&locker, "k").await);
     assert!(locker.shutdown(Duration::ZERO).await.is_empty());
-    assert!(!is_taken(&locker, "k").await, "the process may end now");
+    assert!(!is_key_held(&locker, "k").await, "the process may end now");
     assert!(matches!(acquiring.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grant_that_arrives_after_it_has_no_minimum_hold() {
+async fn a_grant_that_arrives_during_shutdown_has_no_minimum_hold() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
@@ -40,11 +40,11 @@ async fn a_grant_that_arrives_after_it_has_no_minimum_hold() {
     tokio::time::sleep(SECOND / 2).await;
     assert!(locker.shutdown(Duration::ZERO).await.is_empty());
     assert!(matches!(acquiring.await.expect("no panic"), Err(LockError::ShuttingDown { .. })));
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn releases_under_way_are_waited_for_but_not_for_ever() {
+async fn shutdown_waits_a_bounded_time_for_releases() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     let guards = [locker.lock("a").acquire().await, locker.lock("b").acquire().await];
@@ -55,11 +55,11 @@ async fn releases_under_way_are_waited_for_but_not_for_ever() {
     let unconfirmed = locker.shutdown(Duration::ZERO).await;
     assert!(matches!(&unconfirmed[..], [held] if !held.is_held()), "{unconfirmed:?}");
     assert!(started.elapsed() >= SECOND && started.elapsed() <= 6 * SECOND, "{:?}", started.elapsed());
-    assert!(!is_taken(&locker, "a").await || !is_taken(&locker, "b").await);
+    assert!(!is_key_held(&locker, "a").await || !is_key_held(&locker, "b").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn releases_have_the_whole_grace_time_too() {
+async fn releases_are_retried_throughout_the_grace_period() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     let guard = locker.lock("k").acquire().await.expect("it is free");
@@ -70,11 +70,11 @@ async fn releases_have_the_whole_grace_time_too() {
         store.faults().heal();
     };
     assert!(tokio::join!(locker.shutdown(30 * SECOND), heals).0.is_empty());
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_nobody_polls_is_not_waited_for_that_long() {
+async fn an_unpolled_request_does_not_delay_shutdown_for_the_grace_period() {
     let store = store();
     let [locker, other] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let _guard = other.lock("k").acquire().await.expect("it is free");
@@ -95,7 +95,7 @@ async fn a_lock_that_is_lost_is_not_listed_as_held() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_deleted_under_a_body_that_goes_on() {
+async fn shutdown_does_not_release_the_lock_of_a_running_body() {
     let (locker, _) = locker();
     let running = tokio::spawn({
         let locker = locker.clone();
@@ -105,14 +105,14 @@ async fn nothing_is_deleted_under_a_body_that_goes_on() {
     });
     tokio::task::yield_now().await;
     assert_eq!(locker.shutdown(2 * SECOND).await.len(), 1);
-    assert!(is_taken(&locker, "k").await && !running.is_finished());
+    assert!(is_key_held(&locker, "k").await && !running.is_finished());
     let ended = running.await.expect("no panic");
     assert!(matches!(ended, Err(LockError::Lost { cause: LossCause::ShutDown, .. })), "{ended:?}");
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_waits_for_a_release_that_is_on_its_way() {
+async fn shutdown_waits_for_a_release_in_flight() {
     let machine = SimMachine::new(1);
     let store = FaultStore::new(store());
     let faults = store.faults();
@@ -122,12 +122,12 @@ async fn shutdown_waits_for_a_release_that_is_on_its_way() {
     let releasing = tokio::spawn(guard.release());
     tokio::task::yield_now().await;
     assert!(locker.shutdown(SECOND).await.is_empty());
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
     releasing.await.expect("no panic").expect("it was ours");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grant_that_comes_after_a_shutdown_is_given_back() {
+async fn a_grant_that_arrives_after_a_shutdown_is_released() {
     let machine = SimMachine::new(1);
     let store = FaultStore::new(store());
     let faults = store.faults();
@@ -138,5 +138,5 @@ async fn a_grant_that_comes_after_a_shutdown_is_given_back() {
     assert!(locker.shutdown(Duration::ZERO).await.is_empty());
     let rejected = waiting.await.expect("no panic");
     assert!(matches!(rejected, Err(LockError::ShuttingDown { .. })), "{rejected:?}");
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }

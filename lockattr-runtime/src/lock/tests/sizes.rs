@@ -9,7 +9,7 @@ use crate::error::Locked;
 /// A hundred thousand tasks may wait, so the memory that each needs beside the caller's own future is
 /// bounded.
 #[tokio::test(start_paused = true)]
-async fn a_waiter_keeps_little() {
+async fn the_futures_of_a_waiter_stay_small() {
     let (locker, _) = locker();
     let options = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
     let now = locker.shared.env.now();

@@ -6,7 +6,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::*;
 
-fn real() -> (Locker, Locker) {
+fn two_real_lockers() -> (Locker, Locker) {
     let store = MemoryStore::new();
     (Locker::new(store.clone()), Locker::new(store))
 }
@@ -16,15 +16,15 @@ fn runtime() -> Runtime {
 }
 
 /// Waits until another program gets the key, for much longer than that should take.
-fn is_freed(other: &Locker) {
+fn assert_key_becomes_free(other: &Locker) {
     let runtime = runtime();
     let got = runtime.block_on(other.lock("k").wait(20 * SECOND).acquire());
     runtime.block_on(got.expect("it is freed").release()).expect("it was ours");
 }
 
 #[test]
-fn a_guard_that_goes_down_with_its_runtime_frees_the_key() {
-    let (locker, other) = real();
+fn a_guard_dropped_with_its_runtime_releases_the_key() {
+    let (locker, other) = two_real_lockers();
     let runtime = runtime();
     let guard = runtime.block_on(locker.lock("k").acquire()).expect("it is free");
     runtime.spawn(async move {
@@ -33,34 +33,34 @@ fn a_guard_that_goes_down_with_its_runtime_frees_the_key() {
     });
     runtime.block_on(tokio::task::yield_now());
     drop(runtime);
-    is_freed(&other);
+    assert_key_becomes_free(&other);
 }
 
 #[test]
 fn a_guard_dropped_without_a_runtime_frees_the_key() {
-    let (locker, other) = real();
+    let (locker, other) = two_real_lockers();
     let guard = runtime().block_on(locker.lock("k").acquire()).expect("it is free");
     // The guard's runtime is gone, and the thread that drops it has none.
     std::thread::spawn(move || drop(guard)).join().expect("dropping never panics");
-    is_freed(&other);
+    assert_key_becomes_free(&other);
 }
 
 #[test]
-fn a_request_given_up_with_its_runtime_leaves_nothing() {
-    let (locker, other) = real();
+fn a_request_dropped_with_its_runtime_leaks_nothing() {
+    let (locker, other) = two_real_lockers();
     let runtime = runtime();
     let guard = runtime.block_on(locker.lock("k").acquire()).expect("it is free");
     runtime.spawn(locker.lock("k").wait(Wait::Forever).run(async |_| std::future::pending::<()>().await));
     runtime.block_on(tokio::task::yield_now());
     drop(runtime);
     drop(guard);
-    is_freed(&other);
-    assert_eq!(locker.shared.queue.waiter_count(), 0);
+    assert_key_becomes_free(&other);
+    assert_eq!(locker.shared.wait_queues.waiter_count(), 0);
 }
 
 #[test]
 fn a_body_that_blocks_its_thread_for_three_expiries_keeps_its_lock() {
-    let (locker, other) = real();
+    let (locker, other) = two_real_lockers();
     let ran = runtime().block_on(locker.lock("k").expires(SECOND).run(async |held| {
         let started = Instant::now();
         let rival = std::thread::spawn(move || {

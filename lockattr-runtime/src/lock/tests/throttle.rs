@@ -4,7 +4,7 @@ use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 
 #[tokio::test(start_paused = true)]
-async fn the_window_grows_on_a_distant_store() {
+async fn the_concurrency_limit_grows_on_a_high_latency_store() {
     let store = FaultStore::new(store());
     store.faults().always(Verb::Acquire, Fault::LateAnswer(SECOND * 3 / 10));
     let locker = Locker::simulated(store, &SimMachine::new(1));

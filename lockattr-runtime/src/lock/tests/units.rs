@@ -4,42 +4,42 @@ use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 use crate::{current, holds, unit};
 
-async fn hook(locker: &Locker, key: &str) -> Result<(), LockError> {
+async fn lock_in_unit(locker: &Locker, key: &str) -> Result<(), LockError> {
     locker.lock(key).expires(3 * SECOND).wait(SECOND).in_unit().await.map(drop)
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_locked_inside_is_held_to_the_end_and_renewed() {
+async fn locks_are_held_and_renewed_until_the_unit_ends() {
     let (locker, _) = locker();
     let ran = unit(async {
         assert!(current().is_none() && !holds("a"));
-        hook(&locker, "a").await?;
-        hook(&locker, "b").await?;
-        hook(&locker, "a").await?;
+        lock_in_unit(&locker, "a").await?;
+        lock_in_unit(&locker, "b").await?;
+        lock_in_unit(&locker, "a").await?;
         assert_eq!(locker.held().len(), 2);
         assert_eq!(current().map(|held| held.key().to_owned()).as_deref(), Some("b"));
         tokio::time::sleep(30 * SECOND).await;
         assert!(holds("a") && holds("b"));
-        assert!(is_taken(&locker, "a").await && is_taken(&locker, "b").await);
+        assert!(is_key_held(&locker, "a").await && is_key_held(&locker, "b").await);
         Ok::<_, LockError>("done")
     });
     assert_eq!(ran.await.expect("nothing is lost").expect("both were free"), "done");
-    assert!(!is_taken(&locker, "a").await && !is_taken(&locker, "b").await);
+    assert!(!is_key_held(&locker, "a").await && !is_key_held(&locker, "b").await);
     assert!(locker.held().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_around_the_hook_is_kept_to_the_end_as_well() {
+async fn a_reentered_enclosing_lock_is_held_until_the_unit_ends() {
     let (locker, _) = locker();
     let ran = unit(async {
-        hook(&locker, "b").await?;
+        lock_in_unit(&locker, "b").await?;
         let both = async |_| locker.lock_many(["a", "b"]).reentrant(true).in_unit().await.map(drop);
         locker.lock("a").run(both).await??;
-        assert!(is_taken(&locker, "a").await && is_taken(&locker, "b").await);
+        assert!(is_key_held(&locker, "a").await && is_key_held(&locker, "b").await);
         Ok::<_, LockError>(())
     });
     ran.await.expect("nothing is lost").expect("both were free");
-    assert!(!is_taken(&locker, "a").await && !is_taken(&locker, "b").await);
+    assert!(!is_key_held(&locker, "a").await && !is_key_held(&locker, "b").await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +53,7 @@ async fn hooks_that_run_at_the_same_time_share_a_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_for_several_keys_shares_what_others_get_one_by_one() {
+async fn a_multi_key_hook_reenters_keys_that_concurrent_hooks_acquire() {
     let (locker, _) = locker();
     let other = locker.lock("b").acquire().await.expect("it is free");
     let hook = async |keys: &[&str]| locker.lock_many(keys).wait(Wait::Forever).in_unit().await.map(drop);
@@ -68,7 +68,7 @@ async fn a_hook_for_several_keys_shares_what_others_get_one_by_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_unit_inside_shares_what_the_one_around_it_gets_meanwhile() {
+async fn a_nested_unit_reenters_a_key_that_its_outer_unit_acquires_meanwhile() {
     let (locker, _) = locker();
     let other = locker.lock("k").acquire().await.expect("it is free");
     let hook = async || locker.lock("k").wait(Wait::Forever).in_unit().await.map(drop);
@@ -83,13 +83,13 @@ async fn a_unit_inside_shares_what_the_one_around_it_gets_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hooks_that_run_at_the_same_time_wait_no_longer_than_each_says() {
+async fn concurrent_hooks_each_keep_their_own_wait_limit() {
     let (locker, machine) = locker();
     let _other = locker.lock("k").acquire().await.expect("it is free");
     let hook = async |wait: Wait| locker.lock("k").wait(wait).in_unit().await.map(drop);
     let work = unit(async {
         let mut left = Box::pin(hook(Wait::Forever));
-        assert!(!futures_poll(left.as_mut()).await);
+        assert!(!poll_once(left.as_mut()).await);
         let started = machine.now();
         let (one, two) = tokio::join!(hook(SECOND.into()), hook(SECOND.into()));
         assert!(one.is_err_and(|error| error.is_busy()) && two.is_err_and(|error| error.is_busy()));
@@ -99,14 +99,14 @@ async fn hooks_that_run_at_the_same_time_wait_no_longer_than_each_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_another_hook_gets_prolongs_no_wait() {
+async fn another_hooks_acquisition_does_not_extend_a_wait() {
     let (locker, machine) = locker();
     let _other = locker.lock("b").acquire().await.expect("it is free");
     let started = machine.now();
     let work = unit(async {
         tokio::join!(locker.lock_many(["a", "b"]).wait(SECOND).in_unit(), async {
             tokio::time::sleep(SECOND * 9 / 10).await;
-            hook(&locker, "a").await
+            lock_in_unit(&locker, "a").await
         })
     });
     let (both, one) = work.await.expect("nothing is lost");
@@ -115,7 +115,7 @@ async fn a_lock_that_another_hook_gets_prolongs_no_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_silent_at_the_end_is_waited_for_once() {
+async fn ending_a_unit_waits_for_only_one_release_timeout() {
     let store = FaultStore::new(store());
     let machine = SimMachine::new(1);
     let locker = Locker::simulated(store.clone(), &machine);
@@ -131,66 +131,66 @@ async fn a_store_that_is_silent_at_the_end_is_waited_for_once() {
     store.faults().heal();
     for key in ["a", "b", "c", "d"] {
         tokio::time::sleep(10 * SECOND).await;
-        assert!(!is_taken(&locker, key).await, "{key}");
+        assert!(!is_key_held(&locker, key).await, "{key}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_and_a_panic_end_it_too() {
+async fn an_error_or_a_panic_releases_the_units_locks() {
     let (locker, _) = locker();
     let ran = unit(async {
-        hook(&locker, "k").await.expect("it is free");
+        lock_in_unit(&locker, "k").await.expect("it is free");
         Err::<(), _>("the statement failed")
     });
     assert_eq!(ran.await.expect("nothing is lost"), Err("the statement failed"));
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 
     let inside = locker.clone();
     let task = tokio::spawn(unit(async move {
-        hook(&inside, "k").await.expect("it is free");
+        lock_in_unit(&inside, "k").await.expect("it is free");
         panic!("in the unit");
     }));
     assert!(task.await.is_err_and(|error| error.is_panic()));
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_it_at_any_poll_leaves_nothing() {
+async fn a_unit_dropped_at_any_poll_leaks_no_lease() {
     for polls in 0..40 {
         let (locker, _) = locker();
         let work = async {
-            hook(&locker, "a").await.expect("it is free");
+            lock_in_unit(&locker, "a").await.expect("it is free");
             tokio::task::yield_now().await;
-            hook(&locker, "b").await.expect("it is free");
+            lock_in_unit(&locker, "b").await.expect("it is free");
         };
         {
             let mut work = std::pin::pin!(unit(work));
             for _ in 0..polls {
-                if futures_poll(work.as_mut()).await {
+                if poll_once(work.as_mut()).await {
                     break;
                 }
                 tokio::time::advance(Duration::from_millis(1)).await;
             }
         }
-        settled(&locker, "a").await;
-        settled(&locker, "b").await;
+        wait_until_free(&locker, "a").await;
+        wait_until_free(&locker, "b").await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn losing_one_stops_the_work_and_frees_the_others() {
+async fn losing_one_lock_stops_the_unit_and_releases_the_others() {
     let (locker, _) = locker();
     let gone = std::cell::Cell::new(false);
     let ran = unit(async {
-        struct Gone<'a>(&'a std::cell::Cell<bool>);
-        impl Drop for Gone<'_> {
+        struct SetOnDrop<'a>(&'a std::cell::Cell<bool>);
+        impl Drop for SetOnDrop<'_> {
             fn drop(&mut self) {
                 self.0.set(true);
             }
         }
-        let _transaction = Gone(&gone);
-        hook(&locker, "a").await.expect("it is free");
-        hook(&locker, "b").await.expect("it is free");
+        let _transaction = SetOnDrop(&gone);
+        lock_in_unit(&locker, "a").await.expect("it is free");
+        lock_in_unit(&locker, "b").await.expect("it is free");
         let record = locker.inspect("a").await.expect("the store answers").expect("it is held");
         locker.force_release("a", record.token).await.expect("the store answers");
         // The unit is not polled any more once the renewal has noticed the loss.
@@ -198,15 +198,15 @@ async fn losing_one_stops_the_work_and_frees_the_others() {
     });
     let error = ran.await.expect_err("it was forced");
     assert!(error.is_lost() && error.key() == Some("a"), "{error}");
-    assert!(gone.get() && !is_taken(&locker, "b").await);
+    assert!(gone.get() && !is_key_held(&locker, "b").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_around_it_or_inside_it_shares_its_locks() {
+async fn a_unit_shares_locks_with_enclosing_and_nested_bodies() {
     let (locker, _) = locker();
     let around = locker.lock("k").run(async |held| {
         unit(async {
-            hook(&locker, "k").await?;
+            lock_in_unit(&locker, "k").await?;
             assert_eq!(locker.held().len(), 1);
             assert!(current().is_some_and(|inner| inner.token() == held.token()));
             // As in a body, a non-reentrant request for a held key is rejected.
@@ -217,53 +217,54 @@ async fn a_body_around_it_or_inside_it_shares_its_locks() {
         .await?
     });
     around.await.expect("it is free").expect("it is held already");
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 
     let inside = unit(async {
-        locker.lock("k").run(async |_| hook(&locker, "k").await).await??;
-        assert!(is_taken(&locker, "k").await, "the unit keeps what the body has given up");
-        unit(hook(&locker, "k")).await??;
-        assert!(is_taken(&locker, "k").await, "the inner unit shared it");
-        unit(hook(&locker, "inner")).await??;
-        assert!(!is_taken(&locker, "inner").await);
+        locker.lock("k").run(async |_| lock_in_unit(&locker, "k").await).await??;
+        assert!(is_key_held(&locker, "k").await, "the unit keeps what the body has given up");
+        unit(lock_in_unit(&locker, "k")).await??;
+        assert!(is_key_held(&locker, "k").await, "the inner unit shared it");
+        unit(lock_in_unit(&locker, "inner")).await??;
+        assert!(!is_key_held(&locker, "inner").await);
         Ok::<_, LockError>(())
     });
     inside.await.expect("nothing is lost").expect("all is free");
-    assert!(!is_taken(&locker, "k").await);
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn outside_of_a_unit_nothing_is_locked() {
+async fn in_unit_fails_outside_a_unit() {
     let (locker, _) = locker();
-    let rejected = hook(&locker, "k").await.expect_err("nobody would keep it");
+    let rejected = lock_in_unit(&locker, "k").await.expect_err("nobody would keep it");
     assert!(matches!(rejected, LockError::InvalidOptions { .. }), "{rejected}");
     assert!(rejected.to_string().contains("lockattr::unit"), "{rejected}");
 
     // A body that holds the key keeps it. A body that holds another key, or has lost this one, does not.
-    let inside =
-        async |key| locker.lock("k").run(async |_| hook(&locker, key).await).await.expect("it is free");
+    let inside = async |key| {
+        locker.lock("k").run(async |_| lock_in_unit(&locker, key).await).await.expect("it is free")
+    };
     inside("k").await.expect("the body has it");
     assert!(inside("other").await.is_err());
     let lost = locker.lock("k").on_lost(crate::OnLost::Continue).max_hold(SECOND).run(async |_| {
         tokio::time::sleep(2 * SECOND).await;
-        hook(&locker, "k").await
+        lock_in_unit(&locker, "k").await
     });
     assert!(lost.await.expect("it is free").is_err_and(|error| error.is_lost()));
 
     // It is also rejected in a task spawned inside the unit, and after the unit has ended.
     let inside = locker.clone();
-    let spawned = unit(async { tokio::spawn(async move { hook(&inside, "k").await }).await });
+    let spawned = unit(async { tokio::spawn(async move { lock_in_unit(&inside, "k").await }).await });
     assert!(spawned.await.expect("nothing is lost").expect("it does not panic").is_err());
-    let mut late = Box::pin(hook(&locker, "k"));
+    let mut late = Box::pin(lock_in_unit(&locker, "k"));
     let blocker = locker.lock("k").acquire().await.expect("it is free");
-    unit(async { assert!(!futures_poll(late.as_mut()).await) }).await.expect("nothing is held");
+    unit(async { assert!(!poll_once(late.as_mut()).await) }).await.expect("nothing is held");
     blocker.release().await.expect("it is ours");
     assert!(late.await.is_err());
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn its_future_may_go_to_other_threads() {
+async fn the_future_of_a_unit_is_send() {
     let (locker, _) = locker();
-    is_send(unit(hook(&locker, "k"))).await.expect("nothing is lost").expect("it is free");
+    assert_send(unit(lock_in_unit(&locker, "k"))).await.expect("nothing is lost").expect("it is free");
 }

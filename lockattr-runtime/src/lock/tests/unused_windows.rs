@@ -17,7 +17,7 @@ fn lockers() -> (FaultStore<MemoryStore>, Locker, Locker) {
     (store, faulty, healthy)
 }
 
-async fn runs_exactly_once(locker: &Locker) {
+async fn assert_runs_exactly_once(locker: &Locker) {
     hourly(locker).run(async |_| ()).await.expect("the window is open");
     tokio::time::sleep(100 * SECOND).await;
     assert!(hourly(locker).acquire().await.expect_err("the job has run").is_busy());
@@ -32,7 +32,7 @@ async fn a_lost_or_late_grant_is_undone() {
         let error = hourly(&faulty).acquire().await.expect_err("no response");
         assert!(error.to_string().ends_with("`lockattr reopen KEY` or `Locker::reopen`"), "{error}");
         tokio::time::sleep(2 * late).await;
-        runs_exactly_once(&healthy).await;
+        assert_runs_exactly_once(&healthy).await;
     }
 }
 
@@ -49,7 +49,7 @@ async fn a_grant_is_undone_after_an_outage_that_outlasts_its_lease() {
     tokio::time::sleep(300 * SECOND).await;
     store.faults().heal();
     tokio::time::sleep(30 * SECOND).await;
-    runs_exactly_once(&healthy).await;
+    assert_runs_exactly_once(&healthy).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -59,13 +59,13 @@ async fn a_caller_that_is_dropped_or_shut_down_leaves_the_window_open() {
         store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
         let caller = tokio::spawn(hourly(&faulty).acquire());
         tokio::time::sleep(SECOND / 2).await;
-        assert!(is_taken(&healthy, "k").await);
+        assert!(is_key_held(&healthy, "k").await);
         if is_dropped {
             caller.abort();
         }
         faulty.shutdown(Duration::ZERO).await;
         assert!(!matches!(caller.await, Ok(Ok(_))));
-        runs_exactly_once(&healthy).await;
+        assert_runs_exactly_once(&healthy).await;
     }
 }
 
@@ -87,7 +87,7 @@ async fn retried_releases_do_not_reopen_the_window_of_a_body_that_ran() {
         let (store, faulty, healthy) = lockers();
         store.faults().once(Verb::Acquire, fault);
         store.faults().once(Verb::Release, fault);
-        runs_exactly_once(&faulty).await;
+        assert_runs_exactly_once(&faulty).await;
         assert!(hourly(&healthy).acquire().await.expect_err("the job has run").is_busy());
     }
 }
@@ -95,7 +95,7 @@ async fn retried_releases_do_not_reopen_the_window_of_a_body_that_ran() {
 #[tokio::test(start_paused = true)]
 async fn a_waiter_notices_that_an_operator_has_reopened_the_window() {
     let (_, locker, operator) = lockers();
-    runs_exactly_once(&locker).await;
+    assert_runs_exactly_once(&locker).await;
     let waiter = tokio::spawn(hourly(&locker).wait(Wait::Forever).acquire());
     tokio::time::sleep(SECOND).await;
     assert_eq!(operator.reopen("k").await.expect("the store works"), Reopened::Reopened);

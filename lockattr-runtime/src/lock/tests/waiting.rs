@@ -3,7 +3,7 @@
 use super::*;
 use crate::store::{Fault, FaultStore, Store as _, Verb};
 
-fn counted() -> (Locker, FaultStore<MemoryStore>) {
+fn counting_locker() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
@@ -13,20 +13,20 @@ fn spawn_waiter(locker: &Locker, key: &str) -> tokio::task::JoinHandle<Result<cr
 }
 
 /// How many acquire requests the store receives in the next minute.
-async fn asked_in_a_minute(store: &FaultStore<MemoryStore>) -> usize {
+async fn acquires_in_a_minute(store: &FaultStore<MemoryStore>) -> usize {
     let before = store.faults().calls(Verb::Acquire);
     tokio::time::sleep(60 * SECOND).await;
     store.faults().calls(Verb::Acquire) - before
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_waiters_ask_no_more_than_one() {
-    let (locker, store) = counted();
+async fn a_thousand_waiters_poll_no_more_than_one() {
+    let (locker, store) = counting_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let mut waiters = vec![spawn_waiter(&locker, "k")];
-    let alone = asked_in_a_minute(&store).await;
+    let alone = acquires_in_a_minute(&store).await;
     waiters.extend((1..1_000).map(|_| spawn_waiter(&locker, "k")));
-    let together = asked_in_a_minute(&store).await;
+    let together = acquires_in_a_minute(&store).await;
     assert!((55..=65).contains(&alone) && together < alone + alone / 2, "{alone} alone, {together} together");
     drop(guard);
     for waiter in waiters {
@@ -36,19 +36,19 @@ async fn a_thousand_waiters_ask_no_more_than_one() {
 
 /// The waiter polls more often at first, in case the key is released soon.
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_hears_of_free_keys_asks_once_a_second() {
-    let (locker, store) = counted();
+async fn a_waiter_with_wakeups_polls_once_a_second() {
+    let (locker, store) = counting_locker();
     store.faults().hide(Feature::Queue);
     let _guard = locker.lock("k").acquire().await.expect("it is free");
     let waiter = spawn_waiter(&locker, "k");
-    let requests = asked_in_a_minute(&store).await;
+    let requests = acquires_in_a_minute(&store).await;
     assert!((55..=70).contains(&requests), "{requests}");
     waiter.abort();
 }
 
 /// Without wakeups, a process that releases a key tends to reacquire it before others poll.
 #[tokio::test(start_paused = true)]
-async fn a_busy_process_keeps_no_other_waiting_for_long() {
+async fn a_busy_process_does_not_starve_another() {
     let store = FaultStore::new(store());
     store.faults().hide(Feature::Queue);
     store.faults().hide(Feature::Watch);
@@ -76,8 +76,8 @@ async fn a_busy_process_keeps_no_other_waiting_for_long() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_more_waiter_than_allowed_is_told_so_and_no_limit_touches_calls_that_do_not_wait() {
-    let (locker, _) = counted();
+async fn max_waiters_rejects_only_calls_that_would_wait() {
+    let (locker, _) = counting_locker();
     let locker = locker.max_waiters(2);
     let _guard = locker.lock("k").acquire().await.expect("it is free");
     let waiters = [spawn_waiter(&locker, "k"), spawn_waiter(&locker, "k")];
@@ -92,33 +92,33 @@ async fn one_more_waiter_than_allowed_is_told_so_and_no_limit_touches_calls_that
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_it_gives_back_itself_does_not_wake_a_waiter_for_several_keys() {
-    let (locker, store) = counted();
+async fn a_multi_key_waiter_is_not_woken_by_its_own_rollback() {
+    let (locker, store) = counting_locker();
     store.faults().hide(Feature::AtomicMany);
     let _guard = locker.lock("b").acquire().await.expect("it is free");
     let both = tokio::spawn(locker.lock_many(["a", "b"]).wait(Wait::Forever).acquire());
     tokio::time::sleep(10 * SECOND).await;
     // Each attempt requests two keys, and there is one every half second on average.
-    let requests = asked_in_a_minute(&store).await;
+    let requests = acquires_in_a_minute(&store).await;
     assert!(requests > 60 && requests < 500, "{requests}");
     both.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_come_too_late_do_not_wake_their_own_waiter() {
-    let (locker, store) = counted();
+async fn a_waiter_is_not_woken_by_releasing_its_own_late_grants() {
+    let (locker, store) = counting_locker();
     store.faults().always(Verb::Acquire, Fault::LateAnswer(Duration::from_millis(60)));
     let waiter =
         tokio::spawn(locker.lock("k").expires(Duration::from_millis(100)).wait(Wait::Forever).acquire());
     tokio::time::sleep(10 * SECOND).await;
-    let requests = asked_in_a_minute(&store).await;
+    let requests = acquires_in_a_minute(&store).await;
     assert!(requests > 60 && requests < 300, "{requests}");
     waiter.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_behind_the_head_name_the_key_that_is_taken() {
-    let (locker, _) = counted();
+async fn queued_waiters_report_which_key_is_held() {
+    let (locker, _) = counting_locker();
     let _guard = locker.lock("b").acquire().await.expect("it is free");
     let both = || locker.lock_many(["a", "b"]);
     let (head, behind) = tokio::join!(both().wait(5 * SECOND).acquire(), both().wait(2 * SECOND).acquire());
@@ -128,8 +128,8 @@ async fn those_behind_the_head_name_the_key_that_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_leaves_passes_its_turn_on() {
-    let (locker, _) = counted();
+async fn a_cancelled_front_waiter_wakes_the_next() {
+    let (locker, _) = counting_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let (head, next) = (spawn_waiter(&locker, "k"), spawn_waiter(&locker, "k"));
     tokio::time::sleep(SECOND).await;
@@ -141,8 +141,8 @@ async fn a_waiter_that_leaves_passes_its_turn_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_store_is_asked_once_without_a_wait_and_store_failures_are_never_busy() {
-    let (locker, store) = counted();
+async fn try_acquire_sends_one_request_and_store_failures_are_never_busy() {
+    let (locker, store) = counting_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     assert!(locker.lock("k").try_acquire().await.expect("the store answers").is_none());
     assert_eq!(store.faults().calls(Verb::Acquire), 2);
@@ -156,8 +156,8 @@ async fn the_store_is_asked_once_without_a_wait_and_store_failures_are_never_bus
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_store_is_told_with_all_of_the_silence() {
-    let (locker, store) = counted();
+async fn a_timeout_error_reports_the_total_time_without_a_response() {
+    let (locker, store) = counting_locker();
     store.faults().cut_with(Fault::Hang);
     // Each request times out after a second, and the last one may start at the deadline.
     for (wait, expected) in [(Duration::ZERO, 2..=2), (9 * SECOND, 9..=10)] {
@@ -171,7 +171,7 @@ async fn a_silent_store_is_told_with_all_of_the_silence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn behind_a_head_without_an_answer_nobody_is_told_that_it_is_taken() {
+async fn a_waiter_behind_a_hanging_request_reports_a_store_error_rather_than_busy() {
     let machine = SimMachine::new(1);
     let store = FaultStore::new(store());
     let faults = store.faults();
@@ -187,7 +187,7 @@ async fn behind_a_head_without_an_answer_nobody_is_told_that_it_is_taken() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_leave_nothing_behind() {
-    let (locker, store) = counted();
+    let (locker, store) = counting_locker();
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     // A locker that has been used has one task left, for its renewals.
     drop(locker.lock("k").acquire().await.expect("it is free"));
@@ -205,11 +205,11 @@ async fn waiters_leave_nothing_behind() {
             drop(waiter.await);
         }
     }
-    assert!(locker.shared.watching.load(Ordering::Relaxed), "it listened");
+    assert!(locker.shared.is_listener_running.load(Ordering::Relaxed), "it listened");
     // By then the locker has checked whether a task still waits.
     tokio::time::sleep(60 * SECOND).await;
-    assert_eq!((locker.shared.queue.waiter_count(), tasks()), (0, before));
-    assert!(!locker.shared.watching.load(Ordering::Relaxed));
+    assert_eq!((locker.shared.wait_queues.waiter_count(), tasks()), (0, before));
+    assert!(!locker.shared.is_listener_running.load(Ordering::Relaxed));
     // A later waiter still gets wakeups.
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let (waiter, requests) = (spawn_waiter(&locker, "k"), store.faults().calls(Verb::Acquire));
@@ -220,11 +220,11 @@ async fn waiters_leave_nothing_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_is_not_polled_holds_up_few_short_waits() {
+async fn an_unpolled_waiter_delays_only_the_first_few_calls() {
     let (locker, machine) = locker();
     let holder = locker.lock("k").acquire().await.expect("it is free");
     let mut unpolled = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
-    assert!(!futures_poll(unpolled.as_mut()).await);
+    assert!(!poll_once(unpolled.as_mut()).await);
     holder.release().await.expect("it was ours");
     let mut took = Vec::new();
     for _ in 0..5 {
@@ -237,14 +237,14 @@ async fn a_waiter_that_is_not_polled_holds_up_few_short_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_is_not_polled_keeps_no_other_from_a_free_key_for_long() {
+async fn an_unpolled_waiter_does_not_block_a_free_key_for_long() {
     for wait in [Wait::Forever, Wait::AtMost(30 * SECOND)] {
         let (store, machine) = (store(), SimMachine::new(1));
         let elsewhere = Locker::simulated(store.clone(), &SimMachine::new(2));
         let locker = Locker::simulated(store, &machine);
         let holder = elsewhere.lock("k").acquire().await.expect("it is free");
         let mut unpolled = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
-        assert!(!futures_poll(unpolled.as_mut()).await);
+        assert!(!poll_once(unpolled.as_mut()).await);
         let next = tokio::spawn(locker.lock("k").wait(wait).acquire());
         tokio::time::sleep(SECOND).await;
         holder.release().await.expect("it was ours");

@@ -10,7 +10,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const TO_THE_NEXT_HOUR: Duration = Duration::from_secs(2_800);
 
 #[tokio::test(start_paused = true)]
-async fn a_window_has_one_grant_and_the_next_another() {
+async fn each_window_has_one_grant() {
     let (locker, _) = locker();
     let hourly = || locker.lock("k").once_per(HOUR);
     hourly().run(async |_| ()).await.expect("it is free");
@@ -25,7 +25,7 @@ async fn a_window_has_one_grant_and_the_next_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_offset_moves_the_edge_away_from_the_job() {
+async fn an_offset_moves_the_window_boundary_away_from_the_job() {
     let (locker, _) = locker();
     // Two hosts start at the full hour. One clock is a second ahead, the other a second behind.
     tokio::time::sleep(Duration::from_secs(2_799)).await;
@@ -57,7 +57,7 @@ async fn a_waiter_gets_the_next_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_ends_before_the_next_window_waits_behind_nobody() {
+async fn a_wait_too_short_for_the_next_window_fails_without_queueing() {
     let (locker, machine) = locker();
     let hourly = || locker.lock("k").once_per(HOUR);
     hourly().run(async |_| ()).await.expect("it is free");
@@ -99,7 +99,7 @@ async fn after_a_lost_grant_a_waiter_still_gets_the_next_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_for_the_next_window_is_not_told_as_a_long_one() {
+async fn waiting_for_the_next_window_logs_no_long_wait_warning() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
@@ -110,7 +110,7 @@ async fn a_wait_for_the_next_window_is_not_told_as_a_long_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_for_a_window_keeps_nobody_else_out() {
+async fn a_window_waiter_does_not_block_plain_requests() {
     let (locker, _) = locker();
     locker.lock("k").once_per(HOUR).run(async |_| ()).await.expect("it is free");
     let waiting = tokio::spawn(locker.lock("k").once_per(HOUR).wait(Wait::Forever).acquire());
@@ -120,15 +120,15 @@ async fn a_waiter_for_a_window_keeps_nobody_else_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_is_not_polled_keeps_no_other_from_the_next_window_for_long() {
+async fn an_unpolled_waiter_does_not_block_the_next_window_for_long() {
     for wait in [Wait::Forever, Wait::AtMost(TO_THE_NEXT_HOUR + 5 * SECOND)] {
         let (locker, machine) = locker();
         let hourly = || locker.lock("k").once_per(HOUR);
         hourly().run(async |_| ()).await.expect("it is free");
         let mut unpolled = Box::pin(hourly().wait(Wait::Forever).acquire());
-        assert!(!futures_poll(unpolled.as_mut()).await);
+        assert!(!poll_once(unpolled.as_mut()).await);
         tokio::task::yield_now().await;
-        assert!(!futures_poll(unpolled.as_mut()).await);
+        assert!(!poll_once(unpolled.as_mut()).await);
         let started = machine.now();
         let next = hourly().wait(wait).acquire();
         let next = tokio::time::timeout(TO_THE_NEXT_HOUR + 30 * SECOND, next).await;
@@ -142,16 +142,16 @@ async fn a_body_that_was_dropped_has_used_up_its_window() {
     let (locker, _) = locker();
     let mut body =
         Box::pin(locker.lock("k").once_per(HOUR).run(async |_| std::future::pending::<()>().await));
-    while !is_taken(&locker, "k").await {
-        assert!(!futures_poll(body.as_mut()).await);
+    while !is_key_held(&locker, "k").await {
+        assert!(!poll_once(body.as_mut()).await);
     }
     drop(body);
-    settled(&locker, "k").await;
+    wait_until_free(&locker, "k").await;
     assert!(locker.lock("k").once_per(HOUR).acquire().await.expect_err("it is used up").is_busy());
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_windows_are_refused_before_the_store_is_asked() {
+async fn invalid_windows_are_rejected_without_a_request() {
     let (locker, _) = locker();
     for window in [Duration::ZERO, Duration::from_micros(999), 366 * 24 * HOUR + SECOND] {
         let error = locker.lock("k").once_per(window).acquire().await.expect_err("out of bounds");
@@ -170,7 +170,7 @@ async fn wrong_windows_are_refused_before_the_store_is_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_without_windows_is_not_asked_for_less() {
+async fn a_store_without_windows_fails_as_unsupported_without_a_fallback() {
     let store = FaultStore::new(store());
     store.faults().hide(Feature::OncePer);
     let locker = Locker::simulated(store, &SimMachine::new(1));

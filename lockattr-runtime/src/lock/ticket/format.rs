@@ -38,7 +38,7 @@ impl Ticket {
         };
         let mut bytes = self.owner.as_uuid().as_bytes().to_vec();
         bytes.extend(self.token.get().to_be_bytes());
-        bytes.extend(self.ceiling.map_or(0, FencingToken::get).to_be_bytes());
+        bytes.extend(self.token_ceiling.map_or(0, FencingToken::get).to_be_bytes());
         bytes.extend(u64::try_from(self.ttl.as_nanos()).unwrap_or(u64::MAX).to_be_bytes());
         bytes.push(mode);
         bytes.extend(permits.to_be_bytes());
@@ -100,7 +100,7 @@ fn decode(payload: &str) -> Option<Ticket> {
         mode,
         ttl,
         token,
-        ceiling,
+        token_ceiling: ceiling,
     })
 }
 

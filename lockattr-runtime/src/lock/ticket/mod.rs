@@ -8,8 +8,8 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
+use super::engine::inner::{LockerInner, RELEASE_TIMEOUT};
 use super::engine::renewal;
-use super::engine::shared::{RELEASE_TIMEOUT, Shared};
 use super::locker::Locker;
 use super::state::retry::Backoff;
 use crate::error::{LockError, Locked, LossCause, Step, StoreError, causes};
@@ -37,11 +37,11 @@ pub struct Ticket {
     ttl: Duration,
     token: FencingToken,
     /// The last token of the lease's block, if a delayed request could acquire the key for the same owner again.
-    ceiling: Option<FencingToken>,
+    token_ceiling: Option<FencingToken>,
 }
 
 impl Ticket {
-    pub(super) fn of(hold: &HeldState) -> Self {
+    pub(super) fn from_hold(hold: &HeldState) -> Self {
         let (lease, key) = (&hold.leases[0], key::canonical(hold.locked().key()));
         // The token of a shared key or a quorum may grow while the lease lasts.
         let needs_ceiling = hold.state.may_be_late(hold.env.now(), lease.ttl)
@@ -54,7 +54,7 @@ impl Ticket {
             mode: lease.mode,
             ttl: lease.ttl,
             token: hold.tokens[0],
-            ceiling: hold.last_tokens().next().filter(|_| needs_ceiling).map(|(_, last)| last),
+            token_ceiling: hold.last_tokens().next().filter(|_| needs_ceiling).map(|(_, last)| last),
         }
     }
 
@@ -75,11 +75,15 @@ impl Ticket {
     }
 
     /// Returns how long the lease lasts now, or `None` if it is lost. An error names `step`.
-    pub(super) async fn renew(&self, shared: &Shared, step: Step) -> Result<Option<Duration>, LockError> {
+    pub(super) async fn renew(
+        &self,
+        shared: &LockerInner,
+        step: Step,
+    ) -> Result<Option<Duration>, LockError> {
         let (lease, sent) = (self.lease(), shared.env.now());
         let response = self.send(shared, step, || shared.store.renew(&lease)).await?;
         let Renewed::Renewed { remaining } = response else { return Ok(None) };
-        if let Some(ceiling) = self.ceiling {
+        if let Some(ceiling) = self.token_ceiling {
             let record = self.send(shared, step, || shared.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
                 // A delayed request has reacquired the key, and that lease is unused. If the release fails, it expires.
@@ -96,25 +100,28 @@ impl Ticket {
         Ok(Some(remaining))
     }
 
-    async fn release(&self, shared: &Shared) -> Result<(), LockError> {
+    async fn release(&self, shared: &LockerInner) -> Result<(), LockError> {
         let lease = self.lease();
         // Any response will do, since a retry may find the effect of an earlier attempt.
         self.send(shared, Step::Release, || shared.store.release(&lease, None)).await?;
-        shared.queue.wake(&lease.key);
+        shared.wait_queues.wake(&lease.key);
         Ok(())
     }
 
     /// Sends an idempotent request, and retries transient failures until the timeout.
     async fn send<'a, T>(
         &self,
-        shared: &Shared,
+        shared: &LockerInner,
         step: Step,
         request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
     ) -> Result<T, LockError> {
-        let (env, limit) = (&shared.env, shared.timeout(RELEASE_TIMEOUT, &[self.lease()]));
+        let (env, limit) = (&shared.env, shared.adjusted_timeout(RELEASE_TIMEOUT, &[self.lease()]));
         let (mut backoff, mut is_in_doubt) = (Backoff::new(env.now(), env.now() + limit), false);
         loop {
-            let error = match shared.within(limit, pin!(shared.throttle.apply(env, limit, request()))).await {
+            let error = match shared
+                .with_timeout(limit, pin!(shared.throttle.apply(env, limit, request())))
+                .await
+            {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(error)) if is_in_doubt => StoreError::unknown(causes(&error)).retried_like(&error),
                 Some(Err(error)) => error,

@@ -9,29 +9,29 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::shared::Shared;
+use super::inner::LockerInner;
 use crate::error::Locked;
 use crate::held::validity::Cleanup;
 use crate::held::{Grant, HandoffBudget, HeldState, Origin};
 use crate::lease::{Lease, Turn};
-use crate::lock::state::retry::{Answer, News, Retry};
-use crate::lock::state::table::{Missed, Offer};
+use crate::lock::state::retry::{AttemptOutcome, Retry, WakeupKind};
+use crate::lock::state::table::{Offer, OfferExpired};
 use crate::time::Moment;
 
 pub(crate) struct Claim {
-    shared: Arc<Shared>,
+    shared: Arc<LockerInner>,
     leases: Arc<[Lease]>,
     locked: Locked,
-    state: Cleanup,
+    outstanding: Cleanup,
     /// The send time of the last attempt that found the key held.
-    refused: Moment,
+    last_held_at: Moment,
     /// The hold that used this lease, kept until the store responds to the release.
-    ended: Option<Arc<HeldState>>,
+    ended_hold: Option<Arc<HeldState>>,
     /// A `once_per` lease whose release reopens its window: no body has started, or a provisional run has failed. Otherwise
     /// this stays false even after the release, because a failover may bring the lease back.
     is_unused: bool,
     /// A release has been sent, so later ones may find the lease gone because of it.
-    was_released: bool,
+    release_sent: bool,
     /// Dropping has nothing to release, because the lease is gone or something else is responsible for it.
     is_done: bool,
 }
@@ -39,64 +39,69 @@ pub(crate) struct Claim {
 impl Claim {
     /// Registers a lease that a task is about to request. A queue grant notifies `wake`.
     pub(crate) fn new(
-        shared: &Arc<Shared>,
+        shared: &Arc<LockerInner>,
         leases: Arc<[Lease]>,
         locked: &Locked,
         wake: Option<Arc<Notify>>,
     ) -> Self {
         shared.leases.add(Arc::clone(&leases), locked.clone(), wake);
-        let mut claim = Self::with(shared, leases, locked.clone(), Cleanup::default());
+        let mut claim = Self::from_parts(shared, leases, locked.clone(), Cleanup::default());
         claim.is_unused = claim.leases[0].once_per.is_some();
         claim
     }
 
     /// Claims the lease that `hold` has offered to the next local task.
-    pub(crate) fn left_by(shared: &Arc<Shared>, hold: &HeldState) -> Self {
-        let mut claim = Self::with(shared, Arc::clone(&hold.leases), hold.locked().clone(), hold.state);
-        claim.given_up();
+    pub(crate) fn from_handoff(shared: &Arc<LockerInner>, hold: &HeldState) -> Self {
+        let mut claim = Self::from_parts(shared, Arc::clone(&hold.leases), hold.locked().clone(), hold.state);
+        claim.abandon();
         claim.is_unused = hold.has_failed() && hold.owner().is_provisional();
         claim
     }
 
     /// Claims the lease of `hold`, which has ended, in order to release it.
-    pub(crate) fn of_ended(shared: &Arc<Shared>, hold: &Arc<HeldState>) -> Self {
-        let mut claim = Self::left_by(shared, hold);
-        claim.ended = Some(Arc::clone(hold));
+    pub(crate) fn from_ended_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Self {
+        let mut claim = Self::from_handoff(shared, hold);
+        claim.ended_hold = Some(Arc::clone(hold));
         claim
     }
 
     /// Closes `hold`, which never had a guard, and releases its lease in the background.
-    pub(crate) fn cancel(shared: &Arc<Shared>, hold: &HeldState) {
+    pub(crate) fn cancel_hold(shared: &Arc<LockerInner>, hold: &HeldState) {
         hold.close();
-        let mut claim = Self::left_by(shared, hold);
+        let mut claim = Self::from_handoff(shared, hold);
         claim.is_unused = claim.leases[0].once_per.is_some();
     }
 
     /// Claims a queue grant that no task has accepted, in order to release it.
-    pub(crate) fn of_nobody(shared: &Arc<Shared>, turn: Turn, locked: Locked) -> Self {
-        let mut claim = Self::with(shared, [turn.into_lease()].into(), locked, Cleanup::default());
-        claim.given_up();
+    pub(crate) fn from_unclaimed_grant(shared: &Arc<LockerInner>, turn: Turn, locked: Locked) -> Self {
+        let mut claim = Self::from_parts(shared, [turn.into_lease()].into(), locked, Cleanup::default());
+        claim.abandon();
         claim
     }
 
     /// Releases, in the background, whatever the store has granted to a withdrawn request.
-    pub(crate) fn withdraw(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked) {
-        let mut claim = Self::with(shared, leases, locked, Cleanup::default());
-        claim.given_up();
+    pub(crate) fn withdraw(shared: &Arc<LockerInner>, leases: Arc<[Lease]>, locked: Locked) {
+        let mut claim = Self::from_parts(shared, leases, locked, Cleanup::default());
+        claim.abandon();
         claim.is_unused = claim.leases[0].once_per.is_some();
     }
 
-    fn with(shared: &Arc<Shared>, leases: Arc<[Lease]>, locked: Locked, outstanding: Cleanup) -> Self {
+    fn from_parts(
+        shared: &Arc<LockerInner>,
+        leases: Arc<[Lease]>,
+        locked: Locked,
+        outstanding: Cleanup,
+    ) -> Self {
         let (shared, held_at) = (Arc::clone(shared), Moment::default());
         Self {
             shared,
             leases,
             locked,
-            state: outstanding,
-            refused: held_at,
-            ended: None,
+            outstanding,
+            last_held_at: held_at,
+            ended_hold: None,
             is_unused: false,
-            was_released: false,
+            release_sent: false,
             is_done: false,
         }
     }
@@ -107,12 +112,12 @@ impl Claim {
 
     /// Whether the store cannot be holding anything for this owner, so that a new owner may replace it.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state.is_clear()
+        self.outstanding.is_clear()
     }
 
     /// Whether a request that got no response, or an entry in the store's queue, may hold a lease at `now`.
     pub(crate) fn may_be_granted(&self, now: Moment) -> bool {
-        self.state.left_until(now).is_some()
+        self.outstanding.left_until(now).is_some()
     }
 
     /// Whether a grant that no body has used may occupy a `once_per` window.
@@ -126,75 +131,90 @@ impl Claim {
     }
 
     /// Records that an attempt is about to be sent.
-    pub(crate) fn sending(&mut self, sent: Moment) {
-        self.state.asked(over_at(sent, &self.leases[0]));
+    pub(crate) fn on_send(&mut self, sent: Moment) {
+        self.outstanding.asked(expires_at(sent, &self.leases[0]));
     }
 
     /// Records the outcome of the attempt that was sent at `sent`. `was_rejected` means that it certainly had no
     /// effect. `entry_ttl` is how long the store keeps the waiter in its queue.
-    pub(crate) fn hears(&mut self, outcome: Answer, was_rejected: bool, sent: Moment, entry_ttl: Duration) {
+    pub(crate) fn on_response(
+        &mut self,
+        outcome: AttemptOutcome,
+        was_rejected: bool,
+        sent: Moment,
+        entry_ttl: Duration,
+    ) {
         let lease = &self.leases[0];
         match outcome {
-            Answer::Granted { remaining } => {
+            AttemptOutcome::Granted { remaining } => {
                 let now = self.shared.env.now();
-                self.state.granted(over_at(now, lease), lease.ttl.saturating_sub(remaining), now.since(sent));
+                self.outstanding.granted(
+                    expires_at(now, lease),
+                    lease.ttl.saturating_sub(remaining),
+                    now.since(sent),
+                );
             }
-            Answer::Taken { news: News::Turn, .. } => {
-                self.state.taken(Some(over_at(sent + entry_ttl, lease)));
-                self.refused = sent;
+            AttemptOutcome::Held { wakeup: WakeupKind::QueueGrant, .. } => {
+                self.outstanding.taken(Some(expires_at(sent + entry_ttl, lease)));
+                self.last_held_at = sent;
             }
-            Answer::Taken { .. } if entry_ttl.is_zero() => {
-                self.state.taken(None);
-                self.refused = sent;
+            AttemptOutcome::Held { .. } if entry_ttl.is_zero() => {
+                self.outstanding.taken(None);
+                self.last_held_at = sent;
             }
-            Answer::Taken { .. } | Answer::Spent => self.state.taken(None),
-            Answer::Failed { .. } if was_rejected => self.state.did_nothing(),
-            Answer::Failed { .. } => self.state.not_answered(),
+            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => self.outstanding.taken(None),
+            AttemptOutcome::Failed { .. } if was_rejected => self.outstanding.did_nothing(),
+            AttemptOutcome::Failed { .. } => self.outstanding.not_answered(),
         }
     }
 
     /// Whether this owner is in the store's queue.
-    pub(crate) fn has_place(&self) -> bool {
-        self.state.is_known()
+    pub(crate) fn is_queued(&self) -> bool {
+        self.outstanding.is_known()
     }
 
     /// Whether the store's queue has granted the lease, even if that offer has since expired.
-    pub(crate) fn has_turn(&self) -> bool {
-        self.shared.leases.has_news(self.leases[0].owner)
+    pub(crate) fn has_offer(&self) -> bool {
+        self.shared.leases.has_offer(self.leases[0].owner)
     }
 
     /// Takes the queue grant, if enough of its lease remains at `now`. Otherwise the caller must send another attempt.
-    pub(crate) fn take_turn(&mut self, retry: &Retry, now: Moment) -> Result<Option<Grant>, Missed> {
-        if !self.has_turn() {
+    pub(crate) fn take_queue_grant(
+        &mut self,
+        retry: &Retry,
+        now: Moment,
+    ) -> Result<Option<Grant>, OfferExpired> {
+        if !self.has_offer() {
             return Ok(None);
         }
         let (shared, lease) = (&self.shared, &self.leases[0]);
-        let Some(Offer::ByStore(turn)) = shared.leases.take(lease.owner)? else { return Ok(None) };
+        let Some(Offer::QueueGrant(turn)) = shared.leases.accept(lease.owner)? else { return Ok(None) };
         // A grant for a request older than the last "held" response had already ended when the store sent that
         // response.
-        let is_stale = turn.asked < self.refused;
+        let is_stale = turn.asked < self.last_held_at;
         if !is_stale {
-            self.state.granted_by_queue(over_at(now, lease), over_at(turn.asked, lease));
+            self.outstanding.granted_by_queue(expires_at(now, lease), expires_at(turn.asked, lease));
         }
-        let validity = retry.turn(turn.asked, now, shared.env.random()).filter(|_| !is_stale);
+        let validity =
+            retry.validity_of_queue_grant(turn.asked, now, shared.env.random()).filter(|_| !is_stale);
         let Some(validity) = validity else {
-            shared.leases.asks_on(lease.owner);
+            shared.leases.decline_offer(lease.owner);
             return Ok(None);
         };
         if turn.others_wait {
-            shared.others.want(turn.key, now);
+            shared.contention.record_remote_waiter(turn.key, now);
         }
-        let handoff_budget = HandoffBudget::of(&self.leases, &[turn.token], now);
+        let handoff_budget = HandoffBudget::for_grant(&self.leases, &[turn.token], now);
         Ok(Some(Grant { tokens: vec![turn.token], term: validity, relay: handoff_budget }))
     }
 
     /// Accepts the granted lease, so that it is not released as an expired offer.
-    pub(crate) fn keep(&self) -> Result<(), Missed> {
-        self.shared.leases.take(self.leases[0].owner).map(drop)
+    pub(crate) fn accept(&self) -> Result<(), OfferExpired> {
+        self.shared.leases.accept(self.leases[0].owner).map(drop)
     }
 
     /// Starts a hold under this lease.
-    pub(crate) fn begin(
+    pub(crate) fn into_hold(
         mut self,
         grant: Grant,
         names: Vec<Locked>,
@@ -202,7 +222,7 @@ impl Claim {
         min_hold: Option<Duration>,
     ) -> Arc<HeldState> {
         self.is_done = true;
-        let Shared { store, env, leases, .. } = &*self.shared;
+        let LockerInner { store, env, leases, .. } = &*self.shared;
         let params = Origin {
             store: Arc::clone(store),
             env: Arc::clone(env),
@@ -210,20 +230,20 @@ impl Claim {
             names,
             least: min_hold,
         };
-        let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.state, grant));
+        let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         let now = env.now();
-        leases.hold(&hold, hold.look_at(now).unwrap_or(now));
+        leases.start_hold(&hold, hold.look_at(now).unwrap_or(now));
         hold
     }
 
     /// Records that the lease is no longer used or renewed.
-    fn given_up(&mut self) {
-        self.state.given_up(over_at(self.shared.env.now(), &self.leases[0]));
+    fn abandon(&mut self) {
+        self.outstanding.given_up(expires_at(self.shared.env.now(), &self.leases[0]));
     }
 }
 
 /// When a lease granted at `sent` and never renewed becomes available to others, including the lock delay.
-fn over_at(sent: Moment, lease: &Lease) -> Moment {
+fn expires_at(sent: Moment, lease: &Lease) -> Moment {
     sent + lease.ttl + lease.lock_delay
 }
 
@@ -232,19 +252,20 @@ impl Drop for Claim {
         if self.is_done || self.shared.env.is_forked() {
             return;
         }
-        self.state.not_answered();
-        let may_hold = !self.state.is_clear();
-        if self.ended.is_none() && !self.shared.leases.give_up(self.leases[0].owner, may_hold) {
+        self.outstanding.not_answered();
+        let may_hold = !self.outstanding.is_clear();
+        if self.ended_hold.is_none() && !self.shared.leases.abandon(self.leases[0].owner, may_hold) {
             return;
         }
         if !may_hold {
             // The store's queue has granted it meanwhile.
-            self.given_up();
+            self.abandon();
         }
         let (shared, leases, locked) = (&self.shared, Arc::clone(&self.leases), self.locked.clone());
-        let mut claim = Self::with(shared, leases, locked, self.state);
-        (claim.ended, claim.was_released, claim.is_done) = (self.ended.take(), self.was_released, true);
+        let mut claim = Self::from_parts(shared, leases, locked, self.outstanding);
+        (claim.ended_hold, claim.release_sent, claim.is_done) =
+            (self.ended_hold.take(), self.release_sent, true);
         claim.is_unused = self.is_unused;
-        shared.env.spawn(Box::pin(claim.release_all()));
+        shared.env.spawn(Box::pin(claim.release_until_clear()));
     }
 }

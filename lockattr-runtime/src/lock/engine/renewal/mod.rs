@@ -13,40 +13,40 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::claim::Claim;
-use super::shared::{RELEASE_TIMEOUT, Shared};
+use super::inner::{LockerInner, RELEASE_TIMEOUT};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::held::HeldState;
 use crate::held::validity::{self, Standing};
 use crate::lease::{Lease, Mode, Renewed};
-use crate::lock::state::flow::{self, Load, Slot};
-use crate::lock::state::table::{Due, Offer};
+use crate::lock::state::limiter::{self, RequestCost, Slot};
+use crate::lock::state::table::{DueWork, Offer};
 use crate::observe;
 use crate::rt::future::{either, until};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
 /// Starts the locker's renewal task, unless it is already running.
-pub(crate) fn start(shared: &Arc<Shared>) -> Result<(), LockError> {
+pub(crate) fn start(shared: &Arc<LockerInner>) -> Result<(), LockError> {
     shared.env.start().map_err(|error| LockError::Setup {
         reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
     })?;
-    if !shared.kept_up.swap(true, Ordering::AcqRel) {
+    if !shared.is_renewal_running.swap(true, Ordering::AcqRel) {
         shared.env.spawn(Box::pin(run(Arc::downgrade(shared))));
     }
     Ok(())
 }
 
-async fn run(weak: Weak<Shared>) {
+async fn run(weak: Weak<LockerInner>) {
     while let Some(shared) = weak.upgrade() {
-        let (env, earlier) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.earlier));
+        let (env, earlier) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.schedule_changed));
         let (due, next) = shared.leases.take_due(env.now());
         for due in due {
             match due {
-                Due::Look(hold) => env.spawn(Box::pin(attend(Arc::clone(&shared), hold))),
-                Due::GiveBack(locked, offer) => {
+                DueWork::CheckHold(hold) => env.spawn(Box::pin(service_hold(Arc::clone(&shared), hold))),
+                DueWork::ReleaseOffer(locked, offer) => {
                     let shared = Arc::clone(&shared);
                     // Spawned because it calls application code, whose panic must not end the renewal task.
-                    env.spawn(Box::pin(async move { give_back(&shared, &locked, *offer) }));
+                    env.spawn(Box::pin(async move { release_expired_offer(&shared, &locked, *offer) }));
                 }
             }
         }
@@ -60,41 +60,43 @@ async fn run(weak: Weak<Shared>) {
     }
 }
 
-fn give_back(shared: &Arc<Shared>, locked: &Locked, offer: Offer) {
+fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offer) {
     let _claim = match offer {
-        Offer::ByStore(turn) => Claim::of_nobody(shared, turn, locked.clone()),
-        Offer::ByTask(hold, _) => Claim::left_by(shared, &hold),
+        Offer::QueueGrant(turn) => Claim::from_unclaimed_grant(shared, turn, locked.clone()),
+        Offer::Handoff(hold, _) => Claim::from_handoff(shared, &hold),
     };
     observe::not_taken_up(locked, shared.store.name());
 }
 
 /// Renews `hold` if that is due, and schedules its next check.
-async fn attend(shared: Arc<Shared>, hold: Arc<HeldState>) {
+async fn service_hold(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
     if let Some((slot, now)) = wait_for_slot(&shared, &hold).await {
         renew(&shared, &hold, slot, now).await;
         if hold.state.may_be_late(now, hold.leases[0].ttl) {
-            shared.env.spawn(Box::pin(look_for_others(Arc::clone(&shared), Arc::clone(&hold))));
+            shared.env.spawn(Box::pin(check_token(Arc::clone(&shared), Arc::clone(&hold))));
         }
     }
-    let Some(next) = hold.look_at(shared.env.now()) else { return pinned::watch(&shared, &hold).await };
+    let Some(next) = hold.look_at(shared.env.now()) else {
+        return pinned::wait_for_unpin(&shared, &hold).await;
+    };
     // Schedule before logging, because the application's subscriber may panic.
-    shared.leases.look_at(&hold, next);
+    shared.leases.schedule(&hold, next);
     if hold.standing() == Standing::Held {
-        look_at_body(&shared, &hold);
+        check_body_polled(&shared, &hold);
     }
 }
 
 /// Waits until the limiter admits a renewal, and returns the send time. `None` if no renewal is due by then.
-async fn wait_for_slot<'a>(shared: &'a Shared, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
+async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
     let due = || {
         Some(shared.env.now()).filter(|now| hold.step(|validity| validity.due(*now)) == validity::Due::Renew)
     };
     let mut now = due()?;
     let (deadline, timeout, is_retry) =
         hold.step(|validity| (validity.stop_at(), validity.renewal_timeout(now), validity.is_retrying()));
-    let limiter = if is_retry { &shared.renewals.retries } else { &shared.renewals.first };
-    let (keys, demand) = (hold.leases.len() as u64, flow::demand(&hold.leases));
-    let mut slot = limiter.enter(&shared.env, Load { keys, demand, deadline, timeout });
+    let limiter = if is_retry { &shared.renewals.retries } else { &shared.renewals.first_attempts };
+    let (keys, demand) = (hold.leases.len() as u64, limiter::renewal_rate(&hold.leases));
+    let mut slot = limiter.enter(&shared.env, RequestCost { keys, renewal_rate: demand, deadline, timeout });
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
         let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
@@ -109,9 +111,9 @@ async fn wait_for_slot<'a>(shared: &'a Shared, hold: &HeldState) -> Option<(Slot
 
 /// Marks the lock as lost if its renewal is dropped midway: by a panic in the store or a subscriber, or with its
 /// runtime.
-struct Alarm<'a>(Option<&'a HeldState>);
+struct LoseOnPanic<'a>(Option<&'a HeldState>);
 
-impl Drop for Alarm<'_> {
+impl Drop for LoseOnPanic<'_> {
     fn drop(&mut self) {
         if let Some(hold) = self.0 {
             hold.lose(LossCause::RenewalDied);
@@ -119,15 +121,15 @@ impl Drop for Alarm<'_> {
     }
 }
 
-async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) {
+async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Moment) {
     let _renewing = hold.renewing.lock().await;
     if hold.last_standing() != Standing::Held {
         return;
     }
-    let mut lose_on_panic = Alarm(Some(hold));
+    let mut lose_on_panic = LoseOnPanic(Some(hold));
     let limit = hold.step(|validity| validity.renewal_timeout(sent));
     let response = {
-        let timeout = pin!(time_out(shared, hold, &slot, sent, limit));
+        let timeout = pin!(wait_for_timeout(shared, hold, &slot, sent, limit));
         until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, &hold.leases))).await
     };
     let (now, random) = (shared.env.now(), shared.env.random());
@@ -173,9 +175,15 @@ async fn renew(shared: &Shared, hold: &HeldState, slot: Slot<'_>, sent: Moment) 
 /// Completes when a renewal has timed out. On a very slow link, even the minimum number of concurrent renewals takes
 /// longer than `limit`. Retrying would then waste every response, so the timeout is extended while earlier renewals
 /// complete.
-async fn time_out(shared: &Shared, hold: &HeldState, slot: &Slot<'_>, sent: Moment, limit: Duration) {
+async fn wait_for_timeout(
+    shared: &LockerInner,
+    hold: &HeldState,
+    slot: &Slot<'_>,
+    sent: Moment,
+    limit: Duration,
+) {
     let (deadline, is_retry) = hold.step(|validity| (validity.stop_at(), validity.is_retrying()));
-    let is_crowded = || shared.leases.load().0 as u64 > flow::MIN_WINDOW;
+    let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_LIMIT;
     // A retry may be queued behind abandoned attempts of other locks, whose responses are never observed.
     let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
     loop {
@@ -191,7 +199,10 @@ async fn time_out(shared: &Shared, hold: &HeldState, slot: &Slot<'_>, sent: Mome
 /// Renews all leases, and returns the shortest remaining time, or `None` if one is lost.
 ///
 /// The renewals are concurrent. In sequence, the last lease could expire while the others are being renewed.
-pub(crate) async fn renew_all(shared: &Shared, leases: &[Lease]) -> Result<Option<Duration>, StoreError> {
+pub(crate) async fn renew_all(
+    shared: &LockerInner,
+    leases: &[Lease],
+) -> Result<Option<Duration>, StoreError> {
     let mut renewals: Vec<_> = leases.iter().map(|lease| shared.store.renew(lease)).collect();
     let mut shortest = Duration::MAX;
     poll_fn(|cx| {
@@ -215,7 +226,7 @@ pub(crate) async fn renew_all(shared: &Shared, leases: &[Lease]) -> Result<Optio
 /// Marks the lock as lost if a key's token shows that another holder has had it since the grant. After a forced
 /// release, a delayed request of the same owner may reacquire the key, and the store renews that lease as if it were
 /// the original.
-async fn look_for_others(shared: Arc<Shared>, hold: Arc<HeldState>) {
+async fn check_token(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
     // A shared key gets new tokens while the lease lasts, and the nodes of a quorum may get them at a renewal.
     if hold.leases[0].mode != Mode::Exclusive || !shared.store.supports(Feature::OneStep) {
         return;
@@ -231,12 +242,12 @@ async fn look_for_others(shared: Arc<Shared>, hold: Arc<HeldState>) {
         }
     };
     // If this times out, the next renewal checks again.
-    shared.within(RELEASE_TIMEOUT, pin!(check)).await;
+    shared.with_timeout(RELEASE_TIMEOUT, pin!(check)).await;
 }
 
 /// Wakes a body that has long been idle. If it is still not polled, its task is stuck and its lock would be renewed
 /// forever, so a warning is logged.
-fn look_at_body(shared: &Shared, hold: &HeldState) {
+fn check_body_polled(shared: &LockerInner, hold: &HeldState) {
     let Some(polled) = hold.guards.last_polled() else { return };
     let idle = shared.env.now().since(polled);
     let ttl = hold.leases[0].ttl;

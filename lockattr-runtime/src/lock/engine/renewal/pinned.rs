@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use crate::held::HeldState;
 use crate::held::validity::Validity;
-use crate::lock::engine::shared::Shared;
+use crate::lock::engine::inner::LockerInner;
 use crate::rt::future::until;
 
-const PAUSE: Duration = Duration::from_millis(250);
+const PIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Clears the pin and wakes the bodies so that they stop, even if the store's driver panics.
-struct End<'a>(&'a HeldState);
+struct UnpinOnDrop<'a>(&'a HeldState);
 
-impl Drop for End<'_> {
+impl Drop for UnpinOnDrop<'_> {
     fn drop(&mut self) {
         self.0.step(Validity::forget_pin);
         self.0.guards.wake_bodies();
@@ -23,8 +23,8 @@ impl Drop for End<'_> {
 }
 
 /// Waits until the bodies of a lost lock have to stop, and wakes them.
-pub(super) async fn watch(shared: &Shared, hold: &HeldState) {
-    let unpin = End(hold);
+pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
+    let unpin = UnpinOnDrop(hold);
     while let Some(deadline) = hold.runs_on_until()
         && !hold.guards.are_gone()
     {
@@ -44,7 +44,7 @@ pub(super) async fn watch(shared: &Shared, hold: &HeldState) {
             }
         }
         let deadline = hold.runs_on_until().unwrap_or_default();
-        shared.env.sleep_until((shared.env.now() + PAUSE).min(deadline)).await;
+        shared.env.sleep_until((shared.env.now() + PIN_POLL_INTERVAL).min(deadline)).await;
     }
     drop(unpin);
 }

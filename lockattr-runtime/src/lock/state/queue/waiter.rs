@@ -30,7 +30,7 @@ pub(super) const INITIAL_RESERVATION: Duration = Duration::from_millis(250);
 /// they would take a whole hold to drain again.
 pub(super) const MIN_SHARER_EXCLUSION: Duration = Duration::from_secs(10);
 /// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
-const MAX_RESPONSE_AGE: Duration = retry::TOLD.saturating_add(Duration::from_millis(100));
+const MAX_RESPONSE_AGE: Duration = retry::FALLBACK_POLL_INTERVAL.saturating_add(Duration::from_millis(100));
 
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,

@@ -10,7 +10,7 @@ mod tests;
 use std::time::Duration;
 
 pub(crate) use self::backoff::Backoff;
-use super::budget::MAX_RELAY;
+use super::handoff_budget::MAX_HANDOFF_SPAN;
 use crate::error::StoreError;
 use crate::held::validity::{Terms, Validity};
 use crate::options::Wait;
@@ -18,79 +18,79 @@ use crate::rt::queue_timeout;
 use crate::time::Moment;
 
 /// The upper bound of the first random delay. It doubles with each attempt.
-const FIRST: Duration = Duration::from_millis(25);
-const LONGEST: Duration = Duration::from_secs(1);
-const SHORTEST: Duration = Duration::from_millis(1);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const MIN_BACKOFF: Duration = Duration::from_millis(1);
 /// A waiter that knows when a lease expires retries up to this much later, so that waiters do not all retry at once.
-const AFTER_EXPIRY: Duration = Duration::from_millis(25);
+const EXPIRY_JITTER: Duration = Duration::from_millis(25);
 /// How often a waiter polls although the store sends it wakeups, in case one is lost.
-pub(super) const TOLD: Duration = Duration::from_secs(1);
+pub(super) const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the store keeps the queue entry of a waiter that stops polling.
-const STAYS: Duration = Duration::from_secs(3);
+const QUEUE_ENTRY_TTL: Duration = Duration::from_secs(3);
 /// How often a waiter for the next window checks whether the current one has been reopened.
-const REOPENED: Duration = Duration::from_secs(60);
+const WINDOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A longer wait is logged, and sends at most two requests a second. A crashed holder's lease has usually expired by
 /// then.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(60);
 /// The attempt at which the backoff stops growing.
-const GROWN: u32 = 6;
+const MAX_BACKOFF_STEP: u32 = 6;
 /// When the key has a new holder, the backoff restarts from this step, 100 ms. The key was briefly free, and a process
 /// that keeps reacquiring it would otherwise win every time.
-const CHANGED: u32 = 2;
+const NEW_HOLDER_BACKOFF_STEP: u32 = 2;
 /// The expiry of one lease may appear to move by this much, because response times vary.
-const ON_THE_WAY: Duration = Duration::from_millis(10);
+const LATENCY_TOLERANCE: Duration = Duration::from_millis(10);
 /// A store that returns `Spent` more often than this to one call violates its contract.
-const MOST_SPENT: u32 = 3;
+const MAX_SPENT_RESPONSES: u32 = 3;
 
 /// The result of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Answer {
+pub(crate) enum AttemptOutcome {
     Granted {
         remaining: Duration,
     },
-    Taken {
+    Held {
         remaining: Duration,
         /// Other keys of the same attempt were granted and then released.
-        undone: bool,
-        news: News,
+        rolled_back: bool,
+        wakeup: WakeupKind,
     },
     Spent,
     /// The request was rejected, timed out, or has an unknown outcome.
     Failed {
         /// Keys of the same attempt may have been released, and that release may still be in flight. It would end the
         /// lease of a later attempt with the same owner.
-        undone: bool,
+        rolled_back: bool,
     },
 }
 
 /// Which wakeup a waiter for a held key can expect from the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum News {
+pub(crate) enum WakeupKind {
     /// None: the waiter must poll.
     None,
     /// A notification that the key may be free.
     Freed,
     /// A grant from the store's queue.
-    Turn,
+    QueueGrant,
     /// None, but polling is rarely needed: a window ends at a known time, unless it is reopened.
     Window,
 }
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Next {
-    Enter(Validity),
+pub(crate) enum NextStep {
+    Acquired(Validity),
     /// Retry at `at`, or earlier on a wakeup. `new_owner` is set if the current owner must not be reused.
-    Again {
+    Retry {
         at: Moment,
-        fresh: bool,
+        new_owner: bool,
     },
-    GiveUp(Reason),
+    GiveUp(GiveUpReason),
 }
 
 /// Why a request ended without a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Reason {
+pub(crate) enum GiveUpReason {
     Busy,
     Store,
     /// Grants arrived too late to be used, or the store returned `Spent` for new owners.
@@ -100,23 +100,23 @@ pub(crate) enum Reason {
 /// The retry state of one acquisition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Retry {
-    terms: Terms,
+    policy: Terms,
     started: Moment,
     deadline: Moment,
     attempts: u32,
     failures: u32,
     /// The last attempt has failed.
     has_just_failed: bool,
-    spent: u32,
+    spent_responses: u32,
     /// The last outcome was `Spent`.
     was_spent: bool,
     /// Until then, the key may be held by an owner that this same call has abandoned, which must not be reported as
     /// busy.
-    in_own_way: Moment,
+    self_blocked_until: Moment,
     /// Why that owner was abandoned. It is reported instead of `Busy`.
-    left_behind: Reason,
+    self_blocked_reason: GiveUpReason,
     /// When the lease that blocked the last attempt expires, according to the store.
-    over_at: Moment,
+    holder_expires_at: Moment,
 }
 
 impl Retry {
@@ -126,17 +126,17 @@ impl Retry {
             Wait::Forever => Moment::NEVER,
         };
         Self {
-            terms: policy,
+            policy,
             started: now,
             deadline,
             attempts: 0,
             failures: 0,
             has_just_failed: false,
-            spent: 0,
+            spent_responses: 0,
             was_spent: false,
-            in_own_way: now,
-            left_behind: Reason::Busy,
-            over_at: Moment::NEVER,
+            self_blocked_until: now,
+            self_blocked_reason: GiveUpReason::Busy,
+            holder_expires_at: Moment::NEVER,
         }
     }
 
@@ -154,23 +154,23 @@ impl Retry {
     }
 
     /// How long the store should keep this waiter in its queue after an attempt sent at `now`.
-    pub(crate) fn stays(&self, now: Moment) -> Duration {
-        if now < self.deadline { STAYS } else { Duration::ZERO }
+    pub(crate) fn entry_ttl(&self, now: Moment) -> Duration {
+        if now < self.deadline { QUEUE_ENTRY_TTL } else { Duration::ZERO }
     }
 
     /// The validity of a queue grant. It is a late response to the request sent at `sent`, so the lease counts from
     /// then. `None` if too little seems to remain at `now`, in which case another attempt must fetch the actual expiry.
-    pub(crate) fn turn(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
-        let validity = Validity::granted(self.terms, sent, now, self.terms.ttl, random);
+    pub(crate) fn validity_of_queue_grant(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
+        let validity = Validity::granted(self.policy, sent, now, self.policy.ttl, random);
         // The lease counts from `sent`, but `max_hold` counts from `now`.
         (self.started <= sent && sent <= now && validity.is_fresh(now))
-            .then(|| validity.passed_on(self.terms, now))
+            .then(|| validity.passed_on(self.policy, now))
     }
 
     /// The timeout of an attempt sent at `now`, if the store responds to nothing. The last attempt gets at least a
     /// second.
     pub(crate) fn attempt_timeout(&self, now: Moment) -> Duration {
-        let max = max_attempt_timeout(self.terms.ttl);
+        let max = max_attempt_timeout(self.policy.ttl);
         if self.deadline == self.started {
             return max;
         }
@@ -179,69 +179,85 @@ impl Retry {
 
     /// How long an attempt sent at `now` may wait in the store's queue.
     pub(crate) fn queue_timeout(&self, now: Moment) -> Duration {
-        let max = queue_timeout::within(max_attempt_timeout(self.terms.ttl));
+        let max = queue_timeout::within(max_attempt_timeout(self.policy.ttl));
         now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(max / 16, max)
     }
 
     /// Records the outcome of an attempt sent at `sent` and completed at `now`, and returns the next step.
-    pub(crate) fn answered(&mut self, sent: Moment, now: Moment, outcome: Answer, random: u64) -> Next {
+    pub(crate) fn on_outcome(
+        &mut self,
+        sent: Moment,
+        now: Moment,
+        outcome: AttemptOutcome,
+        random: u64,
+    ) -> NextStep {
         let had_failed =
-            std::mem::replace(&mut self.has_just_failed, matches!(outcome, Answer::Failed { .. }));
+            std::mem::replace(&mut self.has_just_failed, matches!(outcome, AttemptOutcome::Failed { .. }));
         let step = match outcome {
-            Answer::Granted { remaining } => {
-                let validity = Validity::granted(self.terms, sent, now, remaining, random);
+            AttemptOutcome::Granted { remaining } => {
+                let validity = Validity::granted(self.policy, sent, now, remaining, random);
                 if now < validity.stop_at() {
-                    Next::Enter(validity)
+                    NextStep::Acquired(validity)
                 } else {
-                    (self.in_own_way, self.left_behind) = (now + remaining, Reason::TooLate);
-                    self.again(sent, now, Reason::TooLate, true, random)
+                    (self.self_blocked_until, self.self_blocked_reason) =
+                        (now + remaining, GiveUpReason::TooLate);
+                    self.retry_with_backoff(sent, now, GiveUpReason::TooLate, true, random)
                 }
             }
-            Answer::Taken { remaining, undone: rolled_back, news: wakeup } => {
+            AttemptOutcome::Held { remaining, rolled_back, wakeup } => {
                 // `Held` right after `Spent` means that an earlier owner of this call has used the window.
-                let is_own = std::mem::take(&mut self.was_spent) && wakeup == News::Window;
-                let reason = if is_own || sent < self.in_own_way { self.left_behind } else { Reason::Busy };
-                if wakeup == News::Window && self.deadline < now + remaining {
-                    return Next::GiveUp(reason);
+                let is_own = std::mem::take(&mut self.was_spent) && wakeup == WakeupKind::Window;
+                let reason = if is_own || sent < self.self_blocked_until {
+                    self.self_blocked_reason
+                } else {
+                    GiveUpReason::Busy
+                };
+                if wakeup == WakeupKind::Window && self.deadline < now + remaining {
+                    return NextStep::GiveUp(reason);
                 }
-                if wakeup == News::None && self.has_changed_hands(now, remaining) {
-                    self.attempts = self.attempts.min(CHANGED);
+                if wakeup == WakeupKind::None && self.has_changed_hands(now, remaining) {
+                    self.attempts = self.attempts.min(NEW_HOLDER_BACKOFF_STEP);
                 }
                 let mut delay = match wakeup {
-                    News::Turn => told(random),
-                    News::Freed if self.attempts >= GROWN => told(random),
-                    News::None if self.attempts >= GROWN && now.since(self.started) >= LONG_WAIT => {
-                        told(random)
+                    WakeupKind::QueueGrant => fallback_poll_interval(random),
+                    WakeupKind::Freed if self.attempts >= MAX_BACKOFF_STEP => fallback_poll_interval(random),
+                    WakeupKind::None
+                        if self.attempts >= MAX_BACKOFF_STEP && now.since(self.started) >= LONG_WAIT =>
+                    {
+                        fallback_poll_interval(random)
                     }
-                    News::Window => remaining.min(REOPENED) + drawn(AFTER_EXPIRY, random),
-                    News::Freed | News::None => full_jitter(self.attempts, random),
+                    WakeupKind::Window => {
+                        remaining.min(WINDOW_POLL_INTERVAL) + uniform(EXPIRY_JITTER, random)
+                    }
+                    WakeupKind::Freed | WakeupKind::None => full_jitter(self.attempts, random),
                 };
                 if !remaining.is_zero() {
-                    delay = delay.min(remaining + drawn(AFTER_EXPIRY, random));
+                    delay = delay.min(remaining + uniform(EXPIRY_JITTER, random));
                 }
-                self.again_after(delay, sent, now, reason, rolled_back)
+                self.retry_after_delay(delay, sent, now, reason, rolled_back)
             }
-            Answer::Spent => {
-                self.spent += 1;
-                (self.was_spent, self.left_behind) = (true, Reason::TooLate);
-                if self.spent <= MOST_SPENT {
-                    Next::Again { at: now, fresh: true }
+            AttemptOutcome::Spent => {
+                self.spent_responses += 1;
+                (self.was_spent, self.self_blocked_reason) = (true, GiveUpReason::TooLate);
+                if self.spent_responses <= MAX_SPENT_RESPONSES {
+                    NextStep::Retry { at: now, new_owner: true }
                 } else {
-                    Next::GiveUp(Reason::TooLate)
+                    NextStep::GiveUp(GiveUpReason::TooLate)
                 }
             }
-            Answer::Failed { undone: rolled_back } => {
+            AttemptOutcome::Failed { rolled_back } => {
                 self.failures += 1;
                 if rolled_back {
-                    (self.in_own_way, self.left_behind) = (now + self.terms.ttl, Reason::Store);
+                    (self.self_blocked_until, self.self_blocked_reason) =
+                        (now + self.policy.ttl, GiveUpReason::Store);
                 }
                 if self.deadline == self.started && self.failures == 1 {
-                    Next::Again { at: now, fresh: rolled_back }
+                    NextStep::Retry { at: now, new_owner: rolled_back }
                 } else if now >= self.deadline && had_failed {
                     // Another attempt could take as long as this one.
-                    Next::GiveUp(Reason::Store)
+                    NextStep::GiveUp(GiveUpReason::Store)
                 } else {
-                    self.again(sent, now, Reason::Store, rolled_back, random)
+                    self.retry_with_backoff(sent, now, GiveUpReason::Store, rolled_back, random)
                 }
             }
         };
@@ -250,17 +266,17 @@ impl Retry {
     }
 
     /// Like [`on_outcome`](Self::on_outcome), for an attempt that the store has throttled with `error`.
-    pub(crate) fn throttled(
+    pub(crate) fn on_throttled(
         &mut self,
         now: Moment,
         error: &StoreError,
         rolled_back: bool,
         random: u64,
-    ) -> Next {
-        self.answered(now, now, Answer::Failed { undone: rolled_back }, random);
+    ) -> NextStep {
+        self.on_outcome(now, now, AttemptOutcome::Failed { rolled_back }, random);
         match Backoff::new(self.started, self.deadline).retry_at(error, now, random) {
-            Some(at) => Next::Again { at, fresh: rolled_back },
-            None => Next::GiveUp(Reason::Store),
+            Some(at) => NextStep::Retry { at, new_owner: rolled_back },
+            None => NextStep::GiveUp(GiveUpReason::Store),
         }
     }
 
@@ -269,28 +285,36 @@ impl Retry {
         if remaining.is_zero() {
             return false;
         }
-        let before = std::mem::replace(&mut self.over_at, now + remaining);
+        let before = std::mem::replace(&mut self.holder_expires_at, now + remaining);
         // A renewal moves the end of a lease by a third of its ttl, and all holders usually have the same
         // ttl. A smaller move means a new holder.
-        before + ON_THE_WAY < self.over_at && self.over_at < before + self.terms.ttl / 4
+        before + LATENCY_TOLERANCE < self.holder_expires_at
+            && self.holder_expires_at < before + self.policy.ttl / 4
     }
 
-    fn again(&self, sent: Moment, now: Moment, reason: Reason, new_owner: bool, random: u64) -> Next {
-        self.again_after(full_jitter(self.attempts, random), sent, now, reason, new_owner)
+    fn retry_with_backoff(
+        &self,
+        sent: Moment,
+        now: Moment,
+        reason: GiveUpReason,
+        new_owner: bool,
+        random: u64,
+    ) -> NextStep {
+        self.retry_after_delay(full_jitter(self.attempts, random), sent, now, reason, new_owner)
     }
 
-    fn again_after(
+    fn retry_after_delay(
         &self,
         delay: Duration,
         sent: Moment,
         now: Moment,
-        reason: Reason,
+        reason: GiveUpReason,
         new_owner: bool,
-    ) -> Next {
+    ) -> NextStep {
         if sent >= self.deadline {
-            return Next::GiveUp(reason);
+            return NextStep::GiveUp(reason);
         }
-        Next::Again { at: (now + delay).min(self.deadline.max(now)), fresh: new_owner }
+        NextStep::Retry { at: (now + delay).min(self.deadline.max(now)), new_owner }
     }
 }
 
@@ -301,25 +325,25 @@ pub(crate) fn max_attempt_timeout(ttl: Duration) -> Duration {
 
 /// The delay before polling a key that is held in this process. `reports_waiters` is whether the store reports remote
 /// waiters to the holder.
-pub(crate) fn behind_local_holder(reports_waiters: bool, random: u64) -> Duration {
+pub(crate) fn local_holder_delay(reports_waiters: bool, random: u64) -> Duration {
     // A request in flight would prevent a handoff.
-    if reports_waiters { told(random) } else { MAX_RELAY + full_jitter(0, random) }
+    if reports_waiters { fallback_poll_interval(random) } else { MAX_HANDOFF_SPAN + full_jitter(0, random) }
 }
 
 /// About a second, with jitter: the delay between polls of a waiter that relies on wakeups.
-fn told(random: u64) -> Duration {
-    TOLD * 19 / 20 + drawn(TOLD / 10, random)
+fn fallback_poll_interval(random: u64) -> Duration {
+    FALLBACK_POLL_INTERVAL * 19 / 20 + uniform(FALLBACK_POLL_INTERVAL / 10, random)
 }
 
 /// The backoff after attempt number `attempt` (from 0): uniformly random up to 25 ms, 50 ms, … 1 s, so that waiters
 /// that start together spread out (M. Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015).
 pub(crate) fn full_jitter(attempt: u32, random: u64) -> Duration {
-    let max = FIRST.saturating_mul(1 << attempt.min(10)).min(LONGEST);
-    drawn(max, random).max(SHORTEST)
+    let max = INITIAL_BACKOFF.saturating_mul(1 << attempt.min(10)).min(MAX_BACKOFF);
+    uniform(max, random).max(MIN_BACKOFF)
 }
 
 /// A uniformly random duration from zero to `max`.
-pub(crate) fn drawn(max: Duration, random: u64) -> Duration {
+pub(crate) fn uniform(max: Duration, random: u64) -> Duration {
     let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random % nanos.saturating_add(1).max(1))
 }

@@ -12,30 +12,31 @@ fn retry(wait: Duration) -> Retry {
     Retry::new(Terms { ttl: TTL, renews: true, max_hold: None }, Wait::AtMost(wait), at(0))
 }
 
-const FAILED: Answer = Answer::Failed { undone: false };
-const TAKEN: Answer = Answer::Taken { remaining: TTL, undone: false, news: News::None };
+const FAILED: AttemptOutcome = AttemptOutcome::Failed { rolled_back: false };
+const HELD: AttemptOutcome =
+    AttemptOutcome::Held { remaining: TTL, rolled_back: false, wakeup: WakeupKind::None };
 
 #[test]
-fn without_a_wait_one_answer_decides() {
+fn without_a_wait_a_held_key_is_busy_at_once() {
     let mut retry = retry(Duration::ZERO);
-    assert_eq!(retry.answered(at(0), at(1), TAKEN, 0), Next::GiveUp(Reason::Busy));
+    assert_eq!(retry.on_outcome(at(0), at(1), HELD, 0), NextStep::GiveUp(GiveUpReason::Busy));
 }
 
 #[test]
 fn without_a_wait_a_failure_is_tried_once_more_with_the_same_owner() {
     let mut retry = retry(Duration::ZERO);
-    assert_eq!(retry.answered(at(0), at(9), FAILED, 0), Next::Again { at: at(9), fresh: false });
-    assert_eq!(retry.answered(at(9), at(20), FAILED, 0), Next::GiveUp(Reason::Store));
+    assert_eq!(retry.on_outcome(at(0), at(9), FAILED, 0), NextStep::Retry { at: at(9), new_owner: false });
+    assert_eq!(retry.on_outcome(at(9), at(20), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
-fn after_keys_were_given_back_on_the_way_the_owner_is_another() {
+fn a_rolled_back_attempt_is_retried_with_a_new_owner() {
     for wait in [Duration::ZERO, Duration::from_secs(60)] {
         let mut retry = retry(wait);
-        let failed = Answer::Failed { undone: true };
-        assert!(matches!(retry.answered(at(0), at(9), failed, 0), Next::Again { fresh: true, .. }));
+        let failed = AttemptOutcome::Failed { rolled_back: true };
+        assert!(matches!(retry.on_outcome(at(0), at(9), failed, 0), NextStep::Retry { new_owner: true, .. }));
         // A lease that the earlier owner left behind must not be reported as busy.
-        assert_eq!(retry.answered(at(60_000), at(60_001), TAKEN, 0), Next::GiveUp(Reason::Store));
+        assert_eq!(retry.on_outcome(at(60_000), at(60_001), HELD, 0), NextStep::GiveUp(GiveUpReason::Store));
     }
 }
 
@@ -46,13 +47,13 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
     loop {
         attempts += 1;
         assert!(attempts < 1_000, "it never gives up");
-        match retry.answered(now, now, TAKEN, u64::MAX / 3) {
-            Next::Again { at: next, fresh: new_owner } => {
+        match retry.on_outcome(now, now, HELD, u64::MAX / 3) {
+            NextStep::Retry { at: next, new_owner } => {
                 assert!(!new_owner && next >= now && next <= at(500));
                 now = next;
             }
             step => {
-                assert_eq!((step, now), (Next::GiveUp(Reason::Busy), at(500)));
+                assert_eq!((step, now), (NextStep::GiveUp(GiveUpReason::Busy), at(500)));
                 break;
             }
         }
@@ -62,49 +63,62 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
 
 #[test]
 fn a_window_that_outlasts_the_wait_is_not_waited_for() {
-    let window = |seconds| Answer::Taken {
+    let window = |seconds| AttemptOutcome::Held {
         remaining: Duration::from_secs(seconds),
-        undone: false,
-        news: News::Window,
+        rolled_back: false,
+        wakeup: WakeupKind::Window,
     };
-    assert_eq!(retry(TTL).answered(at(0), at(1), window(61), 0), Next::GiveUp(Reason::Busy));
-    assert!(matches!(retry(TTL).answered(at(0), at(1), window(59), 0), Next::Again { .. }));
+    assert_eq!(retry(TTL).on_outcome(at(0), at(1), window(61), 0), NextStep::GiveUp(GiveUpReason::Busy));
+    assert!(matches!(retry(TTL).on_outcome(at(0), at(1), window(59), 0), NextStep::Retry { .. }));
 }
 
 #[test]
-fn a_grant_that_comes_too_late_is_not_believed() {
+fn a_grant_that_arrives_too_late_is_discarded() {
     let mut retry = retry(Duration::from_secs(100));
-    let granted = Answer::Granted { remaining: TTL };
-    assert!(matches!(retry.answered(at(0), at(53_398), granted, 0), Next::Again { fresh: true, .. }));
-    assert!(matches!(retry.answered(at(0), at(53_397), granted, 0), Next::Enter(_)));
+    let granted = AttemptOutcome::Granted { remaining: TTL };
+    assert!(matches!(
+        retry.on_outcome(at(0), at(53_398), granted, 0),
+        NextStep::Retry { new_owner: true, .. }
+    ));
+    assert!(matches!(retry.on_outcome(at(0), at(53_397), granted, 0), NextStep::Acquired(_)));
 }
 
 #[test]
-fn what_a_grant_that_came_too_late_left_behind_is_not_busy() {
+fn a_key_held_by_our_own_discarded_grant_is_not_reported_as_busy() {
     let mut retry = retry(Duration::from_secs(60));
-    let granted = Answer::Granted { remaining: TTL };
-    assert!(matches!(retry.answered(at(0), at(54_000), granted, 0), Next::Again { fresh: true, .. }));
+    let granted = AttemptOutcome::Granted { remaining: TTL };
+    assert!(matches!(
+        retry.on_outcome(at(0), at(54_000), granted, 0),
+        NextStep::Retry { new_owner: true, .. }
+    ));
     let mut later = retry.clone();
-    assert_eq!(retry.answered(at(60_000), at(60_001), TAKEN, 0), Next::GiveUp(Reason::TooLate));
-    assert_eq!(later.answered(at(114_000), at(114_001), TAKEN, 0), Next::GiveUp(Reason::Busy));
+    assert_eq!(retry.on_outcome(at(60_000), at(60_001), HELD, 0), NextStep::GiveUp(GiveUpReason::TooLate));
+    assert_eq!(later.on_outcome(at(114_000), at(114_001), HELD, 0), NextStep::GiveUp(GiveUpReason::Busy));
 }
 
 #[test]
-fn a_spent_owner_is_replaced_but_not_for_ever() {
+fn a_spent_owner_is_replaced_a_limited_number_of_times() {
     let mut retry = retry(Duration::from_secs(100));
-    for _ in 0..MOST_SPENT {
-        let step = retry.answered(at(0), at(1), Answer::Spent, 0);
-        assert_eq!(step, Next::Again { at: at(1), fresh: true });
+    for _ in 0..MAX_SPENT_RESPONSES {
+        let step = retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0);
+        assert_eq!(step, NextStep::Retry { at: at(1), new_owner: true });
     }
-    assert_eq!(retry.answered(at(0), at(1), Answer::Spent, 0), Next::GiveUp(Reason::TooLate));
+    assert_eq!(
+        retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0),
+        NextStep::GiveUp(GiveUpReason::TooLate)
+    );
 }
 
 #[test]
-fn a_known_expiry_shortens_the_pause() {
+fn a_known_expiry_shortens_the_backoff() {
     let mut retry = retry(Duration::from_secs(100));
-    let taken = Answer::Taken { remaining: Duration::from_millis(3), undone: false, news: News::None };
+    let taken = AttemptOutcome::Held {
+        remaining: Duration::from_millis(3),
+        rolled_back: false,
+        wakeup: WakeupKind::None,
+    };
     for _ in 0..20 {
-        let Next::Again { at: next, .. } = retry.answered(at(0), at(0), taken, u64::MAX / 5) else {
+        let NextStep::Retry { at: next, .. } = retry.on_outcome(at(0), at(0), taken, u64::MAX / 5) else {
             panic!("it gave up")
         };
         assert!(next <= at(28));
@@ -112,14 +126,19 @@ fn a_known_expiry_shortens_the_pause() {
 }
 
 /// The longest delay among a hundred attempts, while the key gets a new holder every `lasts`.
-fn longest_pause(ttl: Duration, lasts: Duration, wakeup: News) -> Duration {
+fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration {
     let policy = Terms { ttl, renews: true, max_hold: None };
     let (mut retry, mut now, mut longest) = (Retry::new(policy, Wait::Forever, at(0)), at(0), Duration::ZERO);
     for random in (1..=100_u64).map(|number| number.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
         let age = now.since(at(0)).as_nanos() % lasts.as_nanos();
         let remaining = ttl.saturating_sub(Duration::from_nanos(u64::try_from(age).unwrap_or_default()));
-        let step = retry.answered(now, now, Answer::Taken { remaining, undone: false, news: wakeup }, random);
-        let Next::Again { at: next, .. } = step else { panic!("{step:?}") };
+        let step = retry.on_outcome(
+            now,
+            now,
+            AttemptOutcome::Held { remaining, rolled_back: false, wakeup },
+            random,
+        );
+        let NextStep::Retry { at: next, .. } = step else { panic!("{step:?}") };
         longest = longest.max(now.until(next));
         now = next;
     }
@@ -127,95 +146,96 @@ fn longest_pause(ttl: Duration, lasts: Duration, wakeup: News) -> Duration {
 }
 
 #[test]
-fn a_key_that_changes_hands_is_asked_for_more_often_than_one_that_is_renewed() {
+fn a_key_that_changes_hands_is_polled_more_often_than_one_that_is_renewed() {
     const SECOND: Duration = Duration::from_secs(1);
-    let brief = longest_pause(TTL, Duration::from_millis(6), News::None);
+    let brief = longest_delay(TTL, Duration::from_millis(6), WakeupKind::None);
     assert!(brief <= SECOND / 4, "{brief:?}");
     for ttl in [SECOND * 3, SECOND * 10, TTL] {
-        assert!(longest_pause(ttl, ttl * 3 / 10, News::None) > SECOND * 4 / 5, "{ttl:?}");
+        assert!(longest_delay(ttl, ttl * 3 / 10, WakeupKind::None) > SECOND * 4 / 5, "{ttl:?}");
     }
 }
 
 #[test]
-fn a_waiter_that_will_be_told_asks_once_a_second() {
-    for wakeup in [News::Freed, News::Turn] {
-        let longest = longest_pause(TTL, Duration::from_millis(6), wakeup).as_millis();
+fn a_waiter_with_wakeups_polls_once_a_second() {
+    for wakeup in [WakeupKind::Freed, WakeupKind::QueueGrant] {
+        let longest = longest_delay(TTL, Duration::from_millis(6), wakeup).as_millis();
         assert!((1_000..=1_050).contains(&longest), "{longest}");
     }
 }
 
 #[test]
-fn a_failure_after_taken_is_a_store_failure() {
+fn a_failure_after_a_held_response_is_a_store_failure() {
     let mut retry = retry(Duration::from_millis(100));
-    retry.answered(at(0), at(1), TAKEN, 0);
-    assert_eq!(retry.answered(at(100), at(101), FAILED, 0), Next::GiveUp(Reason::Store));
+    retry.on_outcome(at(0), at(1), HELD, 0);
+    assert_eq!(retry.on_outcome(at(100), at(101), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
-fn a_failure_that_comes_after_the_wait_ends_it_unless_it_is_the_first() {
+fn a_failure_past_the_deadline_is_final_unless_it_is_the_first() {
     let mut retry = retry(Duration::from_secs(2));
     let mut late = retry.clone();
-    assert!(matches!(late.answered(at(0), at(2_001), FAILED, 0), Next::Again { .. }));
-    retry.answered(at(0), at(800), FAILED, 0);
-    assert_eq!(retry.answered(at(1_999), at(2_800), FAILED, 0), Next::GiveUp(Reason::Store));
+    assert!(matches!(late.on_outcome(at(0), at(2_001), FAILED, 0), NextStep::Retry { .. }));
+    retry.on_outcome(at(0), at(800), FAILED, 0);
+    assert_eq!(retry.on_outcome(at(1_999), at(2_800), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
-fn a_failure_long_before_does_not_end_the_wait() {
+fn only_consecutive_failures_cancel_the_final_attempt() {
     let mut retry = retry(Duration::from_millis(500));
-    for (outcome, now) in [(FAILED, 0), (TAKEN, 100), (FAILED, 600)] {
-        let step = retry.answered(at(now.min(400)), at(now), outcome, 0);
-        assert!(matches!(step, Next::Again { .. }), "{step:?} at {now}");
+    for (outcome, now) in [(FAILED, 0), (HELD, 100), (FAILED, 600)] {
+        let step = retry.on_outcome(at(now.min(400)), at(now), outcome, 0);
+        assert!(matches!(step, NextStep::Retry { .. }), "{step:?} at {now}");
     }
-    assert_eq!(retry.answered(at(450), at(700), FAILED, 0), Next::GiveUp(Reason::Store));
+    assert_eq!(retry.on_outcome(at(450), at(700), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
-fn pauses_grow_to_a_second_and_never_beyond() {
+fn the_backoff_is_capped_at_one_second() {
     for attempt in 0..40 {
-        let max = Duration::from_millis(25 << attempt.min(6)).min(LONGEST);
+        let max = Duration::from_millis(25 << attempt.min(6)).min(MAX_BACKOFF);
         for random in [0, 1, 7, u64::MAX / 3, u64::MAX] {
             let pause = full_jitter(attempt, random);
-            assert!(pause >= SHORTEST && pause <= max, "{attempt} {random} {pause:?}");
+            assert!(pause >= MIN_BACKOFF && pause <= max, "{attempt} {random} {pause:?}");
         }
     }
 }
 
 /// The random number that yields a delay of `millis` from any range that contains it.
-fn draws(millis: u64) -> u64 {
+fn random_for_millis(millis: u64) -> u64 {
     millis * 1_000_000
 }
 
-fn taken(millis: u64, wakeup: News) -> Answer {
-    Answer::Taken { remaining: Duration::from_millis(millis), undone: false, news: wakeup }
+fn held(millis: u64, wakeup: WakeupKind) -> AttemptOutcome {
+    AttemptOutcome::Held { remaining: Duration::from_millis(millis), rolled_back: false, wakeup }
 }
 
-fn again_at(millis: u64) -> Next {
-    Next::Again { at: at(millis), fresh: false }
+fn retry_at(millis: u64) -> NextStep {
+    NextStep::Retry { at: at(millis), new_owner: false }
 }
 
 #[test]
 fn the_first_attempt_on_a_locally_held_key_leaves_time_for_a_handoff() {
-    assert_eq!(behind_local_holder(false, draws(25)).as_millis(), 30);
-    for (random, millis) in [(0, 950), (draws(100), 1_050), (draws(100) + 1, 950)] {
-        assert_eq!(behind_local_holder(true, random).as_millis(), millis);
+    assert_eq!(local_holder_delay(false, random_for_millis(25)).as_millis(), 30);
+    for (random, millis) in [(0, 950), (random_for_millis(100), 1_050), (random_for_millis(100) + 1, 950)] {
+        assert_eq!(local_holder_delay(true, random).as_millis(), millis);
     }
 }
 
 #[test]
 fn the_last_attempt_leaves_the_queue() {
-    assert_eq!(retry(TTL).stays(at(59_999)), STAYS);
-    assert_eq!(retry(TTL).stays(at(60_000)), Duration::ZERO);
+    assert_eq!(retry(TTL).entry_ttl(at(59_999)), QUEUE_ENTRY_TTL);
+    assert_eq!(retry(TTL).entry_ttl(at(60_000)), Duration::ZERO);
 }
 
 #[test]
 fn a_queue_grant_must_be_fresh_and_belong_to_this_request() {
-    let entered = |sent, now| retry(TTL).turn(sent, now, 0).map(|validity| validity.entered());
+    let entered =
+        |sent, now| retry(TTL).validity_of_queue_grant(sent, now, 0).map(|validity| validity.entered());
     assert_eq!(entered(at(0), at(0)), Some(at(0)));
     assert_eq!(entered(at(0), at(23_398)), Some(at(23_398)));
     assert_eq!(entered(at(0), at(23_399)), None);
     assert_eq!(entered(at(1), at(0)), None);
-    assert_eq!(entered(at(0) - SHORTEST, at(0)), None);
+    assert_eq!(entered(at(0) - MIN_BACKOFF, at(0)), None);
 }
 
 #[test]
@@ -231,25 +251,29 @@ fn an_attempt_times_out_after_a_sixth_of_the_ttl_or_near_the_deadline() {
 fn failures_within_the_wait_are_counted_and_backed_off() {
     let mut retry = retry(TTL);
     for (failures, pause) in [(1, 25), (2, 50), (3, 100)] {
-        assert_eq!(retry.answered(at(0), at(0), FAILED, draws(pause)), again_at(pause));
+        assert_eq!(retry.on_outcome(at(0), at(0), FAILED, random_for_millis(pause)), retry_at(pause));
         assert_eq!(retry.failures(), failures);
     }
 }
 
 #[test]
 fn a_window_is_retried_just_after_its_end_and_once_a_minute() {
-    let next = |wait, left| retry(wait).answered(at(0), at(0), taken(left, News::Window), draws(7));
-    assert_eq!(next(TTL, 5_000), again_at(5_007));
-    assert_eq!(next(TTL, 60_000), again_at(60_000));
-    assert_eq!(next(TTL * 10, 300_000), again_at(60_007));
+    let next = |wait, left| {
+        retry(wait).on_outcome(at(0), at(0), held(left, WakeupKind::Window), random_for_millis(7))
+    };
+    assert_eq!(next(TTL, 5_000), retry_at(5_007));
+    assert_eq!(next(TTL, 60_000), retry_at(60_000));
+    assert_eq!(next(TTL * 10, 300_000), retry_at(60_007));
 }
 
 #[test]
 fn a_window_used_by_a_spent_owner_of_this_request_is_not_busy() {
-    for (wakeup, reason) in [(News::Window, Reason::TooLate), (News::None, Reason::Busy)] {
+    for (wakeup, reason) in
+        [(WakeupKind::Window, GiveUpReason::TooLate), (WakeupKind::None, GiveUpReason::Busy)]
+    {
         let mut retry = retry(Duration::ZERO);
-        retry.answered(at(0), at(1), Answer::Spent, 0);
-        assert_eq!(retry.answered(at(1), at(2), taken(5_000, wakeup), 0), Next::GiveUp(reason));
+        retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0);
+        assert_eq!(retry.on_outcome(at(1), at(2), held(5_000, wakeup), 0), NextStep::GiveUp(reason));
     }
 }
 
@@ -257,7 +281,10 @@ fn a_window_used_by_a_spent_owner_of_this_request_is_not_busy() {
 fn a_notified_waiter_backs_off_before_it_relies_on_notifications() {
     let mut retry = retry(TTL);
     for pause in [7, 7, 7, 7, 7, 7, 957, 957] {
-        assert_eq!(retry.answered(at(0), at(0), taken(60_000, News::Freed), draws(7)), again_at(pause));
+        assert_eq!(
+            retry.on_outcome(at(0), at(0), held(60_000, WakeupKind::Freed), random_for_millis(7)),
+            retry_at(pause)
+        );
     }
 }
 
@@ -275,7 +302,7 @@ fn the_deadline_and_the_first_attempt_are_recorded() {
     let mut retry = retry(TTL);
     assert_eq!(retry.deadline(), at(60_000));
     assert!(!retry.has_attempted());
-    retry.answered(at(0), at(1), TAKEN, 0);
+    retry.on_outcome(at(0), at(1), HELD, 0);
     assert!(retry.has_attempted());
 }
 
@@ -288,8 +315,10 @@ fn the_queue_timeout_shrinks_towards_the_deadline_down_to_a_sixteenth() {
 
 #[test]
 fn only_a_long_wait_with_many_attempts_polls_once_a_second() {
-    for (attempts, now, pause) in [(GROWN, 60_000, 950), (GROWN, 59_999, 1), (GROWN - 1, 60_000, 1)] {
+    for (attempts, now, pause) in
+        [(MAX_BACKOFF_STEP, 60_000, 950), (MAX_BACKOFF_STEP, 59_999, 1), (MAX_BACKOFF_STEP - 1, 60_000, 1)]
+    {
         let mut retry = Retry { attempts, ..retry(TTL * 2) };
-        assert_eq!(retry.answered(at(now), at(now), TAKEN, 0), again_at(now + pause));
+        assert_eq!(retry.on_outcome(at(now), at(now), HELD, 0), retry_at(now + pause));
     }
 }

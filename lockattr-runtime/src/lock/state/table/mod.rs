@@ -4,7 +4,7 @@
 //! Invariants: a hold starts only under a lease that is in the table and is not being released. An offer that is not
 //! taken in time is released. Nothing here sends a request: `engine::renewal` does the due work.
 
-mod stalled;
+mod blocked_thread;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +16,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use self::stalled::Release;
+use self::blocked_thread::ReleaseState;
 use self::totals::Totals;
-use super::flow::Rate;
+use super::limiter::Rate;
 use crate::error::Locked;
 use crate::held::validity::Standing;
 use crate::held::{Grant, HeldState};
@@ -29,34 +29,34 @@ use crate::time::Moment;
 
 /// How long a task has to take an offer. If the task is not being polled, other processes should not have to wait for
 /// it.
-const PATIENCE: Duration = Duration::from_millis(20);
+const OFFER_TIMEOUT: Duration = Duration::from_millis(20);
 /// A locker that holds more keys than this spreads their first renewals.
-const MANY: usize = 64;
+const MANY_KEYS_THRESHOLD: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct LeaseTable {
     table: Mutex<Table>,
-    are_many: AtomicBool,
+    holds_many_keys: AtomicBool,
     /// Notified when work becomes due before the renewal task would wake, and when the locker is dropped.
-    pub(crate) earlier: Arc<Notify>,
+    pub(crate) schedule_changed: Arc<Notify>,
     /// Notified when a lease is not held any more, or has left the table.
     pub(crate) changed: Notify,
 }
 
 struct Table {
-    of: BTreeMap<Owner, Entry>,
+    entries: BTreeMap<Owner, LeaseEntry>,
     /// How many releases have finished.
-    settled: u64,
+    finished_releases: u64,
     held: Totals,
     /// The keys being released, each with its owner.
-    going_back: BTreeSet<(Arc<str>, Owner)>,
+    releasing: BTreeSet<(Arc<str>, Owner)>,
     /// When each lease must next be checked.
     due: BTreeSet<(Moment, Owner)>,
     /// When the renewal task's timer fires. Only work due before that needs to wake it.
-    asleep_until: Moment,
+    next_timer_at: Moment,
 }
 
-struct Entry {
+struct LeaseEntry {
     leases: Arc<[Lease]>,
     locked: Locked,
     /// Wakes the requesting task on a queue grant. `None` if the task does not wait.
@@ -64,7 +64,7 @@ struct Entry {
     /// The thread on which the lease was requested.
     thread: ThreadId,
     stage: Stage,
-    release: Release,
+    release: ReleaseState,
     /// Its time in `Table::due`, or `NEVER` if it is not scheduled.
     due: Moment,
 }
@@ -72,55 +72,55 @@ struct Entry {
 /// The stage of a lease's life, which determines who is responsible for it.
 enum Stage {
     /// A task is requesting it. The store's queue may grant it at any time.
-    Asked,
+    Requested,
     /// The requesting task has accepted the grant, and is about to start its hold.
-    Taken,
+    Granted,
     /// It is waiting, until the given deadline, for a task to take it.
     Offered(Box<Offer>, Moment),
     /// It is held by guards, or by the keeper for the rest of its minimum hold.
     Held(Arc<HeldState>),
     /// Its last guard or a background task is releasing it.
-    GoingBack,
+    Releasing,
 }
 
 /// A lease that a task can take without sending a request.
 pub(crate) enum Offer {
     /// A grant from the store's queue, in response to an earlier request.
-    ByStore(Turn),
+    QueueGrant(Turn),
     /// A handoff from the local task that held it.
-    ByTask(Arc<HeldState>, Grant),
+    Handoff(Arc<HeldState>, Grant),
 }
 
 /// Work that the renewal task must do for a lease.
-pub(crate) enum Due {
-    Look(Arc<HeldState>),
+pub(crate) enum DueWork {
+    CheckHold(Arc<HeldState>),
     /// The offer was not taken in time.
-    GiveBack(Locked, Box<Offer>),
+    ReleaseOffer(Locked, Box<Offer>),
 }
 
 /// The offer was not taken in time, so its lease is being released.
 #[derive(Debug)]
-pub(crate) struct Missed;
+pub(crate) struct OfferExpired;
 
 impl LeaseTable {
     /// Registers `leases`, which a task is about to request.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
         let (owner, thread) = (leases[0].owner, executor::mark());
-        let (stage, release) = (Stage::Asked, Release::Other);
+        let (stage, release) = (Stage::Requested, ReleaseState::Other);
         self.table()
-            .of
-            .insert(owner, Entry { leases, locked, wake, thread, stage, release, due: Moment::NEVER });
+            .entries
+            .insert(owner, LeaseEntry { leases, locked, wake, thread, stage, release, due: Moment::NEVER });
     }
 
     /// Offers a queue grant to the task that requested it, or returns it in `Err` if the owner is unknown. That happens
     /// when a delayed request enqueues the owner again after its task has given up.
-    pub(crate) fn deliver(&self, turn: Turn, now: Moment) -> Result<(), Turn> {
+    pub(crate) fn deliver_queue_grant(&self, turn: Turn, now: Moment) -> Result<(), Turn> {
         let mut table = self.table();
-        let Some(entry) = table.of.get(&turn.owner) else { return Err(turn) };
+        let Some(entry) = table.entries.get(&turn.owner) else { return Err(turn) };
         // In any other stage, whoever holds or releases the lease also covers this grant.
-        if matches!(entry.stage, Stage::Asked) {
+        if matches!(entry.stage, Stage::Requested) {
             let wake = entry.wake.clone();
-            self.offer(&mut table, turn.owner, Offer::ByStore(turn), now);
+            self.offer(&mut table, turn.owner, Offer::QueueGrant(turn), now);
             drop(table);
             wake.inspect(|wake| wake.notify_one());
         }
@@ -128,86 +128,88 @@ impl LeaseTable {
     }
 
     /// Offers the lease of `hold`, which has ended, to the next local task.
-    pub(crate) fn leave_to_next(&self, hold: &Arc<HeldState>, grant: Grant, now: Moment) {
-        self.offer(&mut self.table(), hold.owner(), Offer::ByTask(Arc::clone(hold), grant), now);
+    pub(crate) fn offer_to_next(&self, hold: &Arc<HeldState>, grant: Grant, now: Moment) {
+        self.offer(&mut self.table(), hold.owner(), Offer::Handoff(Arc::clone(hold), grant), now);
         self.changed.notify_waiters();
     }
 
     /// Whether the lease of `owner` has left the `Requested` stage, so that its task need not wait for a response.
-    pub(crate) fn has_news(&self, owner: Owner) -> bool {
-        !matches!(self.table().of.get(&owner), Some(Entry { stage: Stage::Asked, .. }))
+    pub(crate) fn has_offer(&self, owner: Owner) -> bool {
+        !matches!(self.table().entries.get(&owner), Some(LeaseEntry { stage: Stage::Requested, .. }))
     }
 
     /// Accepts the granted lease of `owner`, and returns its offer, if any. From then on, only the caller can start its
     /// release.
-    pub(crate) fn take(&self, owner: Owner) -> Result<Option<Offer>, Missed> {
+    pub(crate) fn accept(&self, owner: Owner) -> Result<Option<Offer>, OfferExpired> {
         let mut table = self.table();
-        let entry = table.of.get_mut(&owner).ok_or(Missed)?;
-        match std::mem::replace(&mut entry.stage, Stage::Taken) {
-            Stage::Asked | Stage::Taken => Ok(None),
+        let entry = table.entries.get_mut(&owner).ok_or(OfferExpired)?;
+        match std::mem::replace(&mut entry.stage, Stage::Granted) {
+            Stage::Requested | Stage::Granted => Ok(None),
             Stage::Offered(offer, _) => Ok(Some(*offer)),
             elsewhere => {
                 entry.stage = elsewhere;
-                Err(Missed)
+                Err(OfferExpired)
             }
         }
     }
 
     /// Returns the lease of `owner` to the `Requested` stage, because its offer was unusable.
-    pub(crate) fn asks_on(&self, owner: Owner) {
-        self.table().put(owner, Stage::Asked);
+    pub(crate) fn decline_offer(&self, owner: Owner) {
+        self.table().set_stage(owner, Stage::Requested);
     }
 
     /// Marks the lease of `hold` as held, and schedules its first check for `at`.
-    pub(crate) fn hold(&self, hold: &Arc<HeldState>, at: Moment) {
+    pub(crate) fn start_hold(&self, hold: &Arc<HeldState>, at: Moment) {
         let mut table = self.table();
-        table.put(hold.owner(), Stage::Held(Arc::clone(hold)));
-        self.are_many.store(table.held.keys > MANY, Ordering::Relaxed);
-        self.plan(&mut table, hold.owner(), at);
+        table.set_stage(hold.owner(), Stage::Held(Arc::clone(hold)));
+        self.holds_many_keys.store(table.held.keys > MANY_KEYS_THRESHOLD, Ordering::Relaxed);
+        self.schedule_locked(&mut table, hold.owner(), at);
     }
 
     /// Schedules a check of `hold` no later than `at`.
-    pub(crate) fn look_at(&self, hold: &HeldState, at: Moment) {
-        self.plan(&mut self.table(), hold.owner(), at);
+    pub(crate) fn schedule(&self, hold: &HeldState, at: Moment) {
+        self.schedule_locked(&mut self.table(), hold.owner(), at);
     }
 
     /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns false if it already
     /// was.
-    pub(crate) fn send_back(&self, owner: Owner) -> bool {
+    pub(crate) fn start_release(&self, owner: Owner) -> bool {
         let mut table = self.table();
-        let is_first = table.of.get(&owner).is_some_and(|entry| !matches!(entry.stage, Stage::GoingBack));
-        table.put(owner, Stage::GoingBack);
+        let is_first =
+            table.entries.get(&owner).is_some_and(|entry| !matches!(entry.stage, Stage::Releasing));
+        table.set_stage(owner, Stage::Releasing);
         drop(table);
         self.changed.notify_waiters();
         is_first
     }
 
     /// How many releases have finished.
-    pub(crate) fn settled(&self) -> u64 {
-        self.table().settled
+    pub(crate) fn finished_releases(&self) -> u64 {
+        self.table().finished_releases
     }
 
     /// The owners whose leases on `key` are being released.
-    pub(crate) fn going_back(&self, key: &Arc<str>) -> Vec<Owner> {
+    pub(crate) fn releasing(&self, key: &Arc<str>) -> Vec<Owner> {
         let first = (Arc::clone(key), Owner::from_uuid(Uuid::nil()));
         let table = self.table();
-        let of_key = table.going_back.range(first..).take_while(|(other, _)| other == key);
+        let of_key = table.releasing.range(first..).take_while(|(other, _)| other == key);
         of_key.map(|(_, owner)| *owner).collect()
     }
 
     /// Whether the table still has a lease of any of `owners`.
     pub(crate) fn has_any(&self, owners: &[Owner]) -> bool {
         let table = self.table();
-        owners.iter().any(|owner| table.of.contains_key(owner))
+        owners.iter().any(|owner| table.entries.contains_key(owner))
     }
 
     /// Records that the task requesting the lease of `owner` is gone. Returns whether a release is needed: if the store
     /// `may_hold` the lease, or if its queue has granted it meanwhile.
-    pub(crate) fn give_up(&self, owner: Owner, may_hold: bool) -> bool {
+    pub(crate) fn abandon(&self, owner: Owner, may_hold: bool) -> bool {
         let mut table = self.table();
-        let was_offered = matches!(table.of.get(&owner), Some(Entry { stage: Stage::Offered(..), .. }));
+        let was_offered =
+            matches!(table.entries.get(&owner), Some(LeaseEntry { stage: Stage::Offered(..), .. }));
         if may_hold || was_offered {
-            table.put(owner, Stage::GoingBack);
+            table.set_stage(owner, Stage::Releasing);
         } else {
             table.remove(owner);
         }
@@ -216,10 +218,10 @@ impl LeaseTable {
     }
 
     /// Removes the lease of `owner` after its release. Returns whether it was still in the table.
-    pub(crate) fn settle(&self, owner: Owner) -> bool {
+    pub(crate) fn finish_release(&self, owner: Owner) -> bool {
         let mut table = self.table();
         let existed = table.remove(owner);
-        table.settled += u64::from(existed);
+        table.finished_releases += u64::from(existed);
         drop(table);
         self.changed.notify_waiters();
         existed
@@ -227,7 +229,8 @@ impl LeaseTable {
 
     /// The held locks, in order of acquisition.
     pub(crate) fn held(&self) -> Vec<Arc<HeldState>> {
-        let mut held: Vec<_> = self.table().of.values().filter_map(|entry| entry.hold().cloned()).collect();
+        let mut held: Vec<_> =
+            self.table().entries.values().filter_map(|entry| entry.hold().cloned()).collect();
         // A lost lock stays in the table until its guard is dropped.
         held.retain(|hold| hold.standing() == Standing::Held);
         held.sort_by_key(|hold| hold.entered());
@@ -235,31 +238,31 @@ impl LeaseTable {
     }
 
     /// Whether any lease is being released.
-    pub(crate) fn are_going_back(&self) -> bool {
-        !self.table().going_back.is_empty()
+    pub(crate) fn has_pending_releases(&self) -> bool {
+        !self.table().releasing.is_empty()
     }
 
     /// How many leases are held, and how many others there are.
-    pub(crate) fn count(&self) -> (usize, usize) {
+    pub(crate) fn count_held_and_other(&self) -> (usize, usize) {
         let table = self.table();
-        (table.held.locks, table.of.len() - table.held.locks)
+        (table.held.locks, table.entries.len() - table.held.locks)
     }
 
     /// How many keys are held, and the rate at which they need renewals.
-    pub(crate) fn load(&self) -> (usize, Rate) {
+    pub(crate) fn held_keys_and_renewal_rate(&self) -> (usize, Rate) {
         let table = self.table();
-        (table.held.keys, table.held.demand)
+        (table.held.keys, table.held.renewal_rate)
     }
 
     /// Whether many keys were held after the latest acquisition.
-    pub(crate) fn are_many(&self) -> bool {
-        self.are_many.load(Ordering::Relaxed)
+    pub(crate) fn holds_many_keys(&self) -> bool {
+        self.holds_many_keys.load(Ordering::Relaxed)
     }
 
     /// Removes and returns the work due at `now`, and the time at which more is due.
-    pub(crate) fn take_due(&self, now: Moment) -> (Vec<Due>, Moment) {
+    pub(crate) fn take_due(&self, now: Moment) -> (Vec<DueWork>, Moment) {
         let mut table = self.table();
-        let Table { of, going_back, due, asleep_until, .. } = &mut *table;
+        let Table { entries: of, releasing: going_back, due, next_timer_at: asleep_until, .. } = &mut *table;
         let mut todo = Vec::new();
         while let Some((at, owner)) = due.first().copied()
             && at <= now
@@ -267,10 +270,10 @@ impl LeaseTable {
             due.pop_first();
             let Some(entry) = of.get_mut(&owner) else { continue };
             entry.due = Moment::NEVER;
-            match std::mem::replace(&mut entry.stage, Stage::GoingBack) {
+            match std::mem::replace(&mut entry.stage, Stage::Releasing) {
                 Stage::Offered(offer, until) if until <= now => {
-                    going_back.extend(entry.keys_going_back());
-                    todo.push(Due::GiveBack(entry.locked.clone(), offer));
+                    going_back.extend(entry.releasing_keys());
+                    todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
                     continue;
                 }
                 Stage::Offered(offer, until) => {
@@ -279,7 +282,7 @@ impl LeaseTable {
                     (entry.stage, entry.due) = (Stage::Offered(offer, until), until);
                 }
                 Stage::Held(hold) => {
-                    todo.push(Due::Look(Arc::clone(&hold)));
+                    todo.push(DueWork::CheckHold(Arc::clone(&hold)));
                     entry.stage = Stage::Held(hold);
                 }
                 other => entry.stage = other,
@@ -290,20 +293,20 @@ impl LeaseTable {
     }
 
     fn offer(&self, table: &mut Table, owner: Owner, offer: Offer, now: Moment) {
-        let until = now + PATIENCE;
-        table.put(owner, Stage::Offered(Box::new(offer), until));
-        self.plan(table, owner, until);
+        let until = now + OFFER_TIMEOUT;
+        table.set_stage(owner, Stage::Offered(Box::new(offer), until));
+        self.schedule_locked(table, owner, until);
     }
 
-    fn plan(&self, table: &mut Table, owner: Owner, at: Moment) {
-        let Table { of, due, asleep_until, .. } = table;
+    fn schedule_locked(&self, table: &mut Table, owner: Owner, at: Moment) {
+        let Table { entries: of, due, next_timer_at: asleep_until, .. } = table;
         // If an earlier check is already scheduled, it will schedule the next one.
         if let Some(entry) = of.get_mut(&owner).filter(|entry| at < entry.due) {
             due.remove(&(entry.due, owner));
             due.insert((at, owner));
             entry.due = at;
             if at < *asleep_until {
-                self.earlier.notify_one();
+                self.schedule_changed.notify_one();
             }
         }
     }
@@ -314,33 +317,33 @@ impl LeaseTable {
 }
 
 impl Table {
-    fn put(&mut self, owner: Owner, stage: Stage) {
-        if let Some(entry) = self.of.get_mut(&owner) {
+    fn set_stage(&mut self, owner: Owner, stage: Stage) {
+        if let Some(entry) = self.entries.get_mut(&owner) {
             self.held.remove(entry);
-            for key in entry.keys_going_back() {
-                self.going_back.remove(&key);
+            for key in entry.releasing_keys() {
+                self.releasing.remove(&key);
             }
             entry.set_stage(stage);
             self.held.add(entry);
-            self.going_back.extend(entry.keys_going_back());
+            self.releasing.extend(entry.releasing_keys());
         }
     }
 
     fn remove(&mut self, owner: Owner) -> bool {
-        let Some(removed) = self.of.remove(&owner) else { return false };
+        let Some(removed) = self.entries.remove(&owner) else { return false };
         self.held.remove(&removed);
-        for key in removed.keys_going_back() {
-            self.going_back.remove(&key);
+        for key in removed.releasing_keys() {
+            self.releasing.remove(&key);
         }
         self.due.remove(&(removed.due, owner));
         true
     }
 }
 
-impl Entry {
+impl LeaseEntry {
     /// Its keys if it is being released, and none otherwise.
-    fn keys_going_back(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
-        let leases = if matches!(self.stage, Stage::GoingBack) { &*self.leases } else { &[] };
+    fn releasing_keys(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
+        let leases = if matches!(self.stage, Stage::Releasing) { &*self.leases } else { &[] };
         leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
     }
 
@@ -355,12 +358,12 @@ impl Entry {
 impl Default for Table {
     fn default() -> Self {
         Self {
-            of: BTreeMap::new(),
-            settled: 0,
+            entries: BTreeMap::new(),
+            finished_releases: 0,
             held: Totals::default(),
-            going_back: BTreeSet::new(),
+            releasing: BTreeSet::new(),
             due: BTreeSet::new(),
-            asleep_until: Moment::NEVER,
+            next_timer_at: Moment::NEVER,
         }
     }
 }
@@ -370,25 +373,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_leases_that_go_back_are_named_and_the_others_cost_nothing() {
+    fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
         let leases = LeaseTable::default();
         let add = |key: &str| {
-            let lease = Lease::new(key, Owner::random(), PATIENCE);
+            let lease = Lease::new(key, Owner::random(), OFFER_TIMEOUT);
             let owner = lease.owner;
             leases.add([lease].into(), Locked::plain(key), None);
             owner
         };
         let owners: Vec<_> = (0..50_000).map(|_| add("k")).collect();
         add("j");
-        leases.send_back(add("l"));
+        leases.start_release(add("l"));
         let key = Arc::from("k");
         // If each lookup scanned all leases, this would take minutes.
         for _ in 0..50_000 {
-            assert!(leases.going_back(&key).is_empty());
+            assert!(leases.releasing(&key).is_empty());
         }
-        leases.send_back(owners[7]);
-        assert_eq!(leases.going_back(&key), [owners[7]]);
-        leases.settle(owners[7]);
-        assert!(leases.going_back(&key).is_empty() && leases.table().going_back.len() == 1);
+        leases.start_release(owners[7]);
+        assert_eq!(leases.releasing(&key), [owners[7]]);
+        leases.finish_release(owners[7]);
+        assert!(leases.releasing(&key).is_empty() && leases.table().releasing.len() == 1);
     }
 }

@@ -1,29 +1,29 @@
 //! Running totals over a locker's held leases.
 
-use super::Entry;
-use crate::lock::state::flow::{self, Rate};
+use super::LeaseEntry;
+use crate::lock::state::limiter::{self, Rate};
 
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) locks: usize,
     pub(super) keys: usize,
-    pub(super) demand: Rate,
+    pub(super) renewal_rate: Rate,
 }
 
 impl Totals {
-    pub(super) fn add(&mut self, entry: &Entry) {
+    pub(super) fn add(&mut self, entry: &LeaseEntry) {
         if entry.hold().is_some() {
             self.locks += 1;
             self.keys += entry.leases.len();
-            self.demand += flow::demand(&entry.leases);
+            self.renewal_rate += limiter::renewal_rate(&entry.leases);
         }
     }
 
-    pub(super) fn remove(&mut self, entry: &Entry) {
+    pub(super) fn remove(&mut self, entry: &LeaseEntry) {
         if entry.hold().is_some() {
             self.locks -= 1;
             self.keys -= entry.leases.len();
-            self.demand -= flow::demand(&entry.leases);
+            self.renewal_rate -= limiter::renewal_rate(&entry.leases);
         }
     }
 }

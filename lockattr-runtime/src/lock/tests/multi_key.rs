@@ -3,15 +3,15 @@
 use super::*;
 use crate::store::{Fault, FaultStore, Verb};
 
-fn one_by_one() -> (Locker, FaultStore<MemoryStore>) {
+fn locker_without_atomic_many() -> (Locker, FaultStore<MemoryStore>) {
     let store = FaultStore::new(store());
     store.faults().hide(Feature::AtomicMany);
     (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_undo_of_an_earlier_attempt_does_not_free_what_a_later_one_got() {
-    let (locker, store) = one_by_one();
+async fn a_delayed_rollback_does_not_release_a_later_attempts_keys() {
+    let (locker, store) = locker_without_atomic_many();
     let other = locker.lock("b").acquire().await.expect("it is free");
     // `a` is granted and `b` is not. The rollback of `a` arrives after its timeout.
     store.faults().once(Verb::Release, Fault::LateRequest(20 * SECOND));
@@ -21,24 +21,24 @@ async fn a_late_undo_of_an_earlier_attempt_does_not_free_what_a_later_one_got() 
     let both = waiting.await.expect("no panic").expect("it waits");
     for _ in 0..40 {
         tokio::time::sleep(SECOND).await;
-        assert!(both.is_held() && is_taken(&locker, "a").await && is_taken(&locker, "b").await);
+        assert!(both.is_held() && is_key_held(&locker, "a").await && is_key_held(&locker, "b").await);
     }
     both.release().await.expect("it was ours");
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_held_while_it_waits() {
-    let (locker, _) = one_by_one();
+async fn a_multi_key_waiter_holds_no_key() {
+    let (locker, _) = locker_without_atomic_many();
     let _other = locker.lock("c").acquire().await.expect("it is free");
     let waiting = tokio::spawn(locker.lock_many(["c", "b", "a", "b"]).wait(Wait::Forever).acquire());
     tokio::time::sleep(5 * SECOND).await;
-    assert!(!is_taken(&locker, "a").await && !is_taken(&locker, "b").await);
+    assert!(!is_key_held(&locker, "a").await && !is_key_held(&locker, "b").await);
     waiting.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn opposite_orders_do_not_block_each_other() {
-    let (locker, _) = one_by_one();
+    let (locker, _) = locker_without_atomic_many();
     let tasks = (0..20).map(|number| {
         let keys = if number % 2 == 0 { ["a", "b"] } else { ["b", "a"] };
         let request = locker.lock_many(keys).wait(Wait::Forever);
@@ -51,8 +51,8 @@ async fn opposite_orders_do_not_block_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_given_back_is_not_called_taken() {
-    let (locker, store) = one_by_one();
+async fn a_failed_rollback_is_a_store_error_rather_than_busy() {
+    let (locker, store) = locker_without_atomic_many();
     store.faults().once(Verb::Acquire, Fault::LateAnswer(30 * SECOND));
     store.faults().always(Verb::Release, Fault::LoseRequest);
     let error =
@@ -61,8 +61,8 @@ async fn what_cannot_be_given_back_is_not_called_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_key_has_its_token_and_the_body_may_not_ask_for_any_of_them() {
-    let (locker, _) = one_by_one();
+async fn each_key_has_a_token_and_a_nested_request_for_any_would_deadlock() {
+    let (locker, _) = locker_without_atomic_many();
     let ran = locker.lock_many(["b", "a"]).run(async |held| {
         assert_eq!(held.keys().collect::<Vec<_>>(), ["a", "b"]);
         assert!(held.token_of("a").is_some() && held.token_of("b").is_some() && held.token_of("c").is_none());
@@ -80,8 +80,8 @@ async fn each_key_has_its_token_and_the_body_may_not_ask_for_any_of_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_are_renewed_in_the_time_of_one() {
-    let (locker, store) = one_by_one();
+async fn the_keys_of_one_lock_are_renewed_concurrently() {
+    let (locker, store) = locker_without_atomic_many();
     let keys: Vec<_> = (0..20).map(|number| format!("k{number}")).collect();
     let guard = locker.lock_many(keys).expires(SECOND).acquire().await.expect("they are free");
     store.faults().always(Verb::Renew, Fault::LateAnswer(SECOND / 20));
@@ -90,7 +90,7 @@ async fn many_are_renewed_in_the_time_of_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_in_doubt_retries_after_an_earlier_one_has_moved_ahead_of_it() {
+async fn a_call_with_a_lost_response_retries_even_behind_another_waiter() {
     for permits in [None, Some(1)] {
         let store = FaultStore::new(store());
         let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
@@ -101,7 +101,7 @@ async fn a_call_in_doubt_retries_after_an_earlier_one_has_moved_ahead_of_it() {
         store.faults().once(Verb::Acquire, Fault::LoseAnswer);
         let request = permits.into_iter().fold(locker.lock("b"), crate::LockBuilder::permits);
         let single = tokio::spawn(request.wait(Wait::Forever).run(async |_| ()));
-        while !is_taken(&locker, "b").await {
+        while !is_key_held(&locker, "b").await {
             tokio::task::yield_now().await;
         }
         holder.release().await.expect("it was ours");

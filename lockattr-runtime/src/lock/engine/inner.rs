@@ -10,7 +10,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::throttle::Throttle;
 use crate::lease::{Holder, Lease, Owner};
 use crate::lock::state::contention::Contention;
-use crate::lock::state::flow::Renewals;
+use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
 use crate::lock::state::table::LeaseTable;
 use crate::observe::Waiting;
@@ -21,70 +21,70 @@ use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::StoreQueue;
 
-const MAX_RECHECKS: usize = 8;
+const MAX_CONCURRENT_RECHECKS: usize = 8;
 /// How long one release attempt may take before it is retried.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All lockers of the process, for a shutdown.
-static LOCKERS: OfProcess<Mutex<Vec<Weak<Shared>>>> = OfProcess::new();
+static LOCKERS: OfProcess<Mutex<Vec<Weak<LockerInner>>>> = OfProcess::new();
 
-pub(crate) struct Shared {
+pub(crate) struct LockerInner {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,
     pub(crate) host: Arc<Holder>,
-    pub(crate) queue: WaitQueues,
-    pub(crate) store_queue: Arc<StoreQueue>,
+    pub(crate) wait_queues: WaitQueues,
+    pub(crate) wait_client: Arc<StoreQueue>,
     pub(crate) leases: LeaseTable,
-    pub(crate) renewals: Renewals,
+    pub(crate) renewals: RenewalLimiters,
     pub(crate) throttle: Throttle,
-    pub(crate) others: Contention,
+    pub(crate) contention: Contention,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
     /// Set when a shutdown's grace period ends. Each leader subscribes until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
     /// Recently detached owners, whose grants the store's queue may still announce.
     pub(crate) detached: Mutex<BTreeSet<Owner>>,
-    pub(crate) collected: AtomicU64,
+    pub(crate) last_collected_at: AtomicU64,
     /// How many attempts have received a successful response.
-    pub(crate) answered: AtomicU64,
-    pub(crate) kept_up: AtomicBool,
-    pub(crate) watching: AtomicBool,
+    pub(crate) responses: AtomicU64,
+    pub(crate) is_renewal_running: AtomicBool,
+    pub(crate) is_listener_running: AtomicBool,
     /// Notified when the locker is dropped, which ends its wakeup stream.
-    pub(crate) gone: Arc<Notify>,
-    waiting: Waiting,
+    pub(crate) dropped: Arc<Notify>,
+    waiter_gauge: Waiting,
     /// The minimum timeout per key. Only set for a high-latency store.
     min_timeout: OnceLock<Duration>,
     /// Its reference count tracks the number of background release loops.
-    pub(crate) releasing: Arc<()>,
+    pub(crate) release_loops: Arc<()>,
     /// Limits the releases that only check for a late grant, which would otherwise queue ahead of those of held locks.
-    pub(crate) rechecks: Semaphore,
+    pub(crate) recheck_permits: Semaphore,
 }
 
-impl Shared {
+impl LockerInner {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
         let shared = Arc::new(Self {
-            store_queue: StoreQueue::new(Arc::clone(&store), Arc::clone(&env)),
+            wait_client: StoreQueue::new(Arc::clone(&store), Arc::clone(&env)),
             store,
             env,
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
-            queue: WaitQueues::default(),
+            wait_queues: WaitQueues::default(),
             leases: LeaseTable::default(),
-            renewals: Renewals::default(),
+            renewals: RenewalLimiters::default(),
             throttle: Throttle::default(),
-            others: Contention::default(),
+            contention: Contention::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             grace_ended: watch::Sender::new(false),
             detached: Mutex::default(),
-            collected: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
-            kept_up: AtomicBool::new(false),
-            watching: AtomicBool::new(false),
-            gone: Arc::default(),
-            waiting: Waiting::default(),
+            last_collected_at: AtomicU64::new(0),
+            responses: AtomicU64::new(0),
+            is_renewal_running: AtomicBool::new(false),
+            is_listener_running: AtomicBool::new(false),
+            dropped: Arc::default(),
+            waiter_gauge: Waiting::default(),
             min_timeout: OnceLock::new(),
-            releasing: Arc::default(),
-            rechecks: Semaphore::new(MAX_RECHECKS),
+            release_loops: Arc::default(),
+            recheck_permits: Semaphore::new(MAX_CONCURRENT_RECHECKS),
         });
         let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);
@@ -100,8 +100,8 @@ impl Shared {
     }
 
     /// Updates the gauge of waiting tasks.
-    pub(crate) fn tell_waiting(&self) {
-        self.waiting.tell(self.store.name(), || self.queue.waiter_count());
+    pub(crate) fn report_waiters(&self) {
+        self.waiter_gauge.tell(self.store.name(), || self.wait_queues.waiter_count());
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -114,21 +114,21 @@ impl Shared {
     }
 
     /// Records how long connecting took. A request may need as long, because it may have to open a connection.
-    pub(crate) fn connected_in(&self, elapsed: Duration) {
+    pub(crate) fn record_connect_time(&self, elapsed: Duration) {
         if elapsed > Duration::from_millis(500) {
             self.min_timeout.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
         }
     }
 
     /// Extends the `usual` timeout of a request for `leases` if the store has high latency.
-    pub(crate) fn timeout(&self, usual: Duration, leases: &[Lease]) -> Duration {
+    pub(crate) fn adjusted_timeout(&self, usual: Duration, leases: &[Lease]) -> Duration {
         let Some(per_key) = self.min_timeout.get() else { return usual };
         let keys = u32::try_from(leases.len()).unwrap_or(u32::MAX);
         usual.max(per_key.saturating_mul(keys).min(leases[0].ttl / 2))
     }
 
     /// Runs `work` for at most `limit`. `None` if it took longer.
-    pub(crate) fn within<T>(
+    pub(crate) fn with_timeout<T>(
         &self,
         limit: Duration,
         work: impl Future<Output = T> + Unpin,
@@ -137,18 +137,18 @@ impl Shared {
     }
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for LockerInner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shared").field("store", &self.store.name()).finish_non_exhaustive()
     }
 }
 
-impl Drop for Shared {
+impl Drop for LockerInner {
     fn drop(&mut self) {
         // In a forked child, a thread that held one of these mutexes is not there to unlock it.
         if !self.env.is_forked() {
-            self.leases.earlier.notify_one();
-            self.gone.notify_one();
+            self.leases.schedule_changed.notify_one();
+            self.dropped.notify_one();
         }
     }
 }

@@ -16,7 +16,7 @@ async fn a_locker_collects_at_most_once_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_stay_for_as_long_as_the_locker_says() {
+async fn records_are_kept_for_the_configured_retention() {
     const HOUR: Duration = Duration::from_secs(3600);
     let new = || Locker::simulated(store(), &SimMachine::new(1));
     for (locker, hours) in [
@@ -43,7 +43,7 @@ async fn records_stay_for_as_long_as_the_locker_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_off_keys_are_gone_after_a_while_and_the_steps_are_bounded() {
+async fn one_off_keys_are_collected_in_bounded_batches() {
     let store = FaultStore::new(store());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     for number in 0..2_500 {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::thread::ThreadId;
 
-use super::{Entry, LeaseTable, Offer, Stage};
+use super::{LeaseEntry, LeaseTable, Offer, Stage};
 use crate::error::Locked;
 use crate::held::HeldState;
 use crate::lease::{Lease, Owner};
 
 /// Whether the keeper can repeat a lease's release.
-pub(super) enum Release {
+pub(super) enum ReleaseState {
     /// The task that held this lock is releasing it.
-    Of(Arc<HeldState>),
+    ByHolder(Arc<HeldState>),
     Repeated(Arc<HeldState>),
     Other,
 }
@@ -20,10 +20,10 @@ impl LeaseTable {
     /// The locks on any of `keys`.
     pub(crate) fn holders(&self, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
         self.table()
-            .of
+            .entries
             .values()
             .filter(|entry| entry.overlaps(keys))
-            .filter_map(Entry::hold)
+            .filter_map(LeaseEntry::hold)
             .cloned()
             .collect()
     }
@@ -33,15 +33,15 @@ impl LeaseTable {
     pub(crate) fn withdraw(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<(Arc<[Lease]>, Locked)> {
         let mut table = self.table();
         let (withdrawn, wakes): (Vec<_>, Vec<_>) = table
-            .of
+            .entries
             .values()
             .filter(|entry| {
-                entry.thread == thread && matches!(entry.stage, Stage::Asked) && entry.overlaps(keys)
+                entry.thread == thread && matches!(entry.stage, Stage::Requested) && entry.overlaps(keys)
             })
             .map(|entry| ((Arc::clone(&entry.leases), entry.locked.clone()), entry.wake.clone()))
             .unzip();
         for (leases, _) in &withdrawn {
-            table.put(leases[0].owner, Stage::GoingBack);
+            table.set_stage(leases[0].owner, Stage::Releasing);
         }
         drop(table);
         wakes.into_iter().flatten().for_each(|wake| wake.notify_one());
@@ -51,12 +51,12 @@ impl LeaseTable {
     /// Returns the locks on any of `keys` that `thread` is releasing, and marks their releases as repeated.
     pub(crate) fn releases_to_repeat(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
         let mut ended = Vec::new();
-        for entry in self.table().of.values_mut().filter(|entry| entry.overlaps(keys)) {
-            if let Release::Of(hold) = &entry.release
+        for entry in self.table().entries.values_mut().filter(|entry| entry.overlaps(keys)) {
+            if let ReleaseState::ByHolder(hold) = &entry.release
                 && hold.guards.thread() == thread
             {
                 ended.push(Arc::clone(hold));
-                entry.release = Release::Repeated(Arc::clone(hold));
+                entry.release = ReleaseState::Repeated(Arc::clone(hold));
             }
         }
         ended
@@ -65,33 +65,36 @@ impl LeaseTable {
     /// The leases whose release the store has not confirmed, each with its lock if it was held.
     pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
         let table = self.table();
-        let releasing = table.of.values().filter(|entry| matches!(entry.stage, Stage::GoingBack));
-        let hold = |entry: &Entry| match &entry.release {
-            Release::Of(hold) | Release::Repeated(hold) => Some(Arc::clone(hold)),
-            Release::Other => None,
+        let releasing = table.entries.values().filter(|entry| matches!(entry.stage, Stage::Releasing));
+        let hold = |entry: &LeaseEntry| match &entry.release {
+            ReleaseState::ByHolder(hold) | ReleaseState::Repeated(hold) => Some(Arc::clone(hold)),
+            ReleaseState::Other => None,
         };
         releasing.map(|entry| (entry.locked.clone(), hold(entry))).collect()
     }
 
     pub(crate) fn is_release_repeated(&self, owner: Owner) -> bool {
-        matches!(self.table().of.get(&owner), Some(Entry { release: Release::Repeated(_), .. }))
+        matches!(
+            self.table().entries.get(&owner),
+            Some(LeaseEntry { release: ReleaseState::Repeated(_), .. })
+        )
     }
 
     /// The repeated release found nothing, so the response to the original one stands.
     pub(crate) fn forget_repeated_release(&self, owner: Owner) {
-        if let Some(entry) = self.table().of.get_mut(&owner) {
-            entry.release = Release::Other;
+        if let Some(entry) = self.table().entries.get_mut(&owner) {
+            entry.release = ReleaseState::Other;
         }
     }
 }
 
-impl Entry {
+impl LeaseEntry {
     pub(super) fn set_stage(&mut self, stage: Stage) {
         match (std::mem::replace(&mut self.stage, stage), &self.stage) {
-            (Stage::Held(hold), Stage::GoingBack) => self.release = Release::Of(hold),
-            (Stage::Offered(offer, _), Stage::GoingBack) => {
-                if let Offer::ByTask(hold, _) = *offer {
-                    self.release = Release::Of(hold);
+            (Stage::Held(hold), Stage::Releasing) => self.release = ReleaseState::ByHolder(hold),
+            (Stage::Offered(offer, _), Stage::Releasing) => {
+                if let Offer::Handoff(hold, _) = *offer {
+                    self.release = ReleaseState::ByHolder(hold);
                 }
             }
             _ => {}

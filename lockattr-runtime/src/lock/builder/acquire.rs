@@ -9,7 +9,7 @@ use super::LockBuilder;
 use crate::error::LockError;
 use crate::held::Held;
 use crate::lock::guard::Guard;
-use crate::lock::on_busy::unless_taken;
+use crate::lock::on_busy::none_if_busy;
 
 /// Awaiting the builder is the same as [`acquire`](LockBuilder::acquire), plus one allocation.
 ///
@@ -49,7 +49,7 @@ impl LockBuilder {
     /// Dropping the future never leaks the lock: if the store has granted it, it is released in the
     /// background. You do lose your position in the wait queue.
     pub async fn acquire(self) -> Result<Guard, LockError> {
-        let Self { locker, keys, options, place: call_site } = self;
+        let Self { locker, keys, options, call_site } = self;
         locker.acquire(keys, options, call_site).await
     }
 
@@ -68,7 +68,7 @@ impl LockBuilder {
     /// Same as [`acquire`](Self::acquire).
     #[doc(alias = "try_lock")]
     pub async fn try_acquire(self) -> Result<Option<Guard>, LockError> {
-        unless_taken(self.wait(Duration::ZERO).acquire().await)
+        none_if_busy(self.wait(Duration::ZERO).acquire().await)
     }
 
     /// Acquires the lock, runs `body`, and releases the lock when `body` returns or panics.
@@ -125,7 +125,7 @@ impl LockBuilder {
         }
         let reason =
             "`rerun_failed` needs the outcome of the run; use `run_fallible`, or a guard and `mark_success`";
-        Err(LockError::InvalidOptions { locked: self.locked(), reason: reason.to_owned() })
+        Err(LockError::InvalidOptions { locked: self.name(), reason: reason.to_owned() })
     }
 
     async fn run_reporting<T>(
@@ -171,6 +171,6 @@ impl LockBuilder {
     ///
     /// Same as [`run`](Self::run).
     pub async fn try_run<T>(self, body: impl AsyncFnOnce(Held) -> T) -> Result<Option<T>, LockError> {
-        unless_taken(self.wait(Duration::ZERO).run(body).await)
+        none_if_busy(self.wait(Duration::ZERO).run(body).await)
     }
 }

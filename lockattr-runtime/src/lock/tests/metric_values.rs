@@ -6,28 +6,28 @@ use std::sync::atomic::AtomicU64;
 
 use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 
-use super::observed::{TEMPLATE, all_that_happens, faulty, options, user};
+use super::observed::{TEMPLATE, faulty_locker, options, trigger_every_event, user_key};
 use super::*;
 use crate::error::Locked;
 
 /// The recorded values, by name and by outcome or cause.
 #[derive(Default)]
-struct Sums {
+struct SummingRecorder {
     sums: Mutex<BTreeMap<(String, String), Arc<AtomicU64>>>,
     /// The templates of each name.
     templates: Mutex<BTreeSet<(String, String)>>,
 }
 
 /// A histogram that only counts its samples.
-struct Count(Arc<AtomicU64>);
+struct SampleCounter(Arc<AtomicU64>);
 
-impl HistogramFn for Count {
+impl HistogramFn for SampleCounter {
     fn record(&self, _: f64) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-impl Sums {
+impl SummingRecorder {
     fn cell(&self, key: &Key) -> Arc<AtomicU64> {
         let mut kind = String::new();
         for label in key.labels() {
@@ -55,7 +55,7 @@ impl Sums {
     }
 }
 
-impl Recorder for Sums {
+impl Recorder for SummingRecorder {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -69,12 +69,12 @@ impl Recorder for Sums {
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(Arc::new(Count(self.cell(key))))
+        Histogram::from_arc(Arc::new(SampleCounter(self.cell(key))))
     }
 }
 
-fn recorded(work: impl AsyncFnOnce(&Sums)) {
-    let sums = Sums::default();
+fn with_recorder(work: impl AsyncFnOnce(&SummingRecorder)) {
+    let sums = SummingRecorder::default();
     metrics::with_local_recorder(&sums, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(work(&sums));
@@ -82,10 +82,10 @@ fn recorded(work: impl AsyncFnOnce(&Sums)) {
 }
 
 #[test]
-fn counters_carry_the_template_and_say_how_it_went() {
-    recorded(async |sums| {
-        let (locker, store) = faulty();
-        all_that_happens(&locker, &store).await;
+fn counters_are_labelled_with_the_template_and_the_outcome() {
+    with_recorder(async |sums| {
+        let (locker, store) = faulty_locker();
+        trigger_every_event(&locker, &store).await;
         for (outcome, times) in
             [("acquired", 3), ("busy", 1), ("timeout", 1), ("cancelled", 1), ("store_error", 1)]
         {
@@ -111,11 +111,13 @@ fn counters_carry_the_template_and_say_how_it_went() {
 }
 
 #[test]
-fn what_alerts_look_at_is_there_from_the_first_lock_on() {
-    recorded(async |sums| {
-        let (locker, _) = faulty();
-        let _guard =
-            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+fn alerting_counters_are_registered_at_zero_by_the_first_lock() {
+    with_recorder(async |sums| {
+        let (locker, _) = faulty_locker();
+        let _guard = locker
+            .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+            .await
+            .expect("it is free");
         for (name, kind) in [
             ("lockattr_lost_total", "expired"),
             ("lockattr_lost_total", "not_ours"),
@@ -132,14 +134,15 @@ fn what_alerts_look_at_is_there_from_the_first_lock_on() {
 }
 
 #[test]
-fn a_job_that_hangs_shows_among_short_ones_of_all_lockers() {
-    recorded(async |sums| {
+fn the_hold_age_gauge_reports_the_oldest_hold_across_lockers() {
+    with_recorder(async |sums| {
         let store = store();
         let lockers = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
         // No other test may use the template, since all lockers of the process share its gauge.
         let enter = async |number: usize| {
             let job = vec![Locked::new("hangs:{job}", format!("hangs:{number}"))];
-            let guard = lockers[number % 2].acquire(job, options(SECOND, Duration::ZERO), here()).await;
+            let guard =
+                lockers[number % 2].acquire(job, options(SECOND, Duration::ZERO), caller_location()).await;
             guard.expect("it is free")
         };
         let age = || sums.gauge("lockattr_hold_age_seconds");
@@ -161,16 +164,18 @@ fn a_job_that_hangs_shows_among_short_ones_of_all_lockers() {
 }
 
 #[test]
-fn gauges_say_how_many_hold_and_wait_now() {
-    recorded(async |sums| {
-        let (locker, _) = faulty();
+fn gauges_track_current_holders_and_waiters() {
+    with_recorder(async |sums| {
+        let (locker, _) = faulty_locker();
         let population = || (sums.gauge("lockattr_held"), sums.gauge("lockattr_waiting"));
-        let guard =
-            locker.acquire(user(), options(SECOND, Duration::ZERO), here()).await.expect("it is free");
+        let guard = locker
+            .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
+            .await
+            .expect("it is free");
         assert_eq!(population(), (1.0, 0.0));
         let waiter = tokio::spawn({
             let locker = locker.clone();
-            async move { locker.acquire(user(), options(SECOND, 5 * SECOND), here()).await }
+            async move { locker.acquire(user_key(), options(SECOND, 5 * SECOND), caller_location()).await }
         });
         tokio::time::sleep(SECOND).await;
         assert_eq!(population(), (1.0, 1.0));

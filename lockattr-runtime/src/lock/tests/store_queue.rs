@@ -17,18 +17,18 @@ fn processes<const N: usize>() -> [(Locker, Store); N] {
     })
 }
 
-fn waiting(locker: &Locker) -> LockBuilder {
+fn waiting_request(locker: &Locker) -> LockBuilder {
     locker.lock("k").wait(Wait::Forever)
 }
 
 /// Spawns a waiter, and returns once it is in the store's queue.
-async fn in_line(locker: &Locker) -> Waiter {
-    let waiter = tokio::spawn(waiting(locker).acquire());
+async fn spawn_queued_waiter(locker: &Locker) -> Waiter {
+    let waiter = tokio::spawn(waiting_request(locker).acquire());
     tokio::time::sleep(SECOND / 1_000).await;
     waiter
 }
 
-async fn entered(waiter: Waiter) -> Guard {
+async fn await_guard(waiter: Waiter) -> Guard {
     waiter.await.expect("no panic").expect("it waits")
 }
 
@@ -38,13 +38,13 @@ async fn processes_get_a_key_in_order_for_two_requests_each() {
     let mut guard = lockers[0].0.lock("k").acquire().await.expect("it is free");
     let mut waiters = Vec::new();
     for (locker, _) in &lockers[1..] {
-        waiters.push(in_line(locker).await);
+        waiters.push(spawn_queued_waiter(locker).await);
     }
     let started = tokio::time::Instant::now();
     for waiter in waiters {
         let before = guard.token();
         guard.release().await.expect("it was ours");
-        guard = entered(waiter).await;
+        guard = await_guard(waiter).await;
         assert!(guard.is_held() && guard.token() > before);
     }
     assert!(started.elapsed() < SECOND / 1_000, "{:?}", started.elapsed());
@@ -55,90 +55,90 @@ async fn processes_get_a_key_in_order_for_two_requests_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_in_the_queue_asks_once_a_second() {
+async fn a_queued_waiter_polls_once_a_second() {
     let [(holder, _), (locker, store)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
-    let waiter = in_line(&locker).await;
+    let waiter = spawn_queued_waiter(&locker).await;
     tokio::time::sleep(30 * SECOND).await;
     let calls = store.faults().calls(Verb::Acquire);
     assert!((25..=45).contains(&calls), "{calls}");
     guard.release().await.expect("it was ours");
-    entered(waiter).await.release().await.expect("it was ours");
+    await_guard(waiter).await.release().await.expect("it was ours");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_gives_up_leaves_the_queue() {
     let [(holder, _), (one, _), (two, _)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
-    let gone = in_line(&one).await;
+    let gone = spawn_queued_waiter(&one).await;
     let busy = one.lock("k").wait(SECOND).acquire();
-    let waiter = in_line(&two).await;
+    let waiter = spawn_queued_waiter(&two).await;
     gone.abort();
     assert!(busy.await.expect_err("it is held").is_busy());
     guard.release().await.expect("it was ours");
     let started = tokio::time::Instant::now();
-    entered(waiter).await.release().await.expect("it was ours");
+    await_guard(waiter).await.release().await.expect("it was ours");
     assert!(started.elapsed() < SECOND / 100, "{:?}", started.elapsed());
-    assert!(!is_taken(&holder, "k").await);
+    assert!(!is_key_held(&holder, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_of_a_waiter_that_gave_up_goes_back_at_once() {
+async fn a_queue_grant_for_a_cancelled_waiter_is_released_at_once() {
     let [(holder, _), (locker, store)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
     // The waiter's request arrives once more after it has given up, and puts it into the queue again.
     store.faults().once(Verb::Acquire, Fault::Repeat(2 * SECOND));
-    let gone = in_line(&locker).await;
+    let gone = spawn_queued_waiter(&locker).await;
     tokio::time::sleep(SECOND / 10).await;
     gone.abort();
     tokio::time::sleep(3 * SECOND).await;
     guard.release().await.expect("it was ours");
     tokio::time::sleep(SECOND / 100).await;
-    assert!(!is_taken(&holder, "k").await);
+    assert!(!is_key_held(&holder, "k").await);
     assert_eq!(store.faults().calls(Verb::Release), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_that_nobody_takes_up_goes_to_the_next() {
+async fn a_queue_grant_for_an_unpolled_waiter_passes_to_the_next() {
     let [(holder, _), (one, _), (two, _)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
-    let mut unpolled = Box::pin(waiting(&one).acquire());
+    let mut unpolled = Box::pin(waiting_request(&one).acquire());
     for _ in 0..5 {
         let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
         assert!(unpolled.as_mut().poll(cx).is_pending());
         tokio::task::yield_now().await;
     }
-    let waiter = in_line(&two).await;
+    let waiter = spawn_queued_waiter(&two).await;
     let started = tokio::time::Instant::now();
     guard.release().await.expect("it was ours");
-    let guard = entered(waiter).await;
+    let guard = await_guard(waiter).await;
     assert!(started.elapsed() < SECOND / 10, "{:?}", started.elapsed());
     let late = tokio::spawn(unpolled);
     tokio::time::sleep(SECOND).await;
     guard.release().await.expect("it was ours");
-    entered(late).await.release().await.expect("it was ours");
+    await_guard(late).await.release().await.expect("it was ours");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_that_is_nearly_over_is_asked_about() {
+async fn a_nearly_expired_queue_grant_is_confirmed_with_another_request() {
     let [(holder, _), (locker, store)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
-    let waiter = tokio::spawn(waiting(&locker).expires(SECOND).acquire());
+    let waiter = tokio::spawn(waiting_request(&locker).expires(SECOND).acquire());
     // The lease would count from the last request, and less than half of it is left.
     tokio::time::sleep(SECOND * 7 / 10).await;
     let before = store.faults().calls(Verb::Acquire);
     guard.release().await.expect("it was ours");
-    let guard = entered(waiter).await;
+    let guard = await_guard(waiter).await;
     assert_eq!(store.faults().calls(Verb::Acquire), before + 1);
     assert!(guard.remaining() > SECOND / 2);
     guard.release().await.expect("it was ours");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_for_a_waiter_that_has_gone_goes_back_at_once() {
+async fn dropping_a_waiter_releases_its_pending_queue_grant() {
     let [(holder, _), (locker, store)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
-    let mut waiter = Box::pin(waiting(&locker).acquire());
+    let mut waiter = Box::pin(waiting_request(&locker).acquire());
     let mut poll = async || {
         for _ in 0..5 {
             let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
@@ -153,22 +153,22 @@ async fn a_turn_for_a_waiter_that_has_gone_goes_back_at_once() {
     poll().await;
     guard.release().await.expect("it was ours");
     tokio::time::sleep(SECOND / 1_000).await;
-    assert!(is_taken(&holder, "k").await);
+    assert!(is_key_held(&holder, "k").await);
     drop(waiter);
     tokio::time::sleep(SECOND / 1_000).await;
-    assert!(!is_taken(&holder, "k").await);
+    assert!(!is_key_held(&holder, "k").await);
 }
 
 /// Tasks of one process that hold the lock for 1 ms each, one after the other.
-async fn sections(locker: &Locker, count: usize) -> Vec<Waiter> {
+async fn spawn_short_holders(locker: &Locker, count: usize) -> Vec<Waiter> {
     let mut waiters = Vec::new();
     for _ in 0..count {
         let locker = locker.clone();
         waiters.push(tokio::spawn(async move {
-            let guard = waiting(&locker).acquire().await?;
+            let guard = waiting_request(&locker).acquire().await?;
             tokio::time::sleep(SECOND / 1_000).await;
             guard.release().await?;
-            waiting(&locker).acquire().await
+            waiting_request(&locker).acquire().await
         }));
         tokio::task::yield_now().await;
     }
@@ -179,12 +179,12 @@ async fn sections(locker: &Locker, count: usize) -> Vec<Waiter> {
 async fn while_nobody_else_waits_a_lease_stays_in_its_process() {
     let [(locker, store), (other, _)] = processes();
     // After it starts to listen, the locker assumes for a moment that others may wait.
-    drop(in_line(&locker).await);
+    drop(spawn_queued_waiter(&locker).await);
     tokio::time::sleep(3 * SECOND).await;
     let work = async |count: usize| {
         let before = store.faults().calls(Verb::Release);
-        for waiter in sections(&locker, count).await {
-            tokio::spawn(async move { entered(waiter).await.release().await });
+        for waiter in spawn_short_holders(&locker, count).await {
+            tokio::spawn(async move { await_guard(waiter).await.release().await });
         }
         tokio::time::sleep(SECOND).await;
         store.faults().calls(Verb::Release) - before
@@ -195,7 +195,11 @@ async fn while_nobody_else_waits_a_lease_stays_in_its_process() {
         let mut longest = Duration::ZERO;
         for _ in 0..10 {
             let started = tokio::time::Instant::now();
-            entered(tokio::spawn(waiting(&other).acquire())).await.release().await.expect("it was ours");
+            await_guard(tokio::spawn(waiting_request(&other).acquire()))
+                .await
+                .release()
+                .await
+                .expect("it was ours");
             longest = longest.max(started.elapsed());
         }
         longest
@@ -207,25 +211,25 @@ async fn while_nobody_else_waits_a_lease_stays_in_its_process() {
 
 /// Such a waiter polls without joining the queue, so it may not be notified of remote waiters.
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_has_missed_its_turn_does_not_pass_its_lease_on() {
+async fn a_waiter_that_missed_its_queue_grant_does_not_hand_off() {
     let [(holder, _), (locker, _)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
-    let mut slow = Box::pin(waiting(&locker).acquire());
+    let mut slow = Box::pin(waiting_request(&locker).acquire());
     for _ in 0..3 {
-        assert!(!futures_poll(slow.as_mut()).await);
+        assert!(!poll_once(slow.as_mut()).await);
     }
-    let behind = in_line(&locker).await;
+    let behind = spawn_queued_waiter(&locker).await;
     guard.release().await.expect("it was ours");
     tokio::time::sleep(SECOND).await;
     let guard = slow.await.expect("it is free");
     assert_eq!(guard.hold().leases[0].tokens, 1);
     guard.release().await.expect("it was ours");
-    drop(entered(behind).await);
+    drop(await_guard(behind).await);
 }
 
 /// Such a call may never retry, so the queue need not be suspended to give it a chance at the key.
 #[tokio::test(start_paused = true)]
-async fn an_attempt_at_several_keys_that_does_not_wait_leaves_the_queue_as_it_is() {
+async fn a_multi_key_attempt_without_a_wait_does_not_suspend_the_queue() {
     let store = store();
     let lease = |key: &str| Lease::new(key, Owner::random(), 60 * SECOND);
     let (holder, next) = (lease("a"), lease("a"));

@@ -4,42 +4,44 @@
 
 use std::time::Duration;
 
-use super::contention::{Contention, MOST, MOST_WHILE_WANTED};
+use super::contention::{Contention, MAX_TASKS_PER_LEASE, MAX_TASKS_WHILE_CONTENDED};
 use crate::held::HandoffBudget;
 use crate::lease::{FencingToken, Lease};
 use crate::time::Moment;
 
 /// How long handoffs may continue once another process is, or may be, waiting.
-pub(super) const MAX_RELAY: Duration = Duration::from_millis(5);
+pub(super) const MAX_HANDOFF_SPAN: Duration = Duration::from_millis(5);
 
 /// How many tokens to request: one for each task that may receive the lease. `waiters` tasks are queued locally, and
 /// their previous lease was held for `last_span`.
 ///
 /// Tokens come from the store's clock, in microseconds. If a lease reserved more tokens than the microseconds it lasts,
 /// they would run ahead of that clock, and would not increase after the store loses its data.
-pub(crate) fn block(waiters: usize, last_span: Duration, contention: &Contention) -> u16 {
-    let waiters = u16::try_from(waiters).unwrap_or(u16::MAX).saturating_add(1).min(MOST);
+pub(crate) fn token_block_size(waiters: usize, last_span: Duration, contention: &Contention) -> u16 {
+    let waiters = u16::try_from(waiters).unwrap_or(u16::MAX).saturating_add(1).min(MAX_TASKS_PER_LEASE);
     if waiters == 1 || !contention.reports_waiters() {
         return waiters;
     }
     let last_span = u16::try_from(last_span.as_micros()).unwrap_or(u16::MAX);
-    waiters.max(MOST_WHILE_WANTED).max(last_span)
+    waiters.max(MAX_TASKS_WHILE_CONTENDED).max(last_span)
 }
 
 impl HandoffBudget {
     /// The budget of leases granted at `now`, whose token blocks start at `tokens`. `None` if they allow no handoff.
-    pub(crate) fn of(leases: &[Lease], tokens: &[FencingToken], now: Moment) -> Option<Self> {
+    pub(crate) fn for_grant(leases: &[Lease], tokens: &[FencingToken], now: Moment) -> Option<Self> {
         let ([lease], [token]) = (leases, tokens) else { return None };
         let last = token.get().saturating_add(u64::from(lease.tokens.max(1)) - 1);
         (last > token.get()).then_some(Self { token: *token, last, since: now, bound: None })
     }
 
     /// The budget that remains after a handoff at `now`. `None` if the lease must be released instead.
-    pub(crate) fn next(self, key: &str, now: Moment, contention: &Contention) -> Option<Self> {
+    pub(crate) fn after_handoff(self, key: &str, now: Moment, contention: &Contention) -> Option<Self> {
         let token = self.token.get() + 1;
         // If the store does not report remote waiters, they may have been waiting since the grant.
         let since = if contention.reports_waiters() { now } else { self.since };
-        let bound = self.bound.or_else(|| contention.limit(key, now).map(|tasks| (tasks, since + MAX_RELAY)));
+        let bound = self
+            .bound
+            .or_else(|| contention.handoff_limit(key, now).map(|tasks| (tasks, since + MAX_HANDOFF_SPAN)));
         let bound = match bound {
             Some((remaining, until)) if remaining > 1 && now < until => Some((remaining - 1, until)),
             Some(_) => return None,
