@@ -10,44 +10,44 @@ use crate::rt::executor;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-pub(crate) struct Guards(Mutex<List>);
+pub(crate) struct Guards(Mutex<GuardsInner>);
 
-struct List {
-    bodies: Vec<Body>,
+struct GuardsInner {
+    bodies: Vec<BodyState>,
     /// Whether the warning that no body is being polled has been logged.
-    is_told: bool,
+    stall_reported: bool,
     thread: ThreadId,
 }
 
 /// The poll state of one guard's body.
-struct Body {
-    guard: u32,
+struct BodyState {
+    guard_id: u32,
     /// `None` if the guard has not polled a body.
-    polled: Option<Moment>,
+    polled_at: Option<Moment>,
     waker: Option<Waker>,
 }
 
 impl Default for Guards {
     /// Starts with one guard, whose ID is 0.
     fn default() -> Self {
-        let first = Body { guard: 0, polled: None, waker: None };
-        Self(Mutex::new(List { bodies: vec![first], is_told: false, thread: executor::mark() }))
+        let first = BodyState { guard_id: 0, polled_at: None, waker: None };
+        Self(Mutex::new(GuardsInner { bodies: vec![first], stall_reported: false, thread: executor::mark() }))
     }
 }
 
 impl Guards {
     /// Adds a guard and returns its ID, or `None` if the last guard has already ended.
-    pub(crate) fn join(&self) -> Option<u32> {
-        let mut inner = self.list();
-        let guard = inner.bodies.last()?.guard + 1;
-        inner.bodies.push(Body { guard, polled: None, waker: None });
+    pub(crate) fn add(&self) -> Option<u32> {
+        let mut inner = self.lock();
+        let guard = inner.bodies.last()?.guard_id + 1;
+        inner.bodies.push(BodyState { guard_id: guard, polled_at: None, waker: None });
         Some(guard)
     }
 
     /// Removes a guard. Returns whether it was the last.
-    pub(crate) fn leave(&self, guard: u32) -> bool {
-        let mut inner = self.list();
-        let removed = inner.bodies.extract_if(.., |body| body.guard == guard).next();
+    pub(crate) fn remove(&self, guard: u32) -> bool {
+        let mut inner = self.lock();
+        let removed = inner.bodies.extract_if(.., |body| body.guard_id == guard).next();
         let is_last = inner.bodies.is_empty();
         drop(inner);
         // Dropping a waker may run arbitrary code, so do it outside the mutex.
@@ -56,17 +56,17 @@ impl Guards {
     }
 
     /// Whether the last guard has ended.
-    pub(crate) fn are_gone(&self) -> bool {
-        self.list().bodies.is_empty()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().bodies.is_empty()
     }
 
     /// Records that the body of `guard` is about to be polled.
-    pub(crate) fn polls(&self, guard: u32, now: Moment, waker: &Waker) {
-        let mut inner = self.list();
-        inner.is_told = false;
+    pub(crate) fn record_poll(&self, guard: u32, now: Moment, waker: &Waker) {
+        let mut inner = self.lock();
+        inner.stall_reported = false;
         inner.thread = executor::mark();
-        if let Some(body) = inner.bodies.iter_mut().find(|body| body.guard == guard) {
-            body.polled = Some(now);
+        if let Some(body) = inner.bodies.iter_mut().find(|body| body.guard_id == guard) {
+            body.polled_at = Some(now);
             match &mut body.waker {
                 Some(stored) => stored.clone_from(waker),
                 None => body.waker = Some(waker.clone()),
@@ -76,25 +76,25 @@ impl Guards {
 
     /// When any of the bodies was last polled, if ever.
     pub(crate) fn last_polled(&self) -> Option<Moment> {
-        self.list().bodies.iter().filter_map(|body| body.polled).max()
+        self.lock().bodies.iter().filter_map(|body| body.polled_at).max()
     }
 
     /// The thread that last polled a body, or else the one that acquired the lock.
     pub(crate) fn thread(&self) -> ThreadId {
-        self.list().thread
+        self.lock().thread
     }
 
     pub(crate) fn wake_bodies(&self) {
-        let wakers: Vec<_> = self.list().bodies.iter().filter_map(|body| body.waker.clone()).collect();
+        let wakers: Vec<_> = self.lock().bodies.iter().filter_map(|body| body.waker.clone()).collect();
         wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Whether to log that no body is being polled. Returns `true` once, until a body is polled again.
-    pub(crate) fn tell_once(&self) -> bool {
-        !std::mem::replace(&mut self.list().is_told, true)
+    pub(crate) fn should_report_stall(&self) -> bool {
+        !std::mem::replace(&mut self.lock().stall_reported, true)
     }
 
-    fn list(&self) -> MutexGuard<'_, List> {
+    fn lock(&self) -> MutexGuard<'_, GuardsInner> {
         self.0.lock()
     }
 }

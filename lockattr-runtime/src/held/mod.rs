@@ -14,9 +14,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-pub(crate) use self::state::IsKept;
-pub(crate) use self::state::{Grant, HandoffBudget, HeldState, Origin};
-use self::validity::Standing;
+pub(crate) use self::state::PinCheck;
+pub(crate) use self::state::{Grant, HandoffBudget, HeldState, HoldParams};
+use self::validity::Status;
 use crate::error::{LockError, Locked, LossCause, Step};
 use crate::lease::FencingToken;
 
@@ -44,22 +44,25 @@ use crate::lease::FencingToken;
 pub struct Held {
     hold: Arc<HeldState>,
     /// Further outer holds, if the body reentered keys that belong to more than one.
-    around: Option<Arc<[Arc<HeldState>]>>,
+    outer: Option<Arc<[Arc<HeldState>]>>,
 }
 
 impl Held {
-    pub(crate) fn of(hold: Arc<HeldState>) -> Self {
-        Self { hold, around: None }
+    pub(crate) fn new(hold: Arc<HeldState>) -> Self {
+        Self { hold, outer: None }
     }
 
     /// Creates a handle that covers `hold` and any `outer` holds.
-    pub(crate) fn of_all(hold: Arc<HeldState>, outer: impl ExactSizeIterator<Item = Arc<HeldState>>) -> Self {
-        Self { hold, around: (outer.len() > 0).then(|| outer.collect()) }
+    pub(crate) fn with_outer(
+        hold: Arc<HeldState>,
+        outer: impl ExactSizeIterator<Item = Arc<HeldState>>,
+    ) -> Self {
+        Self { hold, outer: (outer.len() > 0).then(|| outer.collect()) }
     }
 
     /// The holds that this handle covers, nearly always one.
     pub(crate) fn holds(&self) -> impl Iterator<Item = &Arc<HeldState>> {
-        std::iter::once(&self.hold).chain(self.around.iter().flat_map(|outer| outer.iter()))
+        std::iter::once(&self.hold).chain(self.outer.iter().flat_map(|outer| outer.iter()))
     }
 
     /// Returns the fencing token.
@@ -85,7 +88,7 @@ impl Held {
     /// Returns the name of the lock. For multiple keys, this is the first in byte order.
     #[must_use]
     pub fn locked(&self) -> &Locked {
-        first(self.holds()).unwrap_or_else(|| self.hold.locked())
+        first_name(self.holds()).unwrap_or_else(|| self.hold.name())
     }
 
     /// Returns the key, without the locker's prefix. For multiple keys, this is the first in byte order.
@@ -102,7 +105,7 @@ impl Held {
     /// The names of all locks, in the byte order of their keys.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Locked> {
         let mut names: Vec<_> = self.holds().flat_map(|hold| &hold.names).collect();
-        if self.around.is_some() {
+        if self.outer.is_some() {
             names.sort_by_key(|name| name.key());
         }
         names.into_iter()
@@ -115,7 +118,7 @@ impl Held {
             return Duration::ZERO;
         }
         let remaining =
-            |hold: &Arc<HeldState>| hold.env.now().until(hold.step(|validity| validity.stop_at()));
+            |hold: &Arc<HeldState>| hold.env.now().until(hold.update(|validity| validity.deadline()));
         self.holds().map(remaining).min().unwrap_or_default()
     }
 
@@ -126,7 +129,7 @@ impl Held {
     /// [fencing token](Held::token), or pin the lock in a transaction.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.holds().all(|hold| hold.standing_for_body() == Standing::Held)
+        self.holds().all(|hold| hold.body_status() == Status::Held)
     }
 
     /// Like [`Held::is_held`], but returns a `Result`. Use it with `?` in loops and before non-idempotent
@@ -136,10 +139,10 @@ impl Held {
     ///
     /// Returns [`LockError::Lost`] if the lock was lost or released.
     pub fn check(&self) -> Result<(), LockError> {
-        self.holds().try_for_each(|hold| match hold.standing_for_body() {
-            Standing::Held => Ok(()),
-            Standing::Lost(cause) => Err(hold.lost_error(cause)),
-            Standing::Closed => Err(hold.lost_error(LossCause::GivenBack)),
+        self.holds().try_for_each(|hold| match hold.body_status() {
+            Status::Held => Ok(()),
+            Status::Lost(cause) => Err(hold.lost_error(cause)),
+            Status::Closed => Err(hold.lost_error(LossCause::GivenBack)),
         })
     }
 
@@ -150,7 +153,7 @@ impl Held {
     pub fn renewal_error(&self) -> Option<LockError> {
         self.holds().find_map(|hold| {
             let source = hold.last_renewal_error()?;
-            let (locked, store) = (hold.locked().clone(), hold.store.name());
+            let (locked, store) = (hold.name().clone(), hold.store.name());
             Some(LockError::Store {
                 locked,
                 step: Step::Renew,
@@ -183,8 +186,8 @@ impl Held {
 }
 
 /// The name with the smallest key, in byte order, among `holds`.
-pub(crate) fn first<'a>(holds: impl Iterator<Item = &'a Arc<HeldState>>) -> Option<&'a Locked> {
-    holds.map(|hold| hold.locked()).min_by_key(|locked| locked.key())
+pub(crate) fn first_name<'a>(holds: impl Iterator<Item = &'a Arc<HeldState>>) -> Option<&'a Locked> {
+    holds.map(|hold| hold.name()).min_by_key(|locked| locked.key())
 }
 
 impl fmt::Debug for Held {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::guards::Guards;
-use super::validity::{Cleanup, Due, Standing, Validity};
+use super::validity::{Outstanding, RenewalDue, Status, Validity};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::lease::{FencingToken, Lease, Owner};
 use crate::observe;
@@ -26,18 +26,18 @@ pub(crate) struct HeldState {
     /// The store that has the record.
     pub(crate) store: Arc<dyn ErasedStore>,
     /// Where the caller requested the lock.
-    pub(crate) place: &'static Location<'static>,
+    pub(crate) call_site: &'static Location<'static>,
     /// How long the key stays reserved, even if the lock is released sooner.
-    least: Option<Duration>,
+    min_hold: Option<Duration>,
     /// Set while a run with `rerun_failed` has not reported its success.
     pub(crate) awaits_success: AtomicBool,
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
     /// What else the store may hold for the owner: earlier requests may still arrive.
-    pub(crate) state: Cleanup,
+    pub(crate) outstanding: Outstanding,
     pub(crate) tokens: Vec<FencingToken>,
-    pub(crate) relay: Option<HandoffBudget>,
-    term: Mutex<Validity>,
+    pub(crate) handoff_budget: Option<HandoffBudget>,
+    validity: Mutex<Validity>,
     pub(crate) env: Env,
     /// Locked while a renewal is in flight, which must finish before the release is sent.
     pub(crate) renewing: tokio::sync::Mutex<()>,
@@ -45,29 +45,30 @@ pub(crate) struct HeldState {
     pub(super) ended: Notify,
     /// Set if a transaction may have pinned the lease, which must then not be handed off.
     pub(crate) pinned: AtomicBool,
-    is_kept: Mutex<Option<IsKept>>,
+    pin_check: Mutex<Option<PinCheck>>,
     /// The last error since the last successful renewal.
     pub(crate) renewal_error: Mutex<Option<Arc<StoreError>>>,
 }
 
 /// Queries the store for whether a transaction of the application still pins these leases.
-pub(crate) type IsKept = Arc<dyn Fn(Arc<[Lease]>) -> Boxed<'static, Result<bool, StoreError>> + Send + Sync>;
+pub(crate) type PinCheck =
+    Arc<dyn Fn(Arc<[Lease]>) -> Boxed<'static, Result<bool, StoreError>> + Send + Sync>;
 
 /// The parameters of a hold that come from the lock request.
-pub(crate) struct Origin {
+pub(crate) struct HoldParams {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,
-    pub(crate) place: &'static Location<'static>,
+    pub(crate) call_site: &'static Location<'static>,
     pub(crate) names: Vec<Locked>,
-    pub(crate) least: Option<Duration>,
+    pub(crate) min_hold: Option<Duration>,
 }
 
 /// The lease that starts a hold, granted by the store or handed off by the previous task.
 pub(crate) struct Grant {
     pub(crate) tokens: Vec<FencingToken>,
-    pub(crate) term: Validity,
+    pub(crate) validity: Validity,
     /// `None` if the lease must not be handed off to other local tasks.
-    pub(crate) relay: Option<HandoffBudget>,
+    pub(crate) handoff_budget: Option<HandoffBudget>,
 }
 
 /// Limits how often and how long a lease may be handed off between local tasks.
@@ -76,36 +77,41 @@ pub(crate) struct HandoffBudget {
     /// The current task's token.
     pub(crate) token: FencingToken,
     /// The last token of the lease's block.
-    pub(crate) last: u64,
+    pub(crate) last_token: u64,
     /// When the store granted the lease.
-    pub(crate) since: Moment,
+    pub(crate) granted_at: Moment,
     /// How many more tasks may use the lease, including this one, and the deadline for the last to start. `None` while
     /// no other process is waiting.
-    pub(crate) bound: Option<(u16, Moment)>,
+    pub(crate) limit: Option<(u16, Moment)>,
 }
 
 impl HeldState {
-    pub(crate) fn new(params: Origin, leases: Arc<[Lease]>, outstanding: Cleanup, grant: Grant) -> Self {
-        let Origin { store, env, place: call_site, names, least: min_hold } = params;
-        let Grant { tokens, term: validity, relay: handoff_budget } = grant;
-        observe::begins(&names[0], store.name(), validity.entered());
+    pub(crate) fn new(
+        params: HoldParams,
+        leases: Arc<[Lease]>,
+        outstanding: Outstanding,
+        grant: Grant,
+    ) -> Self {
+        let HoldParams { store, env, call_site, names, min_hold } = params;
+        let Grant { tokens, validity, handoff_budget } = grant;
+        observe::begins(&names[0], store.name(), validity.acquired_at());
         Self {
             store,
-            place: call_site,
-            least: min_hold,
+            call_site,
+            min_hold,
             awaits_success: AtomicBool::new(false),
             names,
             leases,
-            state: outstanding,
+            outstanding,
             tokens,
-            relay: handoff_budget,
-            term: Mutex::new(validity),
+            handoff_budget,
+            validity: Mutex::new(validity),
             env,
             renewing: tokio::sync::Mutex::default(),
             guards: Guards::default(),
             ended: Notify::new(),
             pinned: AtomicBool::new(false),
-            is_kept: Mutex::default(),
+            pin_check: Mutex::default(),
             renewal_error: Mutex::default(),
         }
     }
@@ -117,7 +123,7 @@ impl HeldState {
 
     /// The minimum hold that applies if the run ends now.
     pub(crate) fn min_hold(&self) -> Option<Duration> {
-        self.least.filter(|_| !self.has_failed())
+        self.min_hold.filter(|_| !self.has_failed())
     }
 
     /// The owner of its leases.
@@ -126,17 +132,17 @@ impl HeldState {
     }
 
     /// Applies `change` to the validity. If that ends the lock, notifies every waiting task.
-    pub(crate) fn step<T>(&self, change: impl FnOnce(&mut Validity) -> T) -> T {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Validity) -> T) -> T {
         let (result, before, after) = {
-            let mut validity = self.term();
-            let before = validity.standing();
-            (change(&mut validity), before, validity.standing())
+            let mut validity = self.validity();
+            let before = validity.status();
+            (change(&mut validity), before, validity.status())
         };
         if after != before {
-            let _notify = TellsWaiters(self);
-            observe::ends(self.locked(), self.store.name(), || (self.entered(), self.env.now()));
-            if let Standing::Lost(cause) = after {
-                self.tell_lost(cause);
+            let _notify = NotifyOnDrop(self);
+            observe::ends(self.name(), self.store.name(), || (self.acquired_at(), self.env.now()));
+            if let Status::Lost(cause) = after {
+                self.report_lost(cause);
             }
         }
         result
@@ -145,22 +151,22 @@ impl HeldState {
     /// Marks the lock as lost now.
     pub(crate) fn lose(&self, cause: LossCause) {
         let now = self.env.now();
-        self.step(|validity| validity.lose(cause, now));
+        self.update(|validity| validity.lose(cause, now));
     }
 
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
-    pub(crate) fn tell_lost(&self, cause: LossCause) {
-        observe::lost(self.locked(), &*self.store, cause, self.stood_still(), self.guards.are_gone());
+    pub(crate) fn report_lost(&self, cause: LossCause) {
+        observe::lost(self.name(), &*self.store, cause, self.stalled_for(), self.guards.is_empty());
         if cause == LossCause::NotOurs {
             let leases = self.last_tokens().map(|(lease, last)| (lease.clone(), last)).collect();
-            let why = observe::why::tell(Arc::clone(&self.store), self.locked().clone(), leases);
+            let why = observe::why::tell(Arc::clone(&self.store), self.name().clone(), leases);
             self.env.spawn(Box::pin(why));
         }
     }
 
     /// Whether the lease's deadline is still in the future.
-    pub(crate) fn lasts(&self) -> bool {
-        self.env.now() < self.step(|validity| validity.stop_at())
+    pub(crate) fn is_unexpired(&self) -> bool {
+        self.env.now() < self.update(|validity| validity.deadline())
     }
 
     /// The time since the lock was acquired.
@@ -169,42 +175,42 @@ impl HeldState {
             // In a forked child, the mutex may be locked forever.
             return Duration::ZERO;
         }
-        self.env.now().since(self.entered())
+        self.env.now().since(self.acquired_at())
     }
 
-    pub(crate) fn entered(&self) -> Moment {
-        self.term().entered()
+    pub(crate) fn acquired_at(&self) -> Moment {
+        self.validity().acquired_at()
     }
 
-    fn term(&self) -> MutexGuard<'_, Validity> {
+    fn validity(&self) -> MutexGuard<'_, Validity> {
         // Every update leaves the validity consistent, so a panic in another thread does no harm.
-        self.term.lock()
+        self.validity.lock()
     }
 
     /// The lock's name: its first key.
-    pub(crate) fn locked(&self) -> &Locked {
+    pub(crate) fn name(&self) -> &Locked {
         &self.names[0]
     }
 
     /// Checks the deadline, and returns the current status.
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn status(&self) -> Status {
         if self.env.is_forked() {
-            return Standing::Closed;
+            return Status::Closed;
         }
         let now = self.env.now();
-        self.step(|validity| validity.check(now))
+        self.update(|validity| validity.check(now))
     }
 
     /// How long after its deadline the loss was noticed, if that is so late that the process must have been paused.
-    pub(crate) fn stood_still(&self) -> Option<Duration> {
-        Some(self.term().noticed_after()).filter(|late| *late >= Duration::from_secs(1))
+    pub(crate) fn stalled_for(&self) -> Option<Duration> {
+        Some(self.validity().loss_detection_delay()).filter(|late| *late >= Duration::from_secs(1))
     }
 
     /// Waits until the lock is lost or is being released.
-    pub(crate) async fn is_over(&self) {
+    pub(crate) async fn ended(&self) {
         loop {
             let ended = self.ended.notified();
-            if self.last_standing() != Standing::Held {
+            if self.cached_status() != Status::Held {
                 return;
             }
             ended.await;
@@ -212,35 +218,35 @@ impl HeldState {
     }
 
     /// When the keeper must next check the lock. `None` if it is lost or is being released.
-    pub(crate) fn look_at(&self, now: Moment) -> Option<Moment> {
-        match self.step(|validity| validity.due(now)) {
-            Due::Renew => Some(now),
-            Due::At(at) => Some(at),
-            Due::Nothing => None,
+    pub(crate) fn next_check(&self, now: Moment) -> Option<Moment> {
+        match self.update(|validity| validity.due(now)) {
+            RenewalDue::Renew => Some(now),
+            RenewalDue::At(at) => Some(at),
+            RenewalDue::Nothing => None,
         }
     }
 
     /// The status as of the last check.
-    pub(crate) fn last_standing(&self) -> Standing {
-        self.term().standing()
+    pub(crate) fn cached_status(&self) -> Status {
+        self.validity().status()
     }
 
     /// Marks the lock as being released, after which no renewal starts. Returns the previous status.
-    pub(crate) fn close(&self) -> Standing {
+    pub(crate) fn close(&self) -> Status {
         let now = self.env.now();
-        self.step(|validity| validity.close(now))
+        self.update(|validity| validity.close(now))
     }
 
     /// Notifies waiting tasks that the last guard has ended. The keeper continues to renew the lease.
-    pub(crate) fn leave_to_keeper(&self) {
-        self.standing();
+    pub(crate) fn notify_guards_ended(&self) {
+        self.status();
         self.ended.notify_waiters();
     }
 
     /// The status that the body sees: a lock without guards is closed, even if the keeper still renews it.
-    pub(crate) fn standing_for_body(&self) -> Standing {
-        match self.standing() {
-            Standing::Held if self.guards.are_gone() => Standing::Closed,
+    pub(crate) fn body_status(&self) -> Status {
+        match self.status() {
+            Status::Held if self.guards.is_empty() => Status::Closed,
             status => status,
         }
     }
@@ -248,30 +254,32 @@ impl HeldState {
     /// Records that a transaction of the application has pinned the lease or, unless `is_certain`, may do so at any
     /// time.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(crate) fn pin(&self, pin_check: IsKept, is_certain: bool) {
-        *self.is_kept.lock() = Some(pin_check);
+    pub(crate) fn pin(&self, pin_check: PinCheck, is_certain: bool) {
+        *self.pin_check.lock() = Some(pin_check);
         let now = self.env.now();
-        self.step(|validity| if is_certain { validity.pinned(now) } else { validity.may_be_pinned() });
+        self.update(
+            |validity| if is_certain { validity.on_pinned(now) } else { validity.on_pin_statement() },
+        );
     }
 
     /// Queries whether a transaction still pins the lease. `None` if it was never pinned.
-    pub(crate) fn ask_if_kept(&self) -> Option<Boxed<'static, Result<bool, StoreError>>> {
-        let pin_check = self.is_kept.lock().clone()?;
+    pub(crate) fn check_pin(&self) -> Option<Boxed<'static, Result<bool, StoreError>>> {
+        let pin_check = self.pin_check.lock().clone()?;
         Some(pin_check(Arc::clone(&self.leases)))
     }
 
     /// Until when the body of a lost lock may continue because a pin still excludes other holders. `None` once that
     /// time has passed.
-    pub(crate) fn runs_on_until(&self) -> Option<Moment> {
+    pub(crate) fn pinned_until(&self) -> Option<Moment> {
         let now = self.env.now();
-        self.term().runs_on_until().filter(|until| now < *until)
+        self.validity().pinned_until().filter(|until| now < *until)
     }
 
     /// The leases, each with the last token of its block, which is the one in the record.
     pub(crate) fn last_tokens(&self) -> impl Iterator<Item = (&Lease, FencingToken)> {
         self.leases.iter().zip(&self.tokens).map(|(lease, token)| {
             let last_of_block = token.get() + u64::from(lease.tokens.max(1)) - 1;
-            (lease, FencingToken::new(self.relay.map_or(last_of_block, |budget| budget.last)))
+            (lease, FencingToken::new(self.handoff_budget.map_or(last_of_block, |budget| budget.last_token)))
         })
     }
 
@@ -282,7 +290,7 @@ impl HeldState {
 
     pub(crate) fn lost_error(&self, cause: LossCause) -> LockError {
         LockError::Lost {
-            locked: self.locked().clone(),
+            locked: self.name().clone(),
             cause,
             held_for: self.held_for(),
             renewal_error: self.last_renewal_error(),
@@ -296,9 +304,9 @@ impl HeldState {
 }
 
 /// Notifies the tasks that wait for the lock to end, even if the application's log subscriber panics.
-struct TellsWaiters<'a>(&'a HeldState);
+struct NotifyOnDrop<'a>(&'a HeldState);
 
-impl Drop for TellsWaiters<'_> {
+impl Drop for NotifyOnDrop<'_> {
     fn drop(&mut self) {
         self.0.ended.notify_waiters();
         self.0.guards.wake_bodies();
@@ -307,6 +315,6 @@ impl Drop for TellsWaiters<'_> {
 
 impl fmt::Debug for HeldState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hold").field("locked", self.locked()).finish_non_exhaustive()
+        f.debug_struct("Hold").field("locked", self.name()).finish_non_exhaustive()
     }
 }

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::error::Locked;
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::held::{Held, HeldState};
 
 thread_local! {
@@ -65,7 +65,7 @@ impl Frame {
 /// A lock whose body has ended does not count: a task that was given a scope may outlive the lock.
 pub(crate) fn find_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
     let holds = |hold: &Arc<HeldState>| {
-        let has_ended = || hold.standing() == Standing::Closed || hold.guards.are_gone();
+        let has_ended = || hold.status() == Status::Closed || hold.guards.is_empty();
         if hold.store_id() != store || has_ended() {
             return None;
         }
@@ -210,8 +210,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::held::validity::{Cleanup, Terms, Validity};
-    use crate::held::{Grant, Origin};
+    use crate::held::validity::{LeasePolicy, Outstanding, Validity};
+    use crate::held::{Grant, HoldParams};
     use crate::lease::{FencingToken, Lease, Owner};
     use crate::rt::env::{Env, Machine};
     use crate::store::MemoryStore;
@@ -224,14 +224,14 @@ mod tests {
     fn frame(store: &Arc<dyn ErasedStore>, key: &str) -> Arc<Frame> {
         let env: Env = Arc::new(Machine::new());
         let (now, ttl) = (env.now(), Duration::from_secs(60));
-        let validity = Validity::granted(Terms { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
+        let validity = Validity::granted(LeasePolicy { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
         let leases = [Lease::new(key, Owner::random(), ttl)].into();
         let tokens = vec![FencingToken::new(1)];
         let call_site = std::panic::Location::caller();
         let (store, names) = (Arc::clone(store), vec![Locked::plain(key)]);
-        let params = Origin { store, env, place: call_site, names, least: None };
-        let grant = Grant { tokens, term: validity, relay: None };
-        Frame::new(Held::of(Arc::new(HeldState::new(params, leases, Cleanup::default(), grant))))
+        let params = HoldParams { store, env, call_site, names, min_hold: None };
+        let grant = Grant { tokens, validity, handoff_budget: None };
+        Frame::new(Held::new(Arc::new(HeldState::new(params, leases, Outstanding::default(), grant))))
     }
 
     #[test]

@@ -84,10 +84,10 @@ async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
         either(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
     }
     let mut still_held: Vec<_> =
-        lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::of).collect();
+        lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::new).collect();
     let not_released = still_held.len();
     for held in &still_held {
-        held.holds().for_each(|hold| hold.step(|validity| validity.stop_renewing(LossCause::ShutDown)));
+        held.holds().for_each(|hold| hold.update(|validity| validity.stop_renewing(LossCause::ShutDown)));
     }
     // An acquisition that is not being polled never notices the shutdown, so it gets less time than a release.
     wait_for_leases(&releases, |leases| leases.count_held_and_other().1 == 0).await;
@@ -108,7 +108,7 @@ async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
                 still_held[..not_released].iter().flat_map(Held::holds).any(|other| Arc::ptr_eq(other, hold))
             };
             let unlisted = hold.filter(|hold| !is_listed(hold));
-            still_held.extend(unlisted.map(Held::of));
+            still_held.extend(unlisted.map(Held::new));
         }
     }
     still_held

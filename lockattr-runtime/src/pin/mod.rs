@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 
 pub use self::transaction::PinTransaction;
 use crate::error::{LockError, LossCause, Step, StoreError};
-use crate::held::{Held, IsKept};
+use crate::held::{Held, PinCheck};
 use crate::lease::{Mode, RecordState};
 use crate::store::contract::pin::Pins;
 
@@ -44,7 +44,7 @@ fn store_of<S: Pins>(held: &Held) -> Option<&S> {
 }
 
 /// Returns the callback with which the keeper checks whether a transaction still pins a lease.
-fn is_kept<S: Pins>(store: &S) -> IsKept {
+fn is_kept<S: Pins>(store: &S) -> PinCheck {
     let store = store.clone();
     Arc::new(move |leases| {
         let store = store.clone();
@@ -69,7 +69,7 @@ fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
         } else {
             continue;
         };
-        return Err(LockError::NotPinned { locked: hold.locked().clone(), reason });
+        return Err(LockError::NotPinned { locked: hold.name().clone(), reason });
     }
     Ok(())
 }

@@ -10,57 +10,59 @@ use std::time::Duration;
 use crate::time::Moment;
 
 /// How long the response to a commit may take after the store has seen the transaction end.
-const ANSWER: Duration = Duration::from_secs(1);
+const COMMIT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a pin counts after it was last confirmed. The store is polled far more often, so by then it is unreachable.
-const TRUST: Duration = Duration::from_secs(5);
+const PIN_TTL: Duration = Duration::from_secs(5);
 /// How long the first check of the pin may take after a loss that was noticed late because the process was paused.
-const FIRST_ANSWER: Duration = Duration::from_secs(2);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Pin {
+pub(super) struct PinState {
     /// The application has a pin statement. Only the store knows whether it was executed.
-    by_statement: bool,
+    has_statement: bool,
     /// When a transaction was last known to pin the lease.
-    seen: Option<Moment>,
+    confirmed_at: Option<Moment>,
     /// When the store first reported that no transaction pins it.
-    ended: Option<Moment>,
+    ended_at: Option<Moment>,
 }
 
-impl Pin {
+impl PinState {
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(super) fn perhaps(&mut self) {
-        self.by_statement = true;
+    pub(super) fn on_statement(&mut self) {
+        self.has_statement = true;
     }
 
     /// Records that a transaction pinned the lease at `now`.
-    pub(super) fn seen(&mut self, now: Moment) {
-        self.seen = self.seen.max(Some(now));
+    pub(super) fn on_confirmed(&mut self, now: Moment) {
+        self.confirmed_at = self.confirmed_at.max(Some(now));
     }
 
     /// A renewal sent at `sent` has succeeded, so any transaction that pinned the lease before then has ended.
-    pub(super) fn renewed(&mut self, sent: Moment) {
-        self.seen = self.seen.filter(|seen| *seen > sent);
+    pub(super) fn on_renewed(&mut self, sent: Moment) {
+        self.confirmed_at = self.confirmed_at.filter(|seen| *seen > sent);
     }
 
     /// Records that the store reported at `now` that no transaction pins the lease.
-    pub(super) fn ended(&mut self, now: Moment) {
-        self.ended.get_or_insert(now);
+    pub(super) fn on_ended(&mut self, now: Moment) {
+        self.ended_at.get_or_insert(now);
     }
 
     /// Whether the store has yet to report that the pin has ended.
-    pub(super) fn is_open(&self) -> bool {
-        self.ended.is_none()
+    pub(super) fn may_be_active(&self) -> bool {
+        self.ended_at.is_none()
     }
 
     /// Until when the body may continue after a loss that was noticed at `lost_at`. Before `exclusive_until`, the store
     /// grants the lock to nobody else even without a pin.
-    pub(super) fn runs_on_until(&self, lost_at: Moment, exclusive_until: Moment) -> Option<Moment> {
-        match (self.seen, self.ended) {
-            (Some(_), Some(ended)) => Some(ended + ANSWER),
-            (Some(seen), None) => Some((seen + TRUST).max(lost_at + FIRST_ANSWER).max(exclusive_until)),
+    pub(super) fn pinned_until(&self, lost_at: Moment, exclusive_until: Moment) -> Option<Moment> {
+        match (self.confirmed_at, self.ended_at) {
+            (Some(_), Some(ended)) => Some(ended + COMMIT_GRACE_PERIOD),
+            (Some(seen), None) => {
+                Some((seen + PIN_TTL).max(lost_at + FIRST_CHECK_TIMEOUT).max(exclusive_until))
+            }
             // The lease may never have been pinned.
-            (None, Some(ended)) => Some((ended + ANSWER).min(exclusive_until)),
-            (None, None) => self.by_statement.then_some(exclusive_until),
+            (None, Some(ended)) => Some((ended + COMMIT_GRACE_PERIOD).min(exclusive_until)),
+            (None, None) => self.has_statement.then_some(exclusive_until),
         }
     }
 }
@@ -69,58 +71,58 @@ impl Pin {
 mod tests {
     use super::*;
 
-    const LOST: Moment = Moment::from_nanos(100_000_000_000);
+    const LOST_AT: Moment = Moment::from_nanos(100_000_000_000);
 
-    fn after(seconds: u64) -> Moment {
-        LOST + Duration::from_secs(seconds)
+    fn after_loss(seconds: u64) -> Moment {
+        LOST_AT + Duration::from_secs(seconds)
     }
 
     #[test]
-    fn the_body_runs_on_while_the_pin_is_confirmed_and_a_second_longer() {
-        let mut pin = Pin::default();
-        assert_eq!(pin.runs_on_until(LOST, after(6)), None);
-        pin.seen(LOST - Duration::from_secs(40));
-        assert_eq!(pin.runs_on_until(LOST, after(6)), Some(after(6)));
+    fn the_body_continues_while_the_pin_is_confirmed_and_a_second_longer() {
+        let mut pin = PinState::default();
+        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), None);
+        pin.on_confirmed(LOST_AT - Duration::from_secs(40));
+        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
         for second in 0..600 {
-            pin.seen(after(second));
-            assert_eq!(pin.runs_on_until(LOST, after(0)), Some(after(second + 5)));
+            pin.on_confirmed(after_loss(second));
+            assert_eq!(pin.pinned_until(LOST_AT, after_loss(0)), Some(after_loss(second + 5)));
         }
-        assert!(pin.is_open());
-        pin.ended(after(600));
-        pin.ended(after(601));
-        assert!(!pin.is_open());
-        assert_eq!(pin.runs_on_until(LOST, after(0)), Some(after(601)));
+        assert!(pin.may_be_active());
+        pin.on_ended(after_loss(600));
+        pin.on_ended(after_loss(601));
+        assert!(!pin.may_be_active());
+        assert_eq!(pin.pinned_until(LOST_AT, after_loss(0)), Some(after_loss(601)));
     }
 
     #[test]
-    fn a_process_that_was_paused_has_time_to_ask() {
-        let mut pin = Pin::default();
-        pin.seen(LOST - Duration::from_secs(600));
-        assert_eq!(pin.runs_on_until(LOST, LOST - Duration::from_secs(500)), Some(after(2)));
+    fn a_paused_process_gets_time_to_check_its_pin() {
+        let mut pin = PinState::default();
+        pin.on_confirmed(LOST_AT - Duration::from_secs(600));
+        assert_eq!(pin.pinned_until(LOST_AT, LOST_AT - Duration::from_secs(500)), Some(after_loss(2)));
     }
 
     #[test]
-    fn a_statement_that_was_perhaps_not_run_gives_no_time_in_which_others_may_have_the_lock() {
-        let mut pin = Pin::default();
-        pin.perhaps();
-        assert_eq!(pin.runs_on_until(LOST, after(6)), Some(after(6)));
+    fn an_unconfirmed_pin_statement_does_not_extend_the_body_past_the_lease() {
+        let mut pin = PinState::default();
+        pin.on_statement();
+        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
         let mut never_run = pin.clone();
-        never_run.ended(after(0));
-        assert_eq!(never_run.runs_on_until(LOST, after(6)), Some(after(1)));
-        assert_eq!(never_run.runs_on_until(LOST, after(0)), Some(after(0)));
+        never_run.on_ended(after_loss(0));
+        assert_eq!(never_run.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(1)));
+        assert_eq!(never_run.pinned_until(LOST_AT, after_loss(0)), Some(after_loss(0)));
         // The store confirms the pin.
-        pin.seen(after(1));
-        pin.ended(after(60));
-        assert_eq!(pin.runs_on_until(LOST, after(6)), Some(after(61)));
+        pin.on_confirmed(after_loss(1));
+        pin.on_ended(after_loss(60));
+        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(61)));
     }
 
     #[test]
-    fn a_renewal_that_was_sent_after_the_pin_shows_its_end() {
-        let mut pin = Pin::default();
-        pin.seen(after(10));
-        pin.renewed(after(9));
-        assert!(pin.runs_on_until(LOST, LOST).is_some());
-        pin.renewed(after(10));
-        assert_eq!(pin.runs_on_until(LOST, LOST), None);
+    fn a_renewal_sent_after_the_pin_clears_it() {
+        let mut pin = PinState::default();
+        pin.on_confirmed(after_loss(10));
+        pin.on_renewed(after_loss(9));
+        assert!(pin.pinned_until(LOST_AT, LOST_AT).is_some());
+        pin.on_renewed(after_loss(10));
+        assert_eq!(pin.pinned_until(LOST_AT, LOST_AT), None);
     }
 }

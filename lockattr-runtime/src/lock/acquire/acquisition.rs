@@ -9,7 +9,7 @@ use super::attempt::{AttemptHistory, send};
 use super::request::LockRequest;
 use super::wait::{NextAttempt, QueueHandle};
 use crate::error::LockError;
-use crate::held::validity::{Standing, Validity};
+use crate::held::validity::{Status, Validity};
 use crate::held::{Grant, HandoffBudget};
 use crate::lease::{FencingToken, Waiting};
 use crate::lock::engine::claim::Claim;
@@ -83,9 +83,9 @@ impl<'a> Acquisition<'a> {
         for (key, name) in keys.iter().zip(names) {
             // A body that has lost the key may request it again.
             let held = scope::find_hold(self.locker.shared.store_id(), key)
-                .filter(|(hold, _)| !matches!(hold.standing(), Standing::Lost(_)));
+                .filter(|(hold, _)| !matches!(hold.status(), Status::Lost(_)));
             if let Some((hold, outer)) = held {
-                let (locked, outer_place) = (name.clone(), hold.place);
+                let (locked, outer_place) = (name.clone(), hold.call_site);
                 let is_shared = !hold.leases[0].mode.covers(*mode);
                 return Err(LockError::WouldDeadlock {
                     locked,
@@ -261,7 +261,7 @@ impl<'a> Acquisition<'a> {
         };
         self.spread_first_renewal(&mut validity);
         let handoff_budget = HandoffBudget::for_grant(claim.leases(), &tokens, now);
-        Some((claim, Grant { tokens, term: validity, relay: handoff_budget }))
+        Some((claim, Grant { tokens, validity, handoff_budget }))
     }
 
     /// Logs a failed attempt, and a wait that has become long. The caller does not see them, since more attempts follow.

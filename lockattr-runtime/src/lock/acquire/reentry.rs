@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::request::LockRequest;
 use crate::error::{LockError, Locked};
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
 use crate::lock::scope;
@@ -37,7 +37,7 @@ impl Locker {
                 if reentered.iter().any(|guard| std::ptr::eq(guard.hold(), &raw const *hold)) {
                     continue;
                 }
-                if let Standing::Lost(cause) = hold.standing() {
+                if let Status::Lost(cause) = hold.status() {
                     return Err(hold.lost_error(cause));
                 }
                 // A lock with no guard left is being released, so its key has to be acquired again.

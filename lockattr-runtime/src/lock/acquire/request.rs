@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{LockError, Locked, UsedWindow};
-use crate::held::validity::Terms;
+use crate::held::validity::LeasePolicy;
 use crate::key;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::locker::Locker;
@@ -31,7 +31,7 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) started: Moment,
     pub(crate) names: Vec<Locked>,
     pub(crate) keys: KeySet,
-    pub(crate) policy: Terms,
+    pub(crate) policy: LeasePolicy,
     pub(crate) mode: Mode,
     pub(crate) call_site: &'static Location<'static>,
     lock_delay: Duration,
@@ -77,7 +77,7 @@ impl<'a> LockRequest<'a> {
             started,
             names,
             keys,
-            policy: Terms { ttl, renews: options.renew, max_hold: options.max_hold },
+            policy: LeasePolicy { ttl, renews: options.renew, max_hold: options.max_hold },
             mode,
             call_site,
             lock_delay: locker.lock_delay,

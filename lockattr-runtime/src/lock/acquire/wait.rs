@@ -11,7 +11,7 @@ use super::acquisition::Acquisition;
 use super::request::LockRequest;
 use crate::error::LockError;
 use crate::held::Grant;
-use crate::held::validity::Terms;
+use crate::held::validity::LeasePolicy;
 use crate::lease::{Holder, Mode};
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::inner::LockerInner;
@@ -61,12 +61,12 @@ impl<'a> QueueHandle<'a> {
     }
 
     /// Takes the lease that the previous task has handed off to this one, if enough of its TTL remains.
-    pub(super) fn take_handoff(&self, policy: Terms, now: Moment) -> Option<(Claim, Grant)> {
+    pub(super) fn take_handoff(&self, policy: LeasePolicy, now: Moment) -> Option<(Claim, Grant)> {
         let owner = self.waiter.take_handoff(&self.shared.wait_queues)?;
         let Ok(Some(Offer::Handoff(hold, grant))) = self.shared.leases.accept(owner) else { return None };
         let claim = Claim::from_handoff(self.shared, &hold);
-        let validity = grant.term.passed_on(policy, now);
-        grant.term.is_fresh(now).then_some((claim, Grant { term: validity, ..grant }))
+        let validity = grant.validity.handed_off(policy, now);
+        grant.validity.can_hand_off(now).then_some((claim, Grant { validity, ..grant }))
     }
 }
 

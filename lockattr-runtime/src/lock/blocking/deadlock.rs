@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::error::LockError;
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::lock::builder::LockBuilder;
 use crate::lock::engine::claim::Claim;
 use crate::lock::scope;
@@ -69,11 +69,11 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
         // A bare guard has no body to wake, so the probe task shows whether its runtime is stalled.
         let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
         holders.retain(|hold| {
-            hold.standing_for_body() == Standing::Held
+            hold.body_status() == Status::Held
                 && hold.guards.last_polled().map_or(is_runtime_stalled, |polled| polled < woken)
         });
         if endless.closes_cycle(holders.iter().map(|hold| hold.guards.thread()).collect()) {
-            let (name, place) = (request.name(), holders[0].place);
+            let (name, place) = (request.name(), holders[0].call_site);
             return LockError::Setup {
                 reason: format!(
                     "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::claim::Claim;
 use super::inner::LockerInner;
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::held::{Grant, HeldState};
 use crate::lock::state::queue::HandoffRequirements;
 use crate::observe;
@@ -20,21 +20,21 @@ pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Opti
         shared.leases.offer_to_next(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
         if shared.wait_queues.hand_off(&lease.key, requirements, lease.owner) {
-            observe::passed_on(hold.locked(), shared.store.name(), hold.held_for());
+            observe::passed_on(hold.name(), shared.store.name(), hold.held_for());
             return None;
         }
     }
-    if let Some(budget) = hold.relay {
-        shared.wait_queues.record_handoff_span(&lease.key, now.since(budget.since));
+    if let Some(budget) = hold.handoff_budget {
+        shared.wait_queues.record_handoff_span(&lease.key, now.since(budget.granted_at));
     }
-    shared.wait_client.released(&hold.leases, now.since(hold.entered()));
-    let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.entered() + min_hold);
+    shared.wait_client.released(&hold.leases, now.since(hold.acquired_at()));
+    let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.acquired_at() + min_hold);
     if is_too_early && !shared.store.supports(Feature::Keep) {
-        hold.leave_to_keeper();
+        hold.notify_guards_ended();
     } else {
         hold.close();
     }
-    let has_ended = hold.last_standing() != Standing::Held;
+    let has_ended = hold.cached_status() != Status::Held;
     if has_ended && !shared.leases.start_release(lease.owner) {
         // The offer made above has already expired, so the keeper is releasing the lease.
         return None;
@@ -47,14 +47,16 @@ fn grant_for_next_task(shared: &LockerInner, hold: &HeldState) -> Option<Grant> 
     let may_hand_off =
         hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
-    let budget =
-        hold.relay.filter(|_| may_hand_off)?.after_handoff(&hold.leases[0].key, now, &shared.contention)?;
-    let validity = hold.step(|validity| validity.clone());
+    let budget = hold
+        .handoff_budget
+        .filter(|_| may_hand_off)?
+        .after_handoff(&hold.leases[0].key, now, &shared.contention)?;
+    let validity = hold.update(|validity| validity.clone());
     // A renewal in flight must finish before any other request for the lease is sent.
-    let is_idle = hold.close() == Standing::Held && hold.renewing.try_lock().is_ok();
-    (is_idle && validity.is_fresh(now)).then(|| Grant {
+    let is_idle = hold.close() == Status::Held && hold.renewing.try_lock().is_ok();
+    (is_idle && validity.can_hand_off(now)).then(|| Grant {
         tokens: vec![budget.token],
-        term: validity,
-        relay: Some(budget),
+        validity,
+        handoff_budget: Some(budget),
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Guard;
 use crate::error::{LockError, LossCause, Step};
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::lock::engine::handoff;
 use crate::lock::ticket::Ticket;
 use crate::store::contract::Feature;
@@ -63,10 +63,10 @@ impl Guard {
             hold.lose(LossCause::NotOurs);
         }
         self.has_ended = true;
-        if !hold.guards.leave(self.id) {
+        if !hold.guards.remove(self.id) {
             return Err(LockError::InvalidOptions { locked, reason: REENTERED_MESSAGE.to_owned() });
         }
-        if let Standing::Lost(cause) = hold.close() {
+        if let Status::Lost(cause) = hold.close() {
             drop(handoff::end_hold(shared, hold));
             return Err(hold.lost_error(cause));
         }
@@ -84,7 +84,7 @@ impl Guard {
             REENTERED_MESSAGE.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()
-        } else if self.hold.min_hold().is_some() || self.hold.step(|validity| validity.has_max_hold()) {
+        } else if self.hold.min_hold().is_some() || self.hold.update(|validity| validity.has_max_hold()) {
             "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
         } else if self.hold.has_failed() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()

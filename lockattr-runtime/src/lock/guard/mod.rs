@@ -18,8 +18,8 @@ use super::engine::handoff;
 use super::engine::inner::LockerInner;
 use super::scope::Frame;
 use crate::error::{LockError, Locked, LossCause, Step};
-use crate::held::validity::Standing;
-use crate::held::{Held, HeldState, first};
+use crate::held::validity::Status;
+use crate::held::{Held, HeldState, first_name};
 use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
@@ -90,14 +90,14 @@ impl Guard {
         hold: &Arc<HeldState>,
         options: &LockOptions,
     ) -> Option<Self> {
-        let id = hold.guards.join()?;
+        let id = hold.guards.add()?;
         let guard = Self::with_id(shared, Arc::clone(hold), id, options);
-        observe::entered_again(hold.locked(), shared.store.name());
+        observe::entered_again(hold.name(), shared.store.name());
         Some(guard)
     }
 
     fn with_id(shared: &Arc<LockerInner>, hold: Arc<HeldState>, id: u32, options: &LockOptions) -> Self {
-        let frame = Frame::new(Held::of(Arc::clone(&hold)));
+        let frame = Frame::new(Held::new(Arc::clone(&hold)));
         let (shared, on_lost, outer) = (Arc::clone(shared), options.on_lost, Vec::new());
         let is_shortened = hold.leases[0].ttl < options.expires;
         let mut guard = Self {
@@ -113,7 +113,7 @@ impl Guard {
         };
         // Create the span after the guard, so that the lock is released if the application's subscriber panics.
         let (hold, store) = (&guard.hold, guard.shared.store.name());
-        guard.span = observe::holding(hold.locked(), store, hold.tokens.first());
+        guard.span = observe::holding(hold.name(), store, hold.tokens.first());
         guard
     }
 
@@ -133,7 +133,7 @@ impl Guard {
     /// Returns a cloneable handle for code that runs under the lock.
     #[must_use]
     pub fn held(&self) -> Held {
-        Held::of_all(Arc::clone(&self.hold), self.outer.iter().map(|guard| Arc::clone(&guard.hold)))
+        Held::with_outer(Arc::clone(&self.hold), self.outer.iter().map(|guard| Arc::clone(&guard.hold)))
     }
 
     /// Returns the fencing token. See [`Held::token`].
@@ -152,7 +152,7 @@ impl Guard {
     #[must_use]
     pub fn locked(&self) -> &Locked {
         let outer = self.outer.iter().map(|guard| &guard.hold);
-        first(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.locked())
+        first_name(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.name())
     }
 
     /// Returns how long the lease remains valid without renewal. See [`Held::remaining`].
@@ -219,13 +219,11 @@ impl Guard {
     /// Checks whether the body may be polled now, and registers its waker for a loss of the lock.
     pub(crate) fn poll_check(&self, cx: &Context<'_>) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
-            return Err(LockError::Forked { locked: self.hold.locked().clone() });
+            return Err(LockError::Forked { locked: self.hold.name().clone() });
         }
-        self.hold.guards.polls(self.id, self.shared.env.now(), cx.waker());
-        match self.hold.standing() {
-            Standing::Lost(cause)
-                if self.on_lost == OnLost::Cancel && self.hold.runs_on_until().is_none() =>
-            {
+        self.hold.guards.record_poll(self.id, self.shared.env.now(), cx.waker());
+        match self.hold.status() {
+            Status::Lost(cause) if self.on_lost == OnLost::Cancel && self.hold.pinned_until().is_none() => {
                 Err(self.hold.lost_error(cause))
             }
             _ => self.outer.iter().try_for_each(|guard| guard.poll_check(cx)),
@@ -253,9 +251,9 @@ impl Guard {
     #[doc(alias = "unlock")]
     pub async fn release(mut self) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
-            return Err(LockError::Forked { locked: self.hold.locked().clone() });
+            return Err(LockError::Forked { locked: self.hold.name().clone() });
         }
-        let span = observe::releasing(self.hold.locked(), self.shared.store.name());
+        let span = observe::releasing(self.hold.name(), self.shared.store.name());
         self.has_ended = true;
         let mut last = Box::pin(self.release_one()).instrument(span).await;
         let mut result = Ok(());
@@ -274,8 +272,8 @@ impl Guard {
 
     async fn release_one(&self) -> Result<(), LockError> {
         let claim = self.leave_hold();
-        let mut claim = match (self.hold.standing(), claim) {
-            (Standing::Lost(cause), claim) => {
+        let mut claim = match (self.hold.status(), claim) {
+            (Status::Lost(cause), claim) => {
                 // The store still holds this lease, and the process may be about to exit, so release it now.
                 if let Some(mut claim) = claim.filter(|_| cause == LossCause::MaxHold) {
                     // A failure is retried in the background.
@@ -283,20 +281,20 @@ impl Guard {
                 }
                 return Err(self.hold.lost_error(cause));
             }
-            (Standing::Closed, Some(claim)) => claim,
+            (Status::Closed, Some(claim)) => claim,
             // Other guards share the lock, the next task has it, or the keeper has it for the rest of its minimum hold.
             _ => return Ok(()),
         };
         match claim.release().await {
             // A lease that expired while its release was in flight was not lost, even if others now have the key.
-            Ok(response) if response == Released::Released || !self.hold.lasts() => Ok(()),
+            Ok(response) if response == Released::Released || !self.hold.is_unexpired() => Ok(()),
             Ok(_) => {
                 // This was our first release, so someone else ended the lease.
                 Err(self.hold.lost_error(LossCause::NotOurs))
             }
             Err(failure) => Err(LockError::Store {
                 retryable: failure.is_retryable(),
-                locked: self.hold.locked().clone(),
+                locked: self.hold.name().clone(),
                 step: Step::Release,
                 store: self.shared.store.name(),
                 source: Arc::new(failure),
@@ -306,7 +304,7 @@ impl Guard {
 
     /// Removes this guard from its hold. If it was the last, dropping the returned claim releases the lock.
     fn leave_hold(&self) -> Option<Claim> {
-        self.hold.guards.leave(self.id).then(|| handoff::end_hold(&self.shared, &self.hold)).flatten()
+        self.hold.guards.remove(self.id).then(|| handoff::end_hold(&self.shared, &self.hold)).flatten()
     }
 }
 

@@ -161,7 +161,7 @@ impl Locker {
         if self.shared.env.is_forked() {
             return Vec::new();
         }
-        self.shared.leases.held().into_iter().map(Held::of).collect()
+        self.shared.leases.held().into_iter().map(Held::new).collect()
     }
 
     /// Checks the store's configuration and returns the guarantee that it provides.

@@ -9,7 +9,7 @@ use super::network::{Network, Response};
 use super::system::{Bounds, far_future};
 use super::variants::Rules;
 use crate::error::LossCause;
-use crate::held::validity::{Cleanup, Standing, Validity};
+use crate::held::validity::{Outstanding, Status, Validity};
 use crate::lease::{Owner, Released};
 use crate::lock::state::retry::{AttemptOutcome as Attempt, NextStep, Retry, WakeupKind};
 use crate::time::Moment;
@@ -39,7 +39,7 @@ pub(super) struct Client {
     pub(super) owners_created: u8,
     pub(super) phase: Phase,
     /// Abandoned owners, with what the store may still hold for them. The client keeps releasing those leases.
-    pub(super) abandoned: Vec<(OwnerId, Cleanup)>,
+    pub(super) abandoned: Vec<(OwnerId, Outstanding)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,19 +47,19 @@ pub(super) enum Phase {
     Idle,
     Acquiring {
         retry: Retry,
-        outstanding: Cleanup,
+        outstanding: Outstanding,
         /// The send time of the attempt in flight. `None` between attempts.
         sent: Option<Moment>,
     },
     Holding(Holding),
     /// The lock is lost, and the body may not be gone yet.
-    Lost(Cleanup),
+    Lost(Outstanding),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
     pub(super) validity: Validity,
-    pub(super) outstanding: Cleanup,
+    pub(super) outstanding: Outstanding,
     pub(super) token: u64,
     pub(super) grant_number: u8,
     /// The send time of the renewal in flight.
@@ -100,7 +100,7 @@ impl Client {
 
     /// Whether its guard reports the lock as held at `now`.
     pub(super) fn considers_lock_held(&self, now: Moment) -> bool {
-        matches!(&self.phase, Phase::Holding(holding) if holding.validity.clone().check(now) == Standing::Held)
+        matches!(&self.phase, Phase::Holding(holding) if holding.validity.clone().check(now) == Status::Held)
     }
 
     /// Whether the client is acquiring, holding or releasing a lease of `owner`.
@@ -114,7 +114,7 @@ impl Client {
 
     /// Whether a renewal has moved the deadline of the held lease, with leases of `ttl`.
     pub(super) fn has_renewed(&self, ttl: Duration) -> bool {
-        matches!(&self.phase, Phase::Holding(Holding { validity, .. }) if validity.stop_at() > validity.entered() + ttl)
+        matches!(&self.phase, Phase::Holding(Holding { validity, .. }) if validity.deadline() > validity.acquired_at() + ttl)
     }
 
     /// Whether the client learned of its grant only by retrying after a lost response.
@@ -123,14 +123,14 @@ impl Client {
     }
 
     /// Models dropping a claim before its grant.
-    pub(super) fn abandon_claim(&mut self, mut outstanding: Cleanup, network: &mut Network) {
+    pub(super) fn abandon_claim(&mut self, mut outstanding: Outstanding, network: &mut Network) {
         network.stop_awaiting(self.id);
-        outstanding.not_answered();
+        outstanding.on_timeout();
         self.release_in_background(self.current_owner(), outstanding);
     }
 
     /// Starts releasing whatever the store may hold for `owner`.
-    pub(super) fn release_in_background(&mut self, owner: OwnerId, outstanding: Cleanup) {
+    pub(super) fn release_in_background(&mut self, owner: OwnerId, outstanding: Outstanding) {
         if !outstanding.is_clear() {
             self.abandoned.push((owner, outstanding));
             self.abandoned.sort_unstable_by_key(|(owner, _)| *owner);
@@ -141,7 +141,7 @@ impl Client {
     pub(super) fn on_release_response(&mut self, owner: OwnerId, response: Released) {
         self.abandoned.retain_mut(|(left, outstanding)| {
             if *left == owner {
-                outstanding.released(response == Released::Released);
+                outstanding.on_released(response == Released::Released);
             }
             !outstanding.is_clear()
         });
@@ -152,7 +152,7 @@ impl Client {
         network.stop_awaiting(self.id);
         match std::mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Acquiring { retry, mut outstanding, sent: Some(sent) } => {
-                outstanding.not_answered();
+                outstanding.on_timeout();
                 self.on_attempt_outcome(
                     retry,
                     outstanding,
@@ -185,22 +185,22 @@ impl Client {
             Phase::Acquiring { retry, mut outstanding, sent: Some(sent) } => {
                 let was_retried = {
                     let mut earlier = outstanding;
-                    earlier.did_nothing();
+                    earlier.on_rejected();
                     !earlier.is_clear()
                 };
                 if rules.settles_all_attempts(response) {
-                    outstanding = Cleanup::default();
+                    outstanding = Outstanding::default();
                 }
                 match response {
                     Response::Granted { remaining, .. } => {
-                        outstanding.granted(
+                        outstanding.on_granted(
                             far_future(),
                             bounds.ttl().saturating_sub(remaining),
                             now.since(sent),
                         );
                     }
-                    Response::Held { queued } => outstanding.taken(queued.then(far_future)),
-                    _ => outstanding.taken(None),
+                    Response::Held { queued } => outstanding.on_held(queued.then(far_future)),
+                    _ => outstanding.on_held(None),
                 }
                 let attempt = match response {
                     Response::Granted { remaining, .. } => Attempt::Granted { remaining },
@@ -254,8 +254,8 @@ impl Client {
     ) {
         if !self.tracks_owner(turn.owner) {
             // Nobody waits for it.
-            let mut outstanding = Cleanup::default();
-            outstanding.given_up(far_future());
+            let mut outstanding = Outstanding::default();
+            outstanding.on_abandoned(far_future());
             self.release_in_background(turn.owner, outstanding);
         }
         if !self.uses(turn.owner) {
@@ -271,7 +271,7 @@ impl Client {
         let answers_the_last =
             sent.is_none_or(|sent| turn.sent >= sent) && !network.carries_attempt(turn.owner);
         outstanding
-            .granted_by_queue(far_future(), if answers_the_last { far_future() } else { Moment::default() });
+            .on_queue_grant(far_future(), if answers_the_last { far_future() } else { Moment::default() });
         network.stop_awaiting(self.id);
         self.phase = Phase::Holding(Holding {
             validity,
@@ -287,7 +287,7 @@ impl Client {
     fn on_attempt_outcome(
         &mut self,
         mut retry: Retry,
-        outstanding: Cleanup,
+        outstanding: Outstanding,
         sent: Moment,
         now: Moment,
         response: Attempt,
@@ -307,7 +307,7 @@ impl Client {
             NextStep::Retry { new_owner: true, .. } => {
                 self.abandon_claim(outstanding, network);
                 self.owners_created += 1;
-                Phase::Acquiring { retry, outstanding: Cleanup::default(), sent: None }
+                Phase::Acquiring { retry, outstanding: Outstanding::default(), sent: None }
             }
             NextStep::GiveUp(_) => {
                 self.abandon_claim(outstanding, network);
@@ -328,7 +328,7 @@ impl Client {
     /// Marks an expired lease as lost after a tick. The real code may only notice later, but reaches the same result.
     pub(super) fn check_expiry(&mut self, now: Moment, network: &mut Network) {
         if let Phase::Holding(holding) = &mut self.phase
-            && holding.validity.check(now) != Standing::Held
+            && holding.validity.check(now) != Status::Held
         {
             network.stop_awaiting(self.id);
             let outstanding = holding.outstanding;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::client::{BodyState, Client, Phase};
 use super::network::{Message, Network};
 use super::system::{Bounds, far_future};
-use crate::held::validity::{Cleanup, Due, Standing, Terms};
+use crate::held::validity::{LeasePolicy, Outstanding, RenewalDue, Status};
 use crate::lock::state::retry::Retry;
 use crate::options::Wait;
 use crate::time::Moment;
@@ -70,7 +70,7 @@ impl Client {
             Phase::Holding(holding) => {
                 if holding.renewing.is_some() {
                     moves.push(Move::TimeOut);
-                } else if may_send && holding.validity.clone().due(now) == Due::Renew {
+                } else if may_send && holding.validity.clone().due(now) == RenewalDue::Renew {
                     moves.extend(bounds.renewal_ttls().map(|ttl| Move::Renew { ttl }));
                 }
                 if holding.body == BodyState::Running && self.considers_lock_held(now) {
@@ -91,9 +91,9 @@ impl Client {
         match action {
             Move::Acquire => {
                 self.owners_created += 1;
-                let policy = Terms { ttl: bounds.ttl(), renews: true, max_hold: None };
+                let policy = LeasePolicy { ttl: bounds.ttl(), renews: true, max_hold: None };
                 let retry = Retry::new(policy, Wait::AtMost(bounds.wait()), now);
-                self.send_attempt(bounds, retry, Cleanup::default(), now, network);
+                self.send_attempt(bounds, retry, Outstanding::default(), now, network);
             }
             Move::RetryAcquire => {
                 if let Phase::Acquiring { retry, outstanding, .. } = self.take_phase() {
@@ -125,7 +125,7 @@ impl Client {
                     Phase::Holding(mut holding) => {
                         holding.validity.close(now);
                         assert!(
-                            holding.validity.check(now) == Standing::Closed,
+                            holding.validity.check(now) == Status::Closed,
                             "what is given back is not held"
                         );
                         holding.outstanding
@@ -133,7 +133,7 @@ impl Client {
                     Phase::Lost(outstanding) => outstanding,
                     phase => unreachable!("nothing is held in {phase:?}"),
                 };
-                outstanding.given_up(far_future());
+                outstanding.on_abandoned(far_future());
                 self.release_in_background(self.current_owner(), outstanding);
             }
         }
@@ -147,11 +147,11 @@ impl Client {
         &mut self,
         bounds: Bounds,
         retry: Retry,
-        mut outstanding: Cleanup,
+        mut outstanding: Outstanding,
         now: Moment,
         network: &mut Network,
     ) {
-        outstanding.asked(far_future());
+        outstanding.on_send(far_future());
         let asked = if bounds.queue { now } else { Moment::default() };
         network.send(Message::Acquire { owner: self.current_owner(), awaited: true, sent: asked });
         self.phase = Phase::Acquiring { retry, outstanding, sent: Some(now) };

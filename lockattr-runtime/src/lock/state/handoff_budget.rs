@@ -31,22 +31,22 @@ impl HandoffBudget {
     pub(crate) fn for_grant(leases: &[Lease], tokens: &[FencingToken], now: Moment) -> Option<Self> {
         let ([lease], [token]) = (leases, tokens) else { return None };
         let last = token.get().saturating_add(u64::from(lease.tokens.max(1)) - 1);
-        (last > token.get()).then_some(Self { token: *token, last, since: now, bound: None })
+        (last > token.get()).then_some(Self { token: *token, last_token: last, granted_at: now, limit: None })
     }
 
     /// The budget that remains after a handoff at `now`. `None` if the lease must be released instead.
     pub(crate) fn after_handoff(self, key: &str, now: Moment, contention: &Contention) -> Option<Self> {
         let token = self.token.get() + 1;
         // If the store does not report remote waiters, they may have been waiting since the grant.
-        let since = if contention.reports_waiters() { now } else { self.since };
+        let since = if contention.reports_waiters() { now } else { self.granted_at };
         let bound = self
-            .bound
+            .limit
             .or_else(|| contention.handoff_limit(key, now).map(|tasks| (tasks, since + MAX_HANDOFF_SPAN)));
         let bound = match bound {
             Some((remaining, until)) if remaining > 1 && now < until => Some((remaining - 1, until)),
             Some(_) => return None,
             None => None,
         };
-        (token <= self.last).then(|| Self { token: FencingToken::new(token), bound, ..self })
+        (token <= self.last_token).then(|| Self { token: FencingToken::new(token), limit: bound, ..self })
     }
 }

@@ -42,9 +42,9 @@ pub struct Ticket {
 
 impl Ticket {
     pub(super) fn from_hold(hold: &HeldState) -> Self {
-        let (lease, key) = (&hold.leases[0], key::canonical(hold.locked().key()));
+        let (lease, key) = (&hold.leases[0], key::canonical(hold.name().key()));
         // The token of a shared key or a quorum may grow while the lease lasts.
-        let needs_ceiling = hold.state.may_be_late(hold.env.now(), lease.ttl)
+        let needs_ceiling = hold.outstanding.may_have_late_request(hold.env.now(), lease.ttl)
             && lease.mode == Mode::Exclusive
             && hold.store.supports(Feature::OneStep);
         Self {

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use super::inner::LockerInner;
 use crate::error::Locked;
-use crate::held::validity::Cleanup;
-use crate::held::{Grant, HandoffBudget, HeldState, Origin};
+use crate::held::validity::Outstanding;
+use crate::held::{Grant, HandoffBudget, HeldState, HoldParams};
 use crate::lease::{Lease, Turn};
 use crate::lock::state::retry::{AttemptOutcome, Retry, WakeupKind};
 use crate::lock::state::table::{Offer, OfferExpired};
@@ -22,7 +22,7 @@ pub(crate) struct Claim {
     shared: Arc<LockerInner>,
     leases: Arc<[Lease]>,
     locked: Locked,
-    outstanding: Cleanup,
+    outstanding: Outstanding,
     /// The send time of the last attempt that found the key held.
     last_held_at: Moment,
     /// The hold that used this lease, kept until the store responds to the release.
@@ -45,14 +45,15 @@ impl Claim {
         wake: Option<Arc<Notify>>,
     ) -> Self {
         shared.leases.add(Arc::clone(&leases), locked.clone(), wake);
-        let mut claim = Self::from_parts(shared, leases, locked.clone(), Cleanup::default());
+        let mut claim = Self::from_parts(shared, leases, locked.clone(), Outstanding::default());
         claim.is_unused = claim.leases[0].once_per.is_some();
         claim
     }
 
     /// Claims the lease that `hold` has offered to the next local task.
     pub(crate) fn from_handoff(shared: &Arc<LockerInner>, hold: &HeldState) -> Self {
-        let mut claim = Self::from_parts(shared, Arc::clone(&hold.leases), hold.locked().clone(), hold.state);
+        let mut claim =
+            Self::from_parts(shared, Arc::clone(&hold.leases), hold.name().clone(), hold.outstanding);
         claim.abandon();
         claim.is_unused = hold.has_failed() && hold.owner().is_provisional();
         claim
@@ -74,14 +75,14 @@ impl Claim {
 
     /// Claims a queue grant that no task has accepted, in order to release it.
     pub(crate) fn from_unclaimed_grant(shared: &Arc<LockerInner>, turn: Turn, locked: Locked) -> Self {
-        let mut claim = Self::from_parts(shared, [turn.into_lease()].into(), locked, Cleanup::default());
+        let mut claim = Self::from_parts(shared, [turn.into_lease()].into(), locked, Outstanding::default());
         claim.abandon();
         claim
     }
 
     /// Releases, in the background, whatever the store has granted to a withdrawn request.
     pub(crate) fn withdraw(shared: &Arc<LockerInner>, leases: Arc<[Lease]>, locked: Locked) {
-        let mut claim = Self::from_parts(shared, leases, locked, Cleanup::default());
+        let mut claim = Self::from_parts(shared, leases, locked, Outstanding::default());
         claim.abandon();
         claim.is_unused = claim.leases[0].once_per.is_some();
     }
@@ -90,7 +91,7 @@ impl Claim {
         shared: &Arc<LockerInner>,
         leases: Arc<[Lease]>,
         locked: Locked,
-        outstanding: Cleanup,
+        outstanding: Outstanding,
     ) -> Self {
         let (shared, held_at) = (Arc::clone(shared), Moment::default());
         Self {
@@ -117,7 +118,7 @@ impl Claim {
 
     /// Whether a request that got no response, or an entry in the store's queue, may hold a lease at `now`.
     pub(crate) fn may_be_granted(&self, now: Moment) -> bool {
-        self.outstanding.left_until(now).is_some()
+        self.outstanding.pending_until(now).is_some()
     }
 
     /// Whether a grant that no body has used may occupy a `once_per` window.
@@ -132,7 +133,7 @@ impl Claim {
 
     /// Records that an attempt is about to be sent.
     pub(crate) fn on_send(&mut self, sent: Moment) {
-        self.outstanding.asked(expires_at(sent, &self.leases[0]));
+        self.outstanding.on_send(expires_at(sent, &self.leases[0]));
     }
 
     /// Records the outcome of the attempt that was sent at `sent`. `was_rejected` means that it certainly had no
@@ -148,29 +149,29 @@ impl Claim {
         match outcome {
             AttemptOutcome::Granted { remaining } => {
                 let now = self.shared.env.now();
-                self.outstanding.granted(
+                self.outstanding.on_granted(
                     expires_at(now, lease),
                     lease.ttl.saturating_sub(remaining),
                     now.since(sent),
                 );
             }
             AttemptOutcome::Held { wakeup: WakeupKind::QueueGrant, .. } => {
-                self.outstanding.taken(Some(expires_at(sent + entry_ttl, lease)));
+                self.outstanding.on_held(Some(expires_at(sent + entry_ttl, lease)));
                 self.last_held_at = sent;
             }
             AttemptOutcome::Held { .. } if entry_ttl.is_zero() => {
-                self.outstanding.taken(None);
+                self.outstanding.on_held(None);
                 self.last_held_at = sent;
             }
-            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => self.outstanding.taken(None),
-            AttemptOutcome::Failed { .. } if was_rejected => self.outstanding.did_nothing(),
-            AttemptOutcome::Failed { .. } => self.outstanding.not_answered(),
+            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => self.outstanding.on_held(None),
+            AttemptOutcome::Failed { .. } if was_rejected => self.outstanding.on_rejected(),
+            AttemptOutcome::Failed { .. } => self.outstanding.on_timeout(),
         }
     }
 
     /// Whether this owner is in the store's queue.
     pub(crate) fn is_queued(&self) -> bool {
-        self.outstanding.is_known()
+        self.outstanding.is_confirmed()
     }
 
     /// Whether the store's queue has granted the lease, even if that offer has since expired.
@@ -193,7 +194,7 @@ impl Claim {
         // response.
         let is_stale = turn.asked < self.last_held_at;
         if !is_stale {
-            self.outstanding.granted_by_queue(expires_at(now, lease), expires_at(turn.asked, lease));
+            self.outstanding.on_queue_grant(expires_at(now, lease), expires_at(turn.asked, lease));
         }
         let validity =
             retry.validity_of_queue_grant(turn.asked, now, shared.env.random()).filter(|_| !is_stale);
@@ -205,7 +206,7 @@ impl Claim {
             shared.contention.record_remote_waiter(turn.key, now);
         }
         let handoff_budget = HandoffBudget::for_grant(&self.leases, &[turn.token], now);
-        Ok(Some(Grant { tokens: vec![turn.token], term: validity, relay: handoff_budget }))
+        Ok(Some(Grant { tokens: vec![turn.token], validity, handoff_budget }))
     }
 
     /// Accepts the granted lease, so that it is not released as an expired offer.
@@ -223,22 +224,17 @@ impl Claim {
     ) -> Arc<HeldState> {
         self.is_done = true;
         let LockerInner { store, env, leases, .. } = &*self.shared;
-        let params = Origin {
-            store: Arc::clone(store),
-            env: Arc::clone(env),
-            place: call_site,
-            names,
-            least: min_hold,
-        };
+        let params =
+            HoldParams { store: Arc::clone(store), env: Arc::clone(env), call_site, names, min_hold };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         let now = env.now();
-        leases.start_hold(&hold, hold.look_at(now).unwrap_or(now));
+        leases.start_hold(&hold, hold.next_check(now).unwrap_or(now));
         hold
     }
 
     /// Records that the lease is no longer used or renewed.
     fn abandon(&mut self) {
-        self.outstanding.given_up(expires_at(self.shared.env.now(), &self.leases[0]));
+        self.outstanding.on_abandoned(expires_at(self.shared.env.now(), &self.leases[0]));
     }
 }
 
@@ -252,7 +248,7 @@ impl Drop for Claim {
         if self.is_done || self.shared.env.is_forked() {
             return;
         }
-        self.outstanding.not_answered();
+        self.outstanding.on_timeout();
         let may_hold = !self.outstanding.is_clear();
         if self.ended_hold.is_none() && !self.shared.leases.abandon(self.leases[0].owner, may_hold) {
             return;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Claim;
 use crate::error::{LossCause, MAY_BE_USED, StoreError};
 use crate::held::HeldState;
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::engine::inner::{LockerInner, RELEASE_TIMEOUT};
 use crate::lock::state::retry::full_jitter;
@@ -98,12 +98,14 @@ impl Claim {
         if may_have_freed || response == Released::Released {
             leases.iter().for_each(|lease| shared.wait_queues.wake(&lease.key));
         }
-        self.outstanding.released(response == Released::Released);
+        self.outstanding.on_released(response == Released::Released);
         self.is_done |= self.outstanding.is_clear();
         // Log last, because the application's subscriber may panic.
         match ended {
-            Some(hold) if ended_by_others && hold.last_standing() == Standing::Closed && hold.lasts() => {
-                hold.tell_lost(LossCause::NotOurs);
+            Some(hold)
+                if ended_by_others && hold.cached_status() == Status::Closed && hold.is_unexpired() =>
+            {
+                hold.report_lost(LossCause::NotOurs);
             }
             Some(_) if response != Released::NotHeld => {
                 observe::released(&self.locked, self.shared.store.name(), held_for, kept);
@@ -118,9 +120,9 @@ impl Claim {
         let releasing = Arc::clone(&shared.release_loops);
         // Remove the table entry even if no release ever gets a response.
         let _remove = RemoveOnDrop(&shared.leases, self.leases[0].owner);
-        if let Some(hold) = self.ended_hold.clone().filter(|hold| hold.last_standing() == Standing::Held) {
+        if let Some(hold) = self.ended_hold.clone().filter(|hold| hold.cached_status() == Status::Held) {
             // The store does not support minimum holds, so the lease keeps being renewed until this one ends.
-            shared.env.sleep_until(hold.entered() + hold.min_hold().unwrap_or_default()).await;
+            shared.env.sleep_until(hold.acquired_at() + hold.min_hold().unwrap_or_default()).await;
             hold.close();
             shared.leases.start_release(hold.owner());
             self.abandon();
@@ -142,7 +144,7 @@ impl Claim {
             // A long outage must not accumulate these loops.
             let reopen_deadline =
                 reopen_until.filter(|_| Arc::strong_count(&releasing) < RELEASE_LOOP_THRESHOLD);
-            let Some(until) = self.outstanding.left_until(now).max(reopen_deadline) else { break };
+            let Some(until) = self.outstanding.pending_until(now).max(reopen_deadline) else { break };
             let mut backoff = full_jitter(attempt, shared.env.random());
             if self.ended_hold.is_none() {
                 // No held lock is at stake, only a request that probably never arrived. After an outage there may be
@@ -166,8 +168,7 @@ impl Claim {
 
 /// The minimum hold that the store is to enforce. After a loss there is none.
 fn minimum_hold(shared: &LockerInner, hold: &HeldState) -> Option<Duration> {
-    hold.min_hold()
-        .filter(|_| hold.last_standing() == Standing::Closed && shared.store.supports(Feature::Keep))
+    hold.min_hold().filter(|_| hold.cached_status() == Status::Closed && shared.store.supports(Feature::Keep))
 }
 
 /// Releases all of `leases`, and returns the worst of the store's responses.

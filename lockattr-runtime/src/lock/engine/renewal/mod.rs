@@ -16,7 +16,7 @@ use super::claim::Claim;
 use super::inner::{LockerInner, RELEASE_TIMEOUT};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::held::HeldState;
-use crate::held::validity::{self, Standing};
+use crate::held::validity::{self, Status};
 use crate::lease::{Lease, Mode, Renewed};
 use crate::lock::state::limiter::{self, RequestCost, Slot};
 use crate::lock::state::table::{DueWork, Offer};
@@ -72,16 +72,16 @@ fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offe
 async fn service_hold(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
     if let Some((slot, now)) = wait_for_slot(&shared, &hold).await {
         renew(&shared, &hold, slot, now).await;
-        if hold.state.may_be_late(now, hold.leases[0].ttl) {
+        if hold.outstanding.may_have_late_request(now, hold.leases[0].ttl) {
             shared.env.spawn(Box::pin(check_token(Arc::clone(&shared), Arc::clone(&hold))));
         }
     }
-    let Some(next) = hold.look_at(shared.env.now()) else {
+    let Some(next) = hold.next_check(shared.env.now()) else {
         return pinned::wait_for_unpin(&shared, &hold).await;
     };
     // Schedule before logging, because the application's subscriber may panic.
     shared.leases.schedule(&hold, next);
-    if hold.standing() == Standing::Held {
+    if hold.status() == Status::Held {
         check_body_polled(&shared, &hold);
     }
 }
@@ -89,18 +89,19 @@ async fn service_hold(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
 /// Waits until the limiter admits a renewal, and returns the send time. `None` if no renewal is due by then.
 async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
     let due = || {
-        Some(shared.env.now()).filter(|now| hold.step(|validity| validity.due(*now)) == validity::Due::Renew)
+        Some(shared.env.now())
+            .filter(|now| hold.update(|validity| validity.due(*now)) == validity::RenewalDue::Renew)
     };
     let mut now = due()?;
     let (deadline, timeout, is_retry) =
-        hold.step(|validity| (validity.stop_at(), validity.renewal_timeout(now), validity.is_retrying()));
+        hold.update(|validity| (validity.deadline(), validity.renewal_timeout(now), validity.is_retrying()));
     let limiter = if is_retry { &shared.renewals.retries } else { &shared.renewals.first_attempts };
     let (keys, demand) = (hold.leases.len() as u64, limiter::renewal_rate(&hold.leases));
     let mut slot = limiter.enter(&shared.env, RequestCost { keys, renewal_rate: demand, deadline, timeout });
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
         let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
-        either(either(pin!(hold.is_over()), pause), pin!(ready.notified())).await;
+        either(either(pin!(hold.ended()), pause), pin!(ready.notified())).await;
         now = due()?;
         if slot.try_start(stall_timeout) {
             break;
@@ -123,14 +124,14 @@ impl Drop for LoseOnPanic<'_> {
 
 async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Moment) {
     let _renewing = hold.renewing.lock().await;
-    if hold.last_standing() != Standing::Held {
+    if hold.cached_status() != Status::Held {
         return;
     }
     let mut lose_on_panic = LoseOnPanic(Some(hold));
-    let limit = hold.step(|validity| validity.renewal_timeout(sent));
+    let limit = hold.update(|validity| validity.renewal_timeout(sent));
     let response = {
         let timeout = pin!(wait_for_timeout(shared, hold, &slot, sent, limit));
-        until(either(pin!(hold.is_over()), timeout), pin!(renew_all(shared, &hold.leases))).await
+        until(either(pin!(hold.ended()), timeout), pin!(renew_all(shared, &hold.leases))).await
     };
     let (now, random) = (shared.env.now(), shared.env.random());
     if now.since(sent) > limit / 2 {
@@ -141,8 +142,8 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
         Some(Ok(Some(remaining))) => {
             slot.succeeded(sent, now);
             *hold.renewal_error.lock() = None;
-            let late = hold.step(|validity| validity.renewed(sent, now, remaining, random));
-            observe::renewed(hold.locked(), shared.store.name(), now, late);
+            let late = hold.update(|validity| validity.renewed(sent, now, remaining, random));
+            observe::renewed(hold.name(), shared.store.name(), now, late);
         }
         Some(Ok(None)) => hold.lose(LossCause::NotOurs),
         Some(Err(error)) => {
@@ -152,21 +153,21 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
             if error.is_unknown() {
                 slot.timed_out();
             }
-            hold.step(|validity| {
+            hold.update(|validity| {
                 validity.renewal_failed(now, random);
                 validity.defer_renewal(now, error.retry_after().unwrap_or_default());
             });
-            observe::renewal_failed(hold.locked(), shared.store.name(), now, Some(&error));
+            observe::renewal_failed(hold.name(), shared.store.name(), now, Some(&error));
         }
-        None if hold.last_standing() != Standing::Held => {}
+        None if hold.cached_status() != Status::Held => {}
         None => {
             // An earlier error from the store is more informative than a timeout.
             let timed_out = || Arc::new(StoreError::unknown(format!("no response within {limit:.1?}")));
             hold.renewal_error.lock().get_or_insert_with(timed_out);
             slot.timed_out();
-            hold.step(|validity| validity.renewal_failed(now, random));
+            hold.update(|validity| validity.renewal_failed(now, random));
             shared.store.reach().silent(now.since(sent));
-            observe::renewal_failed(hold.locked(), shared.store.name(), now, None);
+            observe::renewal_failed(hold.name(), shared.store.name(), now, None);
         }
     }
     lose_on_panic.0 = None;
@@ -182,7 +183,7 @@ async fn wait_for_timeout(
     sent: Moment,
     limit: Duration,
 ) {
-    let (deadline, is_retry) = hold.step(|validity| (validity.stop_at(), validity.is_retrying()));
+    let (deadline, is_retry) = hold.update(|validity| (validity.deadline(), validity.is_retrying()));
     let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_LIMIT;
     // A retry may be queued behind abandoned attempts of other locks, whose responses are never observed.
     let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
@@ -252,8 +253,8 @@ fn check_body_polled(shared: &LockerInner, hold: &HeldState) {
     let idle = shared.env.now().since(polled);
     let ttl = hold.leases[0].ttl;
     if idle > ttl * 10 {
-        if hold.guards.tell_once() {
-            observe::body_not_polled(hold.locked(), idle);
+        if hold.guards.should_report_stall() {
+            observe::body_not_polled(hold.name(), idle);
         }
     } else if idle > ttl * 8 {
         hold.guards.wake_bodies();

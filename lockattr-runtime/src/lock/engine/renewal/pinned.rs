@@ -17,7 +17,7 @@ struct UnpinOnDrop<'a>(&'a HeldState);
 
 impl Drop for UnpinOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.step(Validity::forget_pin);
+        self.0.update(Validity::forget_pin);
         self.0.guards.wake_bodies();
     }
 }
@@ -25,25 +25,25 @@ impl Drop for UnpinOnDrop<'_> {
 /// Waits until the bodies of a lost lock have to stop, and wakes them.
 pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
     let unpin = UnpinOnDrop(hold);
-    while let Some(deadline) = hold.runs_on_until()
-        && !hold.guards.are_gone()
+    while let Some(deadline) = hold.pinned_until()
+        && !hold.guards.is_empty()
     {
         let sent = shared.env.now();
-        if hold.step(|validity| validity.may_be_open())
-            && let Some(check) = hold.ask_if_kept()
+        if hold.update(|validity| validity.may_still_be_pinned())
+            && let Some(check) = hold.check_pin()
         {
             let response = until(shared.env.sleep_until(deadline), check).await;
             let now = shared.env.now();
             match response {
-                Some(Ok(true)) => hold.step(|validity| validity.pinned(sent)),
-                Some(Ok(false)) => hold.step(|validity| validity.not_pinned(now)),
+                Some(Ok(true)) => hold.update(|validity| validity.on_pinned(sent)),
+                Some(Ok(false)) => hold.update(|validity| validity.on_unpinned(now)),
                 Some(Err(error)) => {
                     tracing::debug!(%error, "failed to check whether a lost lock is still pinned");
                 }
                 None => {}
             }
         }
-        let deadline = hold.runs_on_until().unwrap_or_default();
+        let deadline = hold.pinned_until().unwrap_or_default();
         shared.env.sleep_until((shared.env.now() + PIN_POLL_INTERVAL).min(deadline)).await;
     }
     drop(unpin);

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(crate) use self::backoff::Backoff;
 use super::handoff_budget::MAX_HANDOFF_SPAN;
 use crate::error::StoreError;
-use crate::held::validity::{Terms, Validity};
+use crate::held::validity::{LeasePolicy, Validity};
 use crate::options::Wait;
 use crate::rt::queue_timeout;
 use crate::time::Moment;
@@ -100,7 +100,7 @@ pub(crate) enum GiveUpReason {
 /// The retry state of one acquisition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Retry {
-    policy: Terms,
+    policy: LeasePolicy,
     started: Moment,
     deadline: Moment,
     attempts: u32,
@@ -120,7 +120,7 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn new(policy: Terms, wait: Wait, now: Moment) -> Self {
+    pub(crate) fn new(policy: LeasePolicy, wait: Wait, now: Moment) -> Self {
         let deadline = match wait {
             Wait::AtMost(limit) => now + limit,
             Wait::Forever => Moment::NEVER,
@@ -163,8 +163,8 @@ impl Retry {
     pub(crate) fn validity_of_queue_grant(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
         let validity = Validity::granted(self.policy, sent, now, self.policy.ttl, random);
         // The lease counts from `sent`, but `max_hold` counts from `now`.
-        (self.started <= sent && sent <= now && validity.is_fresh(now))
-            .then(|| validity.passed_on(self.policy, now))
+        (self.started <= sent && sent <= now && validity.can_hand_off(now))
+            .then(|| validity.handed_off(self.policy, now))
     }
 
     /// The timeout of an attempt sent at `now`, if the store responds to nothing. The last attempt gets at least a
@@ -196,7 +196,7 @@ impl Retry {
         let step = match outcome {
             AttemptOutcome::Granted { remaining } => {
                 let validity = Validity::granted(self.policy, sent, now, remaining, random);
-                if now < validity.stop_at() {
+                if now < validity.deadline() {
                     NextStep::Acquired(validity)
                 } else {
                     (self.self_blocked_until, self.self_blocked_reason) =

@@ -9,7 +9,7 @@ fn at(millis: u64) -> Moment {
 }
 
 fn retry(wait: Duration) -> Retry {
-    Retry::new(Terms { ttl: TTL, renews: true, max_hold: None }, Wait::AtMost(wait), at(0))
+    Retry::new(LeasePolicy { ttl: TTL, renews: true, max_hold: None }, Wait::AtMost(wait), at(0))
 }
 
 const FAILED: AttemptOutcome = AttemptOutcome::Failed { rolled_back: false };
@@ -127,7 +127,7 @@ fn a_known_expiry_shortens_the_backoff() {
 
 /// The longest delay among a hundred attempts, while the key gets a new holder every `lasts`.
 fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration {
-    let policy = Terms { ttl, renews: true, max_hold: None };
+    let policy = LeasePolicy { ttl, renews: true, max_hold: None };
     let (mut retry, mut now, mut longest) = (Retry::new(policy, Wait::Forever, at(0)), at(0), Duration::ZERO);
     for random in (1..=100_u64).map(|number| number.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
         let age = now.since(at(0)).as_nanos() % lasts.as_nanos();
@@ -230,7 +230,7 @@ fn the_last_attempt_leaves_the_queue() {
 #[test]
 fn a_queue_grant_must_be_fresh_and_belong_to_this_request() {
     let entered =
-        |sent, now| retry(TTL).validity_of_queue_grant(sent, now, 0).map(|validity| validity.entered());
+        |sent, now| retry(TTL).validity_of_queue_grant(sent, now, 0).map(|validity| validity.acquired_at());
     assert_eq!(entered(at(0), at(0)), Some(at(0)));
     assert_eq!(entered(at(0), at(23_398)), Some(at(23_398)));
     assert_eq!(entered(at(0), at(23_399)), None);
@@ -242,7 +242,7 @@ fn a_queue_grant_must_be_fresh_and_belong_to_this_request() {
 fn an_attempt_times_out_after_a_sixth_of_the_ttl_or_near_the_deadline() {
     for (ttl, wait, timeout) in [(1, 0, 1), (18, 0, 3), (60, 0, 5), (60, 3, 2), (60, 1, 1)] {
         let [ttl, wait, timeout] = [ttl, wait, timeout].map(Duration::from_secs);
-        let retry = Retry::new(Terms { ttl, renews: true, max_hold: None }, Wait::AtMost(wait), at(0));
+        let retry = Retry::new(LeasePolicy { ttl, renews: true, max_hold: None }, Wait::AtMost(wait), at(0));
         assert_eq!(retry.attempt_timeout(at(1_000)), timeout, "{ttl:?} {wait:?}");
     }
 }

@@ -20,7 +20,7 @@ use self::blocked_thread::ReleaseState;
 use self::totals::Totals;
 use super::limiter::Rate;
 use crate::error::Locked;
-use crate::held::validity::Standing;
+use crate::held::validity::Status;
 use crate::held::{Grant, HeldState};
 use crate::lease::{Lease, Owner, Turn};
 use crate::rt::executor;
@@ -232,8 +232,8 @@ impl LeaseTable {
         let mut held: Vec<_> =
             self.table().entries.values().filter_map(|entry| entry.hold().cloned()).collect();
         // A lost lock stays in the table until its guard is dropped.
-        held.retain(|hold| hold.standing() == Standing::Held);
-        held.sort_by_key(|hold| hold.entered());
+        held.retain(|hold| hold.status() == Status::Held);
+        held.sort_by_key(|hold| hold.acquired_at());
         held
     }
 
