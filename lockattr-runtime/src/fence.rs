@@ -32,9 +32,9 @@ use crate::lease::FencingToken;
 /// assert_eq!(balance.into_inner(), 70);
 /// # Ok(()) }
 /// ```
-pub struct FenceGate<T>(Mutex<Behind<T>>);
+pub struct FenceGate<T>(Mutex<GateState<T>>);
 
-struct Behind<T> {
+struct GateState<T> {
     newest: Option<FencingToken>,
     value: T,
 }
@@ -42,13 +42,13 @@ struct Behind<T> {
 impl<T> FenceGate<T> {
     /// Creates a gate that has not seen a token yet.
     pub const fn new(value: T) -> Self {
-        Self(Mutex::new(Behind { newest: None, value }))
+        Self(Mutex::new(GateState { newest: None, value }))
     }
 
     /// Creates a gate that has already seen `newest`. Use it to restore a value that was saved with its last
     /// token.
     pub const fn since(newest: FencingToken, value: T) -> Self {
-        Self(Mutex::new(Behind { newest: Some(newest), value }))
+        Self(Mutex::new(GateState { newest: Some(newest), value }))
     }
 
     /// Runs `work` on the value and records `token`. The same token may be used repeatedly.
@@ -59,7 +59,7 @@ impl<T> FenceGate<T> {
     ///
     /// Returns [`StaleToken`] without running `work` if the gate has seen a larger token.
     pub fn enter<R>(&self, token: FencingToken, work: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
-        let mut state = self.behind();
+        let mut state = self.state();
         if let Some(newest) = state.newest.filter(|newest| token < *newest) {
             return Err(StaleToken { token, newest });
         }
@@ -69,7 +69,7 @@ impl<T> FenceGate<T> {
 
     /// Returns the largest token seen so far, if any.
     pub fn newest(&self) -> Option<FencingToken> {
-        self.behind().newest
+        self.state().newest
     }
 
     /// Consumes the gate and returns the value.
@@ -77,7 +77,7 @@ impl<T> FenceGate<T> {
         self.0.into_inner().unwrap_or_else(PoisonError::into_inner).value
     }
 
-    fn behind(&self) -> MutexGuard<'_, Behind<T>> {
+    fn state(&self) -> MutexGuard<'_, GateState<T>> {
         // Poisoning is harmless: the token is recorded before the work starts, so a panic leaves the gate consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_smaller_token_is_refused_and_the_same_one_is_not() {
+    fn a_smaller_token_is_rejected_and_an_equal_one_is_accepted() {
         let gate = FenceGate::new(0);
         let token = FencingToken::new;
         assert_eq!(gate.newest(), None);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_inside_counts_as_a_write_with_its_token() {
+    fn the_token_is_recorded_even_if_the_work_panics() {
         let gate = FenceGate::new(0);
         let work = || gate.enter(FencingToken::new(2), |_| panic!("in the work"));
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).is_err());

@@ -11,12 +11,12 @@ use std::fmt::Write as _;
 use sha2::{Digest as _, Sha256};
 
 /// The longest key that is stored unchanged, excluding the locker's prefix.
-const PLAIN: usize = 255;
+const MAX_UNHASHED_BYTES: usize = 255;
 /// How much of a longer key is kept in front of its digest.
-const READABLE: usize = 120;
-const LONGEST: usize = 64 * 1024;
+const READABLE_PREFIX_BYTES: usize = 120;
+const MAX_KEY_BYTES: usize = 64 * 1024;
 /// The length of a SHA-256 in unpadded base32.
-const DIGEST: usize = 52;
+const DIGEST_LEN: usize = 52;
 
 /// Appends `value` to `key`, escaped so that it cannot be confused with the template's literal text.
 ///
@@ -39,7 +39,7 @@ pub(crate) fn push_value(key: &mut String, value: &str, separators: &str) {
 pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     if key.is_empty() {
         Err("is empty")
-    } else if key.len() > LONGEST {
+    } else if key.len() > MAX_KEY_BYTES {
         Err("is longer than 64 KiB")
     } else if key.chars().any(char::is_control) {
         Err("contains a control character; encode it")
@@ -53,11 +53,11 @@ pub(crate) fn check(key: &str) -> Result<(), &'static str> {
 /// lower case, unpadded. A shorter key that already has this form is hashed too. Otherwise a caller could write a key
 /// that shares a longer one's record.
 pub(crate) fn canonical(key: &str) -> Cow<'_, str> {
-    if key.len() <= PLAIN && !is_short_form(key) {
+    if key.len() <= MAX_UNHASHED_BYTES && !is_hashed_form(key) {
         return Cow::Borrowed(key);
     }
     let digest = data_encoding::BASE32_NOPAD.encode(&Sha256::digest(key.as_bytes()));
-    format!("{}~{}", truncate(key, READABLE), digest.to_ascii_lowercase()).into()
+    format!("{}~{}", truncate(key, READABLE_PREFIX_BYTES), digest.to_ascii_lowercase()).into()
 }
 
 /// The longest prefix of `text` that fits in `bytes`.
@@ -66,10 +66,10 @@ pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
 }
 
 /// Whether `key` looks like the stored form of a long key.
-pub(crate) fn is_short_form(key: &str) -> bool {
-    key.len().checked_sub(DIGEST).is_some_and(|start| {
+pub(crate) fn is_hashed_form(key: &str) -> bool {
+    key.len().checked_sub(DIGEST_LEN).is_some_and(|start| {
         start > 0
-            && start - 1 <= READABLE
+            && start - 1 <= READABLE_PREFIX_BYTES
             && key.as_bytes()[start - 1] == b'~'
             && key.as_bytes()[start..].iter().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7'))
     })
@@ -79,7 +79,7 @@ pub(crate) fn is_short_form(key: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn value(text: &str, separators: &str) -> String {
+    fn encode(text: &str, separators: &str) -> String {
         let mut key = String::new();
         push_value(&mut key, text, separators);
         key
@@ -88,24 +88,24 @@ mod tests {
     #[test]
     fn plain_values_stay_as_they_are() {
         for text in ["7", "-7", "ann@example.org", "größe", "a_b-c.d", "8f14e45f-ceea-467f"] {
-            assert_eq!(value(text, ""), text);
+            assert_eq!(encode(text, ""), text);
         }
     }
 
     #[test]
-    fn what_could_imitate_a_template_is_encoded() {
-        assert_eq!(value("a:b/c{d}%", ""), "a%3Ab%2Fc%7Bd%7D%25");
-        assert_eq!(value("x-y z", "- "), "x%2Dy%20z");
-        assert_eq!(value("é\n\u{85}", "é"), "%C3%A9%0A%C2%85");
+    fn separators_and_reserved_characters_are_percent_encoded() {
+        assert_eq!(encode("a:b/c{d}%", ""), "a%3Ab%2Fc%7Bd%7D%25");
+        assert_eq!(encode("x-y z", "- "), "x%2Dy%20z");
+        assert_eq!(encode("é\n\u{85}", "é"), "%C3%A9%0A%C2%85");
     }
 
     #[test]
-    fn keys_are_checked_before_a_store_sees_them() {
+    fn empty_overlong_and_control_character_keys_are_rejected() {
         assert_eq!(check("a"), Ok(()));
         assert!(check("").is_err());
         assert!(check("a\u{7f}").is_err());
-        assert!(check(&"x".repeat(LONGEST)).is_ok());
-        assert!(check(&"x".repeat(LONGEST + 1)).is_err());
+        assert!(check(&"x".repeat(MAX_KEY_BYTES)).is_ok());
+        assert!(check(&"x".repeat(MAX_KEY_BYTES + 1)).is_err());
     }
 
     // Published test vectors: other programs that share a store must compute the same key.
@@ -124,9 +124,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_short_form_is_hashed() {
+    fn a_key_that_looks_hashed_is_hashed_again() {
         let hashed = canonical(&"x".repeat(256)).into_owned();
         assert_ne!(canonical(&hashed), hashed);
-        assert!(canonical(&hashed).len() <= READABLE + 1 + DIGEST);
+        assert!(canonical(&hashed).len() <= READABLE_PREFIX_BYTES + 1 + DIGEST_LEN);
     }
 }

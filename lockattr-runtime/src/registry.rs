@@ -4,9 +4,9 @@ use std::sync::{PoisonError, RwLock};
 
 use crate::error::{LockError, Locked};
 use crate::lock::Locker;
-use crate::rt::fork::OfProcess;
+use crate::rt::fork::ProcessLocal;
 
-static INSTALLED: OfProcess<RwLock<Option<Locker>>> = OfProcess::new();
+static INSTALLED: ProcessLocal<RwLock<Option<Locker>>> = ProcessLocal::new();
 
 /// Installs `locker` as the process-wide default, used by attributes without a `locker` argument.
 ///
@@ -40,10 +40,11 @@ pub fn install(locker: Locker) -> Option<Locker> {
 pub fn installed() -> Option<Locker> {
     let installed = INSTALLED.get().read().unwrap_or_else(PoisonError::into_inner).clone();
     // Fall back to a locker from before a fork, so that calls fail with `Forked` rather than `NotInstalled`.
-    installed.or_else(|| INSTALLED.of_ancestors().filter_map(|before| before.try_read().ok()?.clone()).last())
+    installed
+        .or_else(|| INSTALLED.ancestor_values().filter_map(|before| before.try_read().ok()?.clone()).last())
 }
 
 /// Returns the installed locker, or a `NotInstalled` error for the lock that `locked` names.
-pub(crate) fn needed(locked: impl FnOnce() -> Locked) -> Result<Locker, LockError> {
+pub(crate) fn require_installed(locked: impl FnOnce() -> Locked) -> Result<Locker, LockError> {
     installed().ok_or_else(|| LockError::NotInstalled { locked: locked() })
 }

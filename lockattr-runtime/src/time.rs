@@ -115,13 +115,13 @@ mod tests {
     }
 
     #[test]
-    fn a_tiny_remainder_gives_no_validity_at_all() {
+    fn a_remaining_time_below_the_margin_gives_no_validity() {
         let sent = Moment::from_nanos(7);
         assert_eq!(valid_until(sent, Duration::from_millis(1)), sent);
     }
 
     #[test]
-    fn the_clock_moves_on() {
+    fn the_clock_is_monotonic() {
         let before = Moment::now();
         assert!(Moment::now() >= before);
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::any::AnyStore;
 use super::steps::Steps;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, Owner, RecordState};
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::{Feature, Store};
 use crate::time::Moment;
 
@@ -18,7 +18,7 @@ use crate::time::Moment;
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
-type Open<S> = Arc<dyn Fn(String) -> Boxed<'static, S> + Send + Sync>;
+type Open<S> = Arc<dyn Fn(String) -> BoxFuture<'static, S> + Send + Sync>;
 /// A type-erased case.
 type Case = for<'a> fn(&'a Bench<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
@@ -62,7 +62,7 @@ pub fn run<S, W>(
 
 /// The part of `run` that is compiled once, and not for every store.
 fn run_any(
-    open: Arc<dyn Fn(String, Steps) -> Boxed<'static, AnyStore> + Send + Sync>,
+    open: Arc<dyn Fn(String, Steps) -> BoxFuture<'static, AnyStore> + Send + Sync>,
     storage: &'static str,
     test: &'static str,
     case: Case,

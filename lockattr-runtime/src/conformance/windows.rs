@@ -43,7 +43,7 @@ pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Stor
         assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
         return;
     }
-    let provisional = |like: &Lease| Lease { owner: Owner::random().provisional(), ..like.clone() };
+    let provisional = |like: &Lease| Lease { owner: Owner::random().into_provisional(), ..like.clone() };
     let [plain, job, broken] =
         ["plain", "job", "broken"].map(|name| Lease { once_per: Some(wide()), ..bench.brief(name) });
     take(store, &plain).await;
@@ -134,12 +134,12 @@ pub(super) async fn an_unused_grant_leaves_its_window_open<S: Store>(bench: &Ben
     let store = &*bench.store;
     let live = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
     let first = take(store, &live).await;
-    assert_eq!(store.release(&live.unused(), None).await.unwrap(), Released::Released);
+    assert_eq!(store.release(&live.to_unused(), None).await.unwrap(), Released::Released);
 
     let expired = Lease { once_per: live.once_per, ..bench.brief("nightly") };
     assert!(take(&bench.another().await, &expired).await > first);
     until_free(store, &expired.key).await;
-    assert_eq!(store.release(&expired.unused(), None).await.unwrap(), Released::Released);
+    assert_eq!(store.release(&expired.to_unused(), None).await.unwrap(), Released::Released);
     take(&bench.another().await, &rival(&live)).await;
 }
 
@@ -149,17 +149,17 @@ pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>
     }
     let store = &*bench.store;
     let ran = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
-    let rejected = rival(&ran).unused();
+    let rejected = rival(&ran).to_unused();
     take(store, &ran).await;
     assert_eq!(store.release(&rejected, None).await.unwrap(), Released::NotHeld);
     store.release(&ran, None).await.unwrap();
-    for late in [rejected, ran.unused()] {
+    for late in [rejected, ran.to_unused()] {
         store.release(&late, None).await.unwrap();
         refuse(store, &rival(&ran)).await;
     }
     let shorter = Lease { once_per: Some(Duration::from_secs(1)), ..rival(&ran) };
     take_over(store, &shorter).await;
-    store.release(&shorter.unused(), None).await.unwrap();
+    store.release(&shorter.to_unused(), None).await.unwrap();
     refuse(store, &rival(&ran)).await;
 }
 

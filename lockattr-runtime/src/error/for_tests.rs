@@ -24,20 +24,20 @@ impl LockError {
     /// Creates a [`Busy`](Self::Busy) error for use in tests.
     #[must_use]
     pub fn busy(key: &str) -> Self {
-        Self::Busy { locked: Locked::plain(key), waited: Duration::ZERO, holder: None, used_window: None }
+        Self::Busy { locked: Locked::from_key(key), waited: Duration::ZERO, holder: None, used_window: None }
     }
 
     /// Creates a [`Lost`](Self::Lost) error for use in tests.
     #[must_use]
     pub fn lost(key: &str, cause: LossCause) -> Self {
-        Self::Lost { locked: Locked::plain(key), cause, held_for: Duration::ZERO, renewal_error: None }
+        Self::Lost { locked: Locked::from_key(key), cause, held_for: Duration::ZERO, renewal_error: None }
     }
 
     /// Creates a [`Store`](Self::Store) error for use in tests.
     #[must_use]
     pub fn store(key: &str, source: StoreError) -> Self {
         Self::Store {
-            locked: Locked::plain(key),
+            locked: Locked::from_key(key),
             step: Step::Acquire,
             store: "test",
             retryable: source.is_retryable(),
@@ -49,38 +49,38 @@ impl LockError {
     #[must_use]
     #[track_caller]
     pub fn would_deadlock(key: &str) -> Self {
-        let (locked, place) = (Locked::plain(key), Location::caller());
+        let (locked, place) = (Locked::from_key(key), Location::caller());
         Self::WouldDeadlock { outer: locked.clone(), locked, place, outer_place: place, is_shared: false }
     }
 
     /// Creates an [`InvalidKey`](Self::InvalidKey) error for use in tests. `reason` follows the words "the key".
     #[must_use]
     pub fn invalid_key(key: &str, reason: &'static str) -> Self {
-        Self::InvalidKey { locked: Locked::plain(key), reason }
+        Self::InvalidKey { locked: Locked::from_key(key), reason }
     }
 
     /// Creates an [`InvalidOptions`](Self::InvalidOptions) error for use in tests.
     #[must_use]
     pub fn invalid_options(key: &str, reason: impl Into<String>) -> Self {
-        Self::InvalidOptions { locked: Locked::plain(key), reason: reason.into() }
+        Self::InvalidOptions { locked: Locked::from_key(key), reason: reason.into() }
     }
 
     /// Creates an [`Unsupported`](Self::Unsupported) error for use in tests.
     #[must_use]
     pub fn unsupported(key: &str, feature: &'static str) -> Self {
-        Self::Unsupported { locked: Locked::plain(key), feature, store: "test" }
+        Self::Unsupported { locked: Locked::from_key(key), feature, store: "test" }
     }
 
     /// Creates a [`NotPinned`](Self::NotPinned) error for use in tests.
     #[must_use]
     pub fn not_pinned(key: &str, reason: impl Into<String>) -> Self {
-        Self::NotPinned { locked: Locked::plain(key), reason: reason.into() }
+        Self::NotPinned { locked: Locked::from_key(key), reason: reason.into() }
     }
 
     /// Creates a [`NotInstalled`](Self::NotInstalled) error for use in tests.
     #[must_use]
     pub fn not_installed(key: &str) -> Self {
-        Self::NotInstalled { locked: Locked::plain(key) }
+        Self::NotInstalled { locked: Locked::from_key(key) }
     }
 
     /// Creates a [`Setup`](Self::Setup) error for use in tests.
@@ -92,18 +92,18 @@ impl LockError {
     /// Creates a [`QueueFull`](Self::QueueFull) error for use in tests.
     #[must_use]
     pub fn queue_full(key: &str, waiting: usize) -> Self {
-        Self::QueueFull { locked: Locked::plain(key), waiting }
+        Self::QueueFull { locked: Locked::from_key(key), waiting }
     }
 
     /// Creates a [`ShuttingDown`](Self::ShuttingDown) error for use in tests.
     #[must_use]
     pub fn shutting_down(key: &str) -> Self {
-        Self::ShuttingDown { locked: Locked::plain(key) }
+        Self::ShuttingDown { locked: Locked::from_key(key) }
     }
 
     /// Creates a [`Forked`](Self::Forked) error for use in tests.
     #[must_use]
     pub fn forked(key: &str) -> Self {
-        Self::Forked { locked: Locked::plain(key) }
+        Self::Forked { locked: Locked::from_key(key) }
     }
 }

@@ -6,35 +6,35 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::lease::Shown;
+use crate::lease::Sanitized;
 
 /// The name of a lock: its key template and its rendered key.
 ///
 /// `Display` and `Debug` print the template, which keeps personal or secret values out of logs. A lock
 /// requested through [`Locker::lock`](crate::Locker::lock) has no template, so its key is printed.
 #[derive(Clone)]
-pub struct Locked(Arc<Names>);
+pub struct Locked(Arc<LockedInner>);
 
-struct Names {
+struct LockedInner {
     /// `None` if the lock has no template, in which case the key is printed.
-    shown: Option<Cow<'static, str>>,
+    template: Option<Cow<'static, str>>,
     key: Box<str>,
 }
 
 impl Locked {
     pub(crate) fn new(template: impl Into<Cow<'static, str>>, key: impl Into<Box<str>>) -> Self {
-        Self(Arc::new(Names { shown: Some(template.into()), key: key.into() }))
+        Self(Arc::new(LockedInner { template: Some(template.into()), key: key.into() }))
     }
 
     /// Creates a name without a template, which prints as its key.
-    pub(crate) fn plain(key: &str) -> Self {
-        Self(Arc::new(Names { shown: None, key: key.into() }))
+    pub(crate) fn from_key(key: &str) -> Self {
+        Self(Arc::new(LockedInner { template: None, key: key.into() }))
     }
 
     /// Returns the key template, or the source code of the key expression.
     #[must_use]
     pub fn template(&self) -> &str {
-        self.0.shown.as_deref().unwrap_or(&self.0.key)
+        self.0.template.as_deref().unwrap_or(&self.0.key)
     }
 
     /// Returns the rendered key, unshortened and without the locker's prefix.
@@ -44,8 +44,8 @@ impl Locked {
     }
 
     /// The label for metrics: the template. Keys without one share the empty label, to keep cardinality bounded.
-    pub(crate) fn series(&self) -> &str {
-        self.0.shown.as_deref().unwrap_or_default()
+    pub(crate) fn metric_label(&self) -> &str {
+        self.0.template.as_deref().unwrap_or_default()
     }
 }
 
@@ -59,7 +59,7 @@ impl Eq for Locked {}
 
 impl fmt::Display for Locked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}`", Shown(self.template()))
+        write!(f, "`{}`", Sanitized(self.template()))
     }
 }
 

@@ -3,14 +3,14 @@
 //! Invariant: busy, lost and store failure are different variants, and none is ever converted into another. Messages
 //! show the key template, never the rendered key.
 
+mod classify;
+mod display;
 mod for_tests;
 mod locked;
-mod meaning;
 mod reasons;
 mod store;
 #[cfg(test)]
 mod tests;
-mod text;
 mod window;
 
 use std::fmt;
@@ -18,12 +18,12 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::display::format_causes;
 pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};
-pub(crate) use self::store::Duty;
+pub(crate) use self::store::Capability;
 pub use self::store::StoreError;
-pub(crate) use self::text::causes;
-pub(crate) use self::window::{MAY_BE_USED, REOPENING, window_may_be_used};
+pub(crate) use self::window::{REOPEN_FEATURE, WINDOW_IN_DOUBT_WARNING, with_window_warning};
 use crate::lease::Holder;
 
 /// An error from acquiring, holding or releasing a lock.
@@ -40,7 +40,7 @@ use crate::lease::Holder;
 pub enum LockError {
     /// The lock was busy until the wait timed out, or its `once_per` window is already used. Nothing was
     /// acquired.
-    #[error("{}", text::busy(locked, *waited, holder.as_deref(), used_window.as_deref()))]
+    #[error("{}", display::busy(locked, *waited, holder.as_deref(), used_window.as_deref()))]
     #[non_exhaustive]
     Busy {
         /// The requested lock.
@@ -56,8 +56,8 @@ pub enum LockError {
     #[error(
         "{locked} was lost{} because {cause}{}; another holder may have run since, so \
          check for partial work before retrying",
-        text::after(*held_for),
-        text::last_renewal(renewal_error.as_deref())
+        display::held_for_clause(*held_for),
+        display::renewal_error_clause(renewal_error.as_deref())
     )]
     #[non_exhaustive]
     Lost {
@@ -71,7 +71,7 @@ pub enum LockError {
         renewal_error: Option<Arc<StoreError>>,
     },
     /// A store operation failed. The lock may or may not be held by someone else.
-    #[error("{}", text::store_failed(locked, *step, store, source))]
+    #[error("{}", display::store_failed(locked, *step, store, source))]
     #[non_exhaustive]
     Store {
         /// The requested lock, or the address, table or prefix for an operation without a key.
@@ -92,7 +92,7 @@ pub enum LockError {
     /// The caller already holds this key, so waiting for it would deadlock.
     #[error(
         "acquiring {locked} at {place} would deadlock: the caller already holds it as {outer}, acquired at {outer_place}; {}",
-        text::way_out(*is_shared)
+        display::deadlock_advice(*is_shared)
     )]
     #[non_exhaustive]
     WouldDeadlock {
@@ -127,7 +127,7 @@ pub enum LockError {
         reason: String,
     },
     /// The store does not support a requested feature. There is no fallback to a weaker lock.
-    #[error("{}", text::unsupported(locked, feature, store))]
+    #[error("{}", display::unsupported(locked, feature, store))]
     #[non_exhaustive]
     Unsupported {
         /// The requested lock.
@@ -213,9 +213,9 @@ impl fmt::Debug for LockError {
 
 impl LockError {
     /// Creates the error for a failed `step`. `target` is the key, address or prefix, and `store` is the store's name.
-    pub(crate) fn of_store(target: &str, step: Step, store: &'static str, source: StoreError) -> Self {
+    pub(crate) fn store_error(target: &str, step: Step, store: &'static str, source: StoreError) -> Self {
         Self::Store {
-            locked: Locked::plain(target),
+            locked: Locked::from_key(target),
             step,
             store,
             retryable: source.is_retryable(),

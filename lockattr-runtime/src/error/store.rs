@@ -6,8 +6,8 @@ use std::time::Duration;
 
 /// What locks need from a store, in increasing order: each capability implies the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Duty {
-    Answer,
+pub(crate) enum Capability {
+    Respond,
     Renew,
     Grant,
 }
@@ -25,7 +25,7 @@ pub struct StoreError {
     unknown: bool,
     lasting: bool,
     retryable: bool,
-    fails: Duty,
+    failed_capability: Capability,
     /// In milliseconds, which keeps the error small.
     retry_after: Option<u16>,
     is_for_all_keys: bool,
@@ -49,7 +49,7 @@ impl StoreError {
             unknown: true,
             lasting: false,
             retryable: true,
-            fails: Duty::Answer,
+            failed_capability: Capability::Respond,
             retry_after: None,
             is_for_all_keys: false,
             source: source.into(),
@@ -79,7 +79,7 @@ impl StoreError {
     }
 
     /// Copies the retry classification of the error that this one replaces.
-    pub(crate) fn retried_like(self, original: &Self) -> Self {
+    pub(crate) fn with_retry_policy_of(self, original: &Self) -> Self {
         Self {
             lasting: original.lasting,
             retryable: original.retryable,
@@ -117,13 +117,13 @@ impl StoreError {
 
     /// Records which capability has failed. The store still has the lower ones.
     #[cfg(feature = "redis")]
-    pub(crate) fn failing_at(self, capability: Duty) -> Self {
-        Self { fails: capability, ..self }
+    pub(crate) fn with_failed_capability(self, capability: Capability) -> Self {
+        Self { failed_capability: capability, ..self }
     }
 
     /// The capability that has failed. The store may still have the lower ones.
-    pub(crate) const fn fails_at(&self) -> Duty {
-        self.fails
+    pub(crate) const fn failed_capability(&self) -> Capability {
+        self.failed_capability
     }
 
     /// Returns `true` if the error is marked [`lasting`](Self::lasting).

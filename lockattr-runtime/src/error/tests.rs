@@ -6,7 +6,7 @@ use std::io;
 use super::*;
 
 /// One error of each kind.
-fn all() -> Vec<LockError> {
+fn all_errors() -> Vec<LockError> {
     vec![
         LockError::busy("k"),
         LockError::lost("k", LossCause::Expired),
@@ -24,17 +24,17 @@ fn all() -> Vec<LockError> {
     ]
 }
 
-fn failed(step: Step, source: StoreError) -> LockError {
-    LockError::of_store("a:1", step, "memory", source)
+fn store_error(step: Step, source: StoreError) -> LockError {
+    LockError::store_error("a:1", step, "memory", source)
 }
 
 /// Like many driver errors, its message repeats its cause.
 #[derive(Debug, thiserror::Error)]
 #[error("error of the driver: {0}")]
-struct Driver(#[source] io::Error);
+struct DriverError(#[source] io::Error);
 
 #[test]
-fn texts_show_the_template_and_not_the_key() {
+fn messages_show_the_template_and_not_the_key() {
     let error = LockError::Busy {
         locked: Locked::new("user:{email}", "user:ann@example.org"),
         waited: Duration::from_secs(5),
@@ -48,7 +48,7 @@ fn texts_show_the_template_and_not_the_key() {
 }
 
 #[test]
-fn a_used_window_says_who_ran_in_it_and_when_the_next_one_begins() {
+fn a_used_window_message_names_the_last_holder_and_the_next_start() {
     let window = UsedWindow {
         length: Duration::from_secs(24 * 3600),
         next_in: Duration::from_secs(3 * 3600 + 7),
@@ -67,52 +67,52 @@ fn a_used_window_says_who_ran_in_it_and_when_the_next_one_begins() {
 }
 
 #[test]
-fn a_store_failure_is_not_busy_and_says_each_cause_once() {
-    let driver = Driver(io::Error::other("the disk is full"));
-    let error = failed(Step::Acquire, StoreError::refused(driver));
+fn a_store_failure_is_not_busy_and_prints_each_cause_once() {
+    let driver = DriverError(io::Error::other("the disk is full"));
+    let error = store_error(Step::Acquire, StoreError::refused(driver));
     assert!(!error.is_busy());
     let text = "acquiring `a:1` in the memory store failed: error of the driver: the disk is full";
     assert_eq!(error.to_string(), text);
 }
 
 #[test]
-fn whether_it_was_done_is_said_where_that_matters() {
+fn an_unknown_outcome_is_mentioned_only_for_writes() {
     let is_unknown = |step| {
-        failed(step, StoreError::unknown("no answer")).to_string().contains("failed (outcome unknown)")
+        store_error(step, StoreError::unknown("no answer")).to_string().contains("failed (outcome unknown)")
     };
     assert!(is_unknown(Step::ForceRelease) && is_unknown(Step::Release) && !is_unknown(Step::Connect));
 }
 
 #[test]
-fn a_place_is_no_key_and_is_named_once() {
+fn a_store_address_is_not_reported_as_a_key_or_repeated() {
     for step in [Step::Connect, Step::List, Step::Audit, Step::Collect] {
-        let error = failed(step, StoreError::refused("nothing listens at a:1"));
+        let error = store_error(step, StoreError::refused("nothing listens at a:1"));
         assert_eq!(error.key(), None, "{error}");
         assert!(error.to_string().matches("a:1").count() <= 2, "{error}");
     }
-    let error = failed(Step::Connect, StoreError::refused("nothing listens at a:1"));
+    let error = store_error(Step::Connect, StoreError::refused("nothing listens at a:1"));
     assert_eq!(error.to_string(), "connecting to the memory store failed: nothing listens at a:1");
-    assert_eq!(failed(Step::Inspect, StoreError::refused("no")).key(), Some("a:1"));
+    assert_eq!(store_error(Step::Inspect, StoreError::refused("no")).key(), Some("a:1"));
     assert_eq!(LockError::invalid_key("", "is empty").key(), None);
 }
 
 #[test]
-fn no_error_has_a_cause_that_its_text_has_already() {
-    for error in all() {
+fn errors_have_no_source_because_the_message_includes_it() {
+    for error in all_errors() {
         assert!(error.source().is_none(), "{error}");
     }
 }
 
 #[test]
-fn every_error_has_a_status() {
-    let statuses: Vec<_> = all().iter().map(LockError::http_status).collect();
+fn every_error_has_an_http_status() {
+    let statuses: Vec<_> = all_errors().iter().map(LockError::http_status).collect();
     assert_eq!(statuses, [409, 500, 503, 500, 400, 500, 500, 500, 500, 500, 503, 503, 500]);
-    for error in all().iter().filter(|error| error.is_retryable()) {
+    for error in all_errors().iter().filter(|error| error.is_retryable()) {
         assert!(matches!(error.http_status(), 409 | 503), "{error}");
     }
 }
 
 #[test]
-fn an_error_is_small_enough_for_every_result() {
+fn an_error_fits_in_48_bytes() {
     assert!(size_of::<LockError>() <= 48, "{}", size_of::<LockError>());
 }

@@ -5,29 +5,29 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::StoreError;
-use super::text::causes;
+use super::display::format_causes;
 
 /// The feature name in the `Unsupported` error of a store that cannot reopen windows.
-pub(crate) const REOPENING: &str = "reopening `once_per` windows";
+pub(crate) const REOPEN_FEATURE: &str = "reopening `once_per` windows";
 
-pub(crate) const MAY_BE_USED: &str = "this attempt may have used the `once_per` window: if a retry is rejected although the job has not run, \
+pub(crate) const WINDOW_IN_DOUBT_WARNING: &str = "this attempt may have used the `once_per` window: if a retry is rejected although the job has not run, \
     reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
 
 /// Adds the warning to the last failure of an acquisition, preserving its chain of causes.
-pub(crate) fn window_may_be_used(failure: &Arc<StoreError>) -> StoreError {
-    StoreError::unknown(MayBeUsed(Arc::clone(failure))).retried_like(failure)
+pub(crate) fn with_window_warning(failure: &Arc<StoreError>) -> StoreError {
+    StoreError::unknown(WindowInDoubt(Arc::clone(failure))).with_retry_policy_of(failure)
 }
 
 #[derive(Debug)]
-struct MayBeUsed(Arc<StoreError>);
+struct WindowInDoubt(Arc<StoreError>);
 
-impl fmt::Display for MayBeUsed {
+impl fmt::Display for WindowInDoubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {MAY_BE_USED}", causes(&self.0))
+        write!(f, "{}; {WINDOW_IN_DOUBT_WARNING}", format_causes(&self.0))
     }
 }
 
-impl Error for MayBeUsed {
+impl Error for WindowInDoubt {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         self.0.source()
     }

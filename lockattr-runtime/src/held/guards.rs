@@ -31,7 +31,11 @@ impl Default for Guards {
     /// Starts with one guard, whose ID is 0.
     fn default() -> Self {
         let first = BodyState { guard_id: 0, polled_at: None, waker: None };
-        Self(Mutex::new(GuardsInner { bodies: vec![first], stall_reported: false, thread: executor::mark() }))
+        Self(Mutex::new(GuardsInner {
+            bodies: vec![first],
+            stall_reported: false,
+            thread: executor::mark_current_thread(),
+        }))
     }
 }
 
@@ -64,7 +68,7 @@ impl Guards {
     pub(crate) fn record_poll(&self, guard: u32, now: Moment, waker: &Waker) {
         let mut inner = self.lock();
         inner.stall_reported = false;
-        inner.thread = executor::mark();
+        inner.thread = executor::mark_current_thread();
         if let Some(body) = inner.bodies.iter_mut().find(|body| body.guard_id == guard) {
             body.polled_at = Some(now);
             match &mut body.waker {

@@ -16,7 +16,7 @@ use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::lease::{FencingToken, Lease, Owner};
 use crate::observe;
 use crate::rt::env::Env;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::time::Moment;
@@ -52,7 +52,7 @@ pub(crate) struct HeldState {
 
 /// Queries the store for whether a transaction of the application still pins these leases.
 pub(crate) type PinCheck =
-    Arc<dyn Fn(Arc<[Lease]>) -> Boxed<'static, Result<bool, StoreError>> + Send + Sync>;
+    Arc<dyn Fn(Arc<[Lease]>) -> BoxFuture<'static, Result<bool, StoreError>> + Send + Sync>;
 
 /// The parameters of a hold that come from the lock request.
 pub(crate) struct HoldParams {
@@ -94,7 +94,7 @@ impl HeldState {
     ) -> Self {
         let HoldParams { store, env, call_site, names, min_hold } = params;
         let Grant { tokens, validity, handoff_budget } = grant;
-        observe::begins(&names[0], store.name(), validity.acquired_at());
+        observe::hold_started(&names[0], store.name(), validity.acquired_at());
         Self {
             store,
             call_site,
@@ -140,7 +140,7 @@ impl HeldState {
         };
         if after != before {
             let _notify = NotifyOnDrop(self);
-            observe::ends(self.name(), self.store.name(), || (self.acquired_at(), self.env.now()));
+            observe::hold_ended(self.name(), self.store.name(), || (self.acquired_at(), self.env.now()));
             if let Status::Lost(cause) = after {
                 self.report_lost(cause);
             }
@@ -159,7 +159,7 @@ impl HeldState {
         observe::lost(self.name(), &*self.store, cause, self.stalled_for(), self.guards.is_empty());
         if cause == LossCause::NotOurs {
             let leases = self.last_tokens().map(|(lease, last)| (lease.clone(), last)).collect();
-            let why = observe::why::tell(Arc::clone(&self.store), self.name().clone(), leases);
+            let why = observe::why::log_loss_reason(Arc::clone(&self.store), self.name().clone(), leases);
             self.env.spawn(Box::pin(why));
         }
     }
@@ -263,7 +263,7 @@ impl HeldState {
     }
 
     /// Queries whether a transaction still pins the lease. `None` if it was never pinned.
-    pub(crate) fn check_pin(&self) -> Option<Boxed<'static, Result<bool, StoreError>>> {
+    pub(crate) fn check_pin(&self) -> Option<BoxFuture<'static, Result<bool, StoreError>>> {
         let pin_check = self.pin_check.lock().clone()?;
         Some(pin_check(Arc::clone(&self.leases)))
     }

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-mod answers;
 mod records;
 mod remark;
-mod shown;
+mod responses;
+mod sanitize;
 mod token;
 mod waiting;
-pub use answers::{Acquired, AcquiredMany, Forced, Released, Renewed, Reopened};
 pub use records::{Record, RecordState};
 pub use remark::Remark;
-pub(crate) use remark::Remarks;
-pub(crate) use shown::Shown;
+pub(crate) use remark::RemarkSlot;
+pub use responses::{Acquired, AcquiredMany, Forced, Released, Renewed, Reopened};
+pub(crate) use sanitize::Sanitized;
 pub use token::{FencingToken, InvalidToken};
 pub use waiting::{Turn, Waiting};
 
@@ -55,7 +55,7 @@ impl Owner {
         self.0.get_version_num() == 8
     }
 
-    pub(crate) fn provisional(self) -> Self {
+    pub(crate) fn into_provisional(self) -> Self {
         // The oldest supported uuid crate cannot build version 8, so this sets the version and the variant (RFC 9562).
         let mut bytes = self.0.into_bytes();
         bytes[6] = (bytes[6] & 0x0f) | 0x80;
@@ -113,9 +113,9 @@ impl Holder {
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "process {} on {}", self.pid, Shown(&self.host))?;
+        write!(f, "process {} on {}", self.pid, Sanitized(&self.host))?;
         if !self.label.is_empty() {
-            write!(f, " ({})", Shown(&self.label))?;
+            write!(f, " ({})", Sanitized(&self.label))?;
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ pub struct Lease {
     /// The order among the keys of one request, before byte order. A writer that waits at one key also keeps new
     /// sharers out of those that come earlier.
     pub(crate) rank: u8,
-    pub(crate) remarks: Remarks,
+    pub(crate) remarks: RemarkSlot,
 }
 
 impl Lease {
@@ -179,12 +179,12 @@ impl Lease {
             waits: Duration::ZERO,
             holder: Arc::new(Holder::default()),
             rank: 0,
-            remarks: Remarks::default(),
+            remarks: RemarkSlot::default(),
         }
     }
 
     /// A copy of this lease for its release after a failed acquisition.
-    pub(crate) fn unused(&self) -> Self {
+    pub(crate) fn to_unused(&self) -> Self {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
     }
 }

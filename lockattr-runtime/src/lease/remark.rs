@@ -19,42 +19,42 @@ pub enum Remark {
 
 /// Holds the latest remark. Clones of a request share it.
 #[derive(Clone, Default)]
-pub(crate) struct Remarks(Arc<Mutex<Option<Remark>>>);
+pub(crate) struct RemarkSlot(Arc<Mutex<Option<Remark>>>);
 
-impl Remarks {
-    fn place(&self) -> MutexGuard<'_, Option<Remark>> {
+impl RemarkSlot {
+    fn lock(&self) -> MutexGuard<'_, Option<Remark>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl fmt::Debug for Remarks {
+impl fmt::Debug for RemarkSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.place().fmt(f)
+        self.lock().fmt(f)
     }
 }
 
 /// Remarks are ignored when requests are compared.
-impl PartialEq for Remarks {
+impl PartialEq for RemarkSlot {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Remarks {}
+impl Eq for RemarkSlot {}
 
 impl Lease {
     /// Attaches diagnostic context to the response, replacing any earlier remark.
     pub fn remark(&self, remark: Remark) {
-        *self.remarks.place() = Some(remark);
+        *self.remarks.lock() = Some(remark);
     }
 
     /// Removes and returns the latest remark, if any.
     #[must_use = "this call removes the remark"]
     pub fn take_remark(&self) -> Option<Remark> {
-        self.remarks.place().take()
+        self.remarks.lock().take()
     }
 
     pub(crate) fn is_window_used(&self) -> bool {
-        matches!(*self.remarks.place(), Some(Remark::WindowUsed(_)))
+        matches!(*self.remarks.lock(), Some(Remark::WindowUsed(_)))
     }
 }

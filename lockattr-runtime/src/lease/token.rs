@@ -98,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_keep_their_order_in_a_column_with_a_sign() {
+    fn as_i64_preserves_order_and_saturates() {
         let numbers = [0, 1, (1 << 53) - 1, i64::MAX.cast_unsigned(), u64::MAX];
         let columns = numbers.map(|number| FencingToken::new(number).as_i64());
         assert_eq!(columns, [0, 1, (1 << 53) - 1, i64::MAX, i64::MAX]);
     }
 
     #[test]
-    fn a_token_has_one_text() {
+    fn only_the_canonical_decimal_form_parses() {
         for number in [0, 1, 1_700_000_000_000_000, u64::MAX] {
             let token = FencingToken::new(number);
             assert_eq!(token.to_string().parse(), Ok(token));

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::locker::Locker;
 use super::state::retry::Backoff;
-use crate::error::{LockError, Locked, REOPENING, Step, StoreError};
+use crate::error::{LockError, Locked, REOPEN_FEATURE, Step, StoreError};
 use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
 impl Locker {
     /// Returns the record of `key`, or `None` if there is none.
@@ -89,11 +89,11 @@ impl Locker {
         }
         if forced == Forced::Changed && holder.is_none() && self.taken_without_prefix(key).await?.is_some() {
             return Err(LockError::InvalidKey {
-                locked: Locked::plain(key),
+                locked: Locked::from_key(key),
                 reason: "includes the locker's prefix; omit the prefix",
             });
         }
-        observe::forced(key, token, self.shared.store.name(), holder.as_deref(), forced);
+        observe::force_released(key, token, self.shared.store.name(), holder.as_deref(), forced);
         Ok(forced)
     }
 
@@ -133,7 +133,7 @@ impl Locker {
         let outcome = self.retry_while_throttled(|| self.shared.store.reopen(&stored, token)).await;
         match outcome.map_err(|error| self.store_error(key, Step::Reopen, error))? {
             Reopened::Unsupported => {
-                Err(LockError::Unsupported { locked: Locked::plain(key), feature: REOPENING, store })
+                Err(LockError::Unsupported { locked: Locked::from_key(key), feature: REOPEN_FEATURE, store })
             }
             Reopened::Reopened => {
                 tracing::warn!(key, store, "a `once_per` window was reopened manually");
@@ -164,14 +164,14 @@ impl Locker {
     /// The store keys to try for `key`: first as a caller would lock it, then verbatim if it is a shortened key from
     /// `list`.
     fn candidate_store_keys(&self, key: &str) -> impl Iterator<Item = Arc<str>> {
-        let listed = key::is_short_form(key).then(|| Arc::from([&*self.prefix, key].concat()));
+        let listed = key::is_hashed_form(key).then(|| Arc::from([&*self.prefix, key].concat()));
         std::iter::once(self.store_key(key)).chain(listed)
     }
 
     /// Sends `request`, and retries it only while the store briefly throttles it.
     async fn retry_while_throttled<'a, T>(
         &self,
-        request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
+        request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let env = &self.shared.env;
         let started = env.now();
@@ -197,7 +197,7 @@ impl Locker {
 }
 
 fn check_key(key: &str) -> Result<(), LockError> {
-    key::check(key).map_err(|reason| LockError::InvalidKey { locked: Locked::plain(key), reason })
+    key::check(key).map_err(|reason| LockError::InvalidKey { locked: Locked::from_key(key), reason })
 }
 
 #[cfg(test)]

@@ -8,18 +8,18 @@ use std::panic::Location;
 
 use crate::error::LockError;
 use crate::observe;
-use crate::rt::fork::OfProcess;
+use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 
 /// The call sites that have already been warned about.
-static WARNED_CALL_SITES: OfProcess<Mutex<BTreeSet<&'static Location<'static>>>> = OfProcess::new();
+static WARNED_CALL_SITES: ProcessLocal<Mutex<BTreeSet<&'static Location<'static>>>> = ProcessLocal::new();
 
 /// Whether `error` means that the lock is busy, so that the call is skipped. Logs a self-deadlock once per call site.
 pub(crate) fn should_skip(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place: call_site, .. } = error
         && WARNED_CALL_SITES.get().lock().insert(call_site)
     {
-        observe::left_out(error);
+        observe::skipped(error);
     }
     error.is_busy()
 }

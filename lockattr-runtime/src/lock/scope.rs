@@ -213,7 +213,7 @@ mod tests {
     use crate::held::validity::{LeasePolicy, Outstanding, Validity};
     use crate::held::{Grant, HoldParams};
     use crate::lease::{FencingToken, Lease, Owner};
-    use crate::rt::env::{Env, Machine};
+    use crate::rt::env::{Env, SystemEnv};
     use crate::store::MemoryStore;
     use crate::store::contract::erased::{ErasedStore, erase};
 
@@ -222,13 +222,13 @@ mod tests {
     }
 
     fn frame(store: &Arc<dyn ErasedStore>, key: &str) -> Arc<Frame> {
-        let env: Env = Arc::new(Machine::new());
+        let env: Env = Arc::new(SystemEnv::new());
         let (now, ttl) = (env.now(), Duration::from_secs(60));
         let validity = Validity::granted(LeasePolicy { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
         let leases = [Lease::new(key, Owner::random(), ttl)].into();
         let tokens = vec![FencingToken::new(1)];
         let call_site = std::panic::Location::caller();
-        let (store, names) = (Arc::clone(store), vec![Locked::plain(key)]);
+        let (store, names) = (Arc::clone(store), vec![Locked::from_key(key)]);
         let params = HoldParams { store, env, call_site, names, min_hold: None };
         let grant = Grant { tokens, validity, handoff_budget: None };
         Frame::new(Held::new(Arc::new(HeldState::new(params, leases, Outstanding::default(), grant))))

@@ -11,7 +11,7 @@ use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;
 use crate::held::{Held, HeldState};
-use crate::rt::future::either;
+use crate::rt::future::first_of;
 use crate::time::Moment;
 
 /// Gracefully shuts down every locker in the process, and returns the locks that are still held. See
@@ -81,7 +81,7 @@ async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
         shared.grace_ended.send_replace(true);
     }
     for (shared, end) in releases.iter().filter(|(shared, _)| !shared.grace_ended.is_closed()) {
-        either(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
+        first_of(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
     }
     let mut still_held: Vec<_> =
         lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::new).collect();
@@ -122,7 +122,7 @@ async fn wait_for_leases(lockers: &[(&Arc<LockerInner>, Moment)], done: impl Fn(
             if done(&shared.leases) || shared.env.now() >= *end {
                 break;
             }
-            either(pin!(changed), shared.env.sleep_until(*end)).await;
+            first_of(pin!(changed), shared.env.sleep_until(*end)).await;
         }
     }
 }

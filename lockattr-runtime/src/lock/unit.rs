@@ -16,7 +16,7 @@ use super::scope::{self, Frame, HoldsLocks};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 use crate::rt::sync::Mutex;
 
 thread_local! {
@@ -227,8 +227,11 @@ impl LockBuilder {
                 Wait::AtMost(limit) => Wait::AtMost(limit.saturating_sub(env.now().since(started))),
                 Wait::Forever => Wait::Forever,
             };
-            match until(pin!(unit.wait_until(has_more)), Box::pin(request.clone().wait(remaining).acquire()))
-                .await
+            match run_until(
+                pin!(unit.wait_until(has_more)),
+                Box::pin(request.clone().wait(remaining).acquire()),
+            )
+            .await
             {
                 Some(Ok(guard)) => break guard,
                 Some(Err(error)) if !error.is_busy() || !has_more() => return Err(error),

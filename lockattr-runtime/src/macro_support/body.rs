@@ -10,10 +10,10 @@ use std::task::{Context, Poll};
 
 use tracing::Instrument as _;
 
-use super::alone::Alone;
 use super::keys::Keys;
 use super::options::Options;
 use super::outcome::JobOutput;
+use super::sync_wrapper::SyncWrapper;
 use crate::error::{LockError, Locked};
 use crate::held::Held;
 use crate::lock::{self, Guard, LockBuilder, Locker};
@@ -38,21 +38,21 @@ pub fn enter(
     keys: Keys,
     options: Options,
 ) -> impl Future<Output = Result<Guard, LockError>> + Send + Sync {
-    entered(site, locker, keys, options, Location::caller())
+    enter_at(site, locker, keys, options, Location::caller())
 }
 
-async fn entered(
+async fn enter_at(
     site: &'static Site,
     locker: Option<Locker>,
     keys: Keys,
     options: Options,
     call_site: &'static Location<'static>,
 ) -> Result<Guard, LockError> {
-    let keys = keys.checked()?;
-    let options = options.checked(&keys)?;
+    let keys = keys.into_result()?;
+    let options = options.into_result(&keys)?;
     let locker = or_installed(locker, &keys)?;
     let span = tracing::debug_span!("lock", function = site.function);
-    Alone::new(async move { locker.acquire(keys, options, call_site).await }.instrument(span)).await
+    SyncWrapper::new(async move { locker.acquire(keys, options, call_site).await }.instrument(span)).await
 }
 
 /// Like [`enter`], for a plain `fn`.
@@ -67,8 +67,8 @@ pub fn enter_blocking(
     keys: Keys,
     options: Options,
 ) -> Result<Guard, LockError> {
-    let keys = keys.checked()?;
-    let options = options.checked(&keys)?;
+    let keys = keys.into_result()?;
+    let options = options.into_result(&keys)?;
     let locker = or_installed(locker, &keys)?;
     let _span = tracing::debug_span!("lock", function = site.function).entered();
     LockBuilder::new(locker, keys).options(options).acquire_blocking()
@@ -77,7 +77,7 @@ pub fn enter_blocking(
 fn or_installed(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockError> {
     match locker {
         Some(locker) => Ok(locker),
-        None => registry::needed(|| keys.first().cloned().unwrap_or_else(|| Locked::plain(""))),
+        None => registry::require_installed(|| keys.first().cloned().unwrap_or_else(|| Locked::from_key(""))),
     }
 }
 
@@ -146,7 +146,7 @@ impl<F: Future> Future for Body<'_, F> {
 /// Releases the locks and waits for the store's response.
 pub async fn release(guard: Guard) {
     // The body already has its result. The locker logs a failed release, and the lease then expires.
-    let _ = Alone::new(guard.release()).await;
+    let _ = SyncWrapper::new(guard.release()).await;
 }
 
 /// Releases the locks in the background.

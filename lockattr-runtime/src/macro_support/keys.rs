@@ -14,18 +14,18 @@ use crate::key;
 #[derive(Debug, Default)]
 pub struct Keys {
     list: Vec<Locked>,
-    wrong: Option<LockError>,
+    error: Option<LockError>,
 }
 
 impl Keys {
     /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
-        Self { list: Vec::new(), wrong: None }
+        Self { list: Vec::new(), error: None }
     }
 
-    pub(super) fn checked(self) -> Result<Vec<Locked>, LockError> {
-        match self.wrong {
+    pub(super) fn into_result(self) -> Result<Vec<Locked>, LockError> {
+        match self.error {
             Some(error) => Err(error),
             None => Ok(self.list),
         }
@@ -37,16 +37,16 @@ impl Keys {
         let locked = Locked::new(source, key);
         if arguments.iter().any(|name| has_placeholder(key, name)) {
             let reason = "contains a placeholder that was not interpolated; use a string literal in the attribute, or `format!`";
-            self.wrong.get_or_insert(LockError::InvalidKey { locked: locked.clone(), reason });
+            self.error.get_or_insert(LockError::InvalidKey { locked: locked.clone(), reason });
         }
         self.list.push(locked);
     }
 
-    fn refuse_none_since(&mut self, before: usize, source: &'static str) {
+    fn reject_if_none_added(&mut self, before: usize, source: &'static str) {
         if self.list.len() == before {
             let locked = Locked::new(source, "");
             let reason = "list is empty; lock at least one key, or skip the call";
-            self.wrong.get_or_insert(LockError::InvalidKey { locked, reason });
+            self.error.get_or_insert(LockError::InvalidKey { locked, reason });
         }
     }
 }
@@ -77,18 +77,18 @@ pub fn rendered(separators: &str, texts: &[&str], values: &[fmt::Arguments<'_>])
         key.push_str(text);
         if let Some(value) = values.get(i) {
             // If `Display` fails, its partial output is kept. `format!` would panic instead.
-            let _ = Encoded { key: &mut key, separators }.write_fmt(*value);
+            let _ = EncodingWriter { key: &mut key, separators }.write_fmt(*value);
         }
     }
     key
 }
 
-struct Encoded<'a> {
+struct EncodingWriter<'a> {
     key: &'a mut String,
     separators: &'a str,
 }
 
-impl fmt::Write for Encoded<'_> {
+impl fmt::Write for EncodingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         key::push_value(self.key, text, self.separators);
         Ok(())
@@ -128,14 +128,14 @@ pub fn expression<K: LockKey + ?Sized>(keys: &mut Keys, source: &'static str, ke
 pub fn each<K: KeyList>(keys: &mut Keys, source: &'static str, list: K, arguments: &[&str]) {
     let before = keys.list.len();
     list.each_key(&mut |key| keys.push(source, key, arguments));
-    keys.refuse_none_since(before, source);
+    keys.reject_if_none_added(before, source);
 }
 
 /// Adds every key of a borrowed list, such as an argument or a field.
 pub fn each_of<K: KeyPlace + ?Sized>(keys: &mut Keys, source: &'static str, list: &K, arguments: &[&str]) {
     let before = keys.list.len();
     list.each_key(&mut |key| keys.push(source, key, arguments));
-    keys.refuse_none_since(before, source);
+    keys.reject_if_none_added(before, source);
 }
 
 /// Types that a key expression may have: anything that can be borrowed as a `str`.

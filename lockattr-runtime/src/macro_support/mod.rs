@@ -3,8 +3,7 @@
 //!
 //! Invariant: all locking logic is in `lock/`, not here. Values from the user's code are passed through unchanged.
 
-mod alone;
-mod asserted;
+mod assert;
 mod body;
 mod keys;
 mod locker;
@@ -12,11 +11,12 @@ mod options;
 mod outcome;
 mod probe;
 mod schedule;
+mod sync_wrapper;
 
 /// For generated code only; may change in any release.
 #[doc(hidden)]
 pub mod private {
-    pub use super::asserted::assert_locked;
+    pub use super::assert::assert_locked;
     pub use super::body::{
         Body, Site, body, detach, enter, enter_blocking, held, is_taken, release, report, run_blocking,
         run_blocking_job,

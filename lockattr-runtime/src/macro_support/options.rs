@@ -12,7 +12,7 @@ use crate::options::{LockOptions, OnLost, Wait};
 pub struct Options {
     pub(super) lock: LockOptions,
     pub(super) time_zone: Option<Box<str>>,
-    pub(super) invalid: Option<String>,
+    pub(super) invalid_reason: Option<String>,
 }
 
 impl Options {
@@ -22,8 +22,8 @@ impl Options {
         Self::default()
     }
 
-    pub(super) fn checked(self, keys: &[Locked]) -> Result<LockOptions, LockError> {
-        match (self.invalid, keys.first()) {
+    pub(super) fn into_result(self, keys: &[Locked]) -> Result<LockOptions, LockError> {
+        match (self.invalid_reason, keys.first()) {
             (Some(reason), Some(locked)) => Err(LockError::InvalidOptions { locked: locked.clone(), reason }),
             _ => Ok(self.lock),
         }
@@ -31,7 +31,8 @@ impl Options {
 
     pub(super) fn duration<D: LockDuration + ?Sized>(&mut self, name: &'static str, given: &D) -> Duration {
         given.lock_duration().unwrap_or_else(|| {
-            self.invalid.get_or_insert_with(|| format!("`{name}` is negative; use zero or more seconds"));
+            self.invalid_reason
+                .get_or_insert_with(|| format!("`{name}` is negative; use zero or more seconds"));
             Duration::ZERO
         })
     }

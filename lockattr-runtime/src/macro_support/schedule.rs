@@ -61,7 +61,7 @@ impl CronExpression for &str {
         };
         match schedule {
             Ok(schedule) => options.lock.once_per_schedule = Some(schedule),
-            Err(error) => options.invalid = Some(error.to_string()),
+            Err(error) => options.invalid_reason = Some(error.to_string()),
         }
     }
 }

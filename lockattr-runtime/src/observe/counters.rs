@@ -16,7 +16,7 @@ mod facade {
 
     use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
-    use super::super::holds::{self, Since};
+    use super::super::holds::{self, HoldStarts};
     use crate::error::LossCause;
     use crate::time::Moment;
 
@@ -78,7 +78,7 @@ mod facade {
     pub(in crate::observe) fn renew(template: &str, store: &'static str, outcome: &'static str, now: Moment) {
         counter!(RENEWED, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
             .increment(1);
-        tell_age(template, store, now, |_| {});
+        report_age(template, store, now, |_| {});
     }
 
     pub(in crate::observe) fn lost(template: &str, store: &'static str, cause: LossCause) {
@@ -102,14 +102,14 @@ mod facade {
         histogram!(HELD_FOR, "template" => template.to_owned(), "store" => store).record(held_for);
     }
 
-    pub(in crate::observe) fn begins(template: &str, store: &'static str, since: Moment) {
+    pub(in crate::observe) fn hold_started(template: &str, store: &'static str, since: Moment) {
         gauge!(HELD, "store" => store).increment(1.0);
-        holds::change(template, store, |held| *held.entry(since).or_default() += 1, |_| {});
+        holds::update(template, store, |held| *held.entry(since).or_default() += 1, |_| {});
     }
 
-    pub(in crate::observe) fn ends(template: &str, store: &'static str, since: Moment, now: Moment) {
+    pub(in crate::observe) fn hold_ended(template: &str, store: &'static str, since: Moment, now: Moment) {
         gauge!(HELD, "store" => store).decrement(1.0);
-        tell_age(template, store, now, |held| {
+        report_age(template, store, now, |held| {
             if let Entry::Occupied(mut same) = held.entry(since) {
                 *same.get_mut() -= 1;
                 if *same.get() == 0 {
@@ -119,11 +119,11 @@ mod facade {
         });
     }
 
-    fn tell_age(template: &str, store: &'static str, now: Moment, change: impl FnOnce(&mut Since)) {
+    fn report_age(template: &str, store: &'static str, now: Moment, change: impl FnOnce(&mut HoldStarts)) {
         let age = gauge!(AGE, "template" => template.to_owned(), "store" => store);
         let report =
             |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
-        holds::change(template, store, change, report);
+        holds::update(template, store, change, report);
     }
 
     pub(in crate::observe) fn release_error(template: &str, store: &'static str) {
@@ -152,7 +152,7 @@ mod nothing {
     pub(in crate::observe) fn lost(_: &str, _: &'static str, _: LossCause) {}
     pub(in crate::observe) fn hold(_: &str, _: &'static str, _: Duration) {}
     pub(in crate::observe) fn release_error(_: &str, _: &'static str) {}
-    pub(in crate::observe) fn begins(_: &str, _: &'static str, _: Moment) {}
-    pub(in crate::observe) fn ends(_: &str, _: &'static str, _: Moment, _: Moment) {}
+    pub(in crate::observe) fn hold_started(_: &str, _: &'static str, _: Moment) {}
+    pub(in crate::observe) fn hold_ended(_: &str, _: &'static str, _: Moment, _: Moment) {}
     pub(in crate::observe) fn waiting(_: &'static str, _: usize, _: usize) {}
 }

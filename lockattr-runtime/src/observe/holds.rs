@@ -4,22 +4,22 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::rt::fork::OfProcess;
+use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// By store and template.
-static SERIES: OfProcess<Mutex<HashMap<(&'static str, String), Since>>> = OfProcess::new();
+static SERIES: ProcessLocal<Mutex<HashMap<(&'static str, String), HoldStarts>>> = ProcessLocal::new();
 
 /// How many of a series' current holds started at each moment.
-pub(super) type Since = BTreeMap<Moment, usize>;
+pub(super) type HoldStarts = BTreeMap<Moment, usize>;
 
 /// Applies `change` to a series, and passes the start of its oldest hold to `report`. Both run under the mutex, or a
 /// gauge could end up with the older of two values.
-pub(super) fn change(
+pub(super) fn update(
     template: &str,
     store: &'static str,
-    change: impl FnOnce(&mut Since),
+    change: impl FnOnce(&mut HoldStarts),
     report: impl FnOnce(Option<Moment>),
 ) {
     let mut series = SERIES.get().lock();

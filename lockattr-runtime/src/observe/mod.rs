@@ -21,22 +21,22 @@ use crate::store::contract::health::Causes;
 use crate::time::Moment;
 
 /// An acquisition logs a warning at this many failures. Fewer may be transient.
-const TOLD_FAILURE: u32 = 10;
+const FAILURE_WARNING_THRESHOLD: u32 = 10;
 
 /// The span of one acquisition.
-pub(crate) fn acquiring(locked: &Locked, store: &'static str) -> Span {
+pub(crate) fn acquire_span(locked: &Locked, store: &'static str) -> Span {
     debug_span!("lock.acquire", template = locked.template(), store)
 }
 
 /// The span of a hold, entered while its body is polled. It is at `info` level, so that the body's logs show the lock
 /// in most programs.
-pub(crate) fn holding(locked: &Locked, store: &'static str, token: Option<&FencingToken>) -> Span {
+pub(crate) fn hold_span(locked: &Locked, store: &'static str, token: Option<&FencingToken>) -> Span {
     let token = token.map_or(0, |token| token.get());
     info_span!("lock.hold", template = locked.template(), store, token)
 }
 
 /// The span of one release.
-pub(crate) fn releasing(locked: &Locked, store: &'static str) -> Span {
+pub(crate) fn release_span(locked: &Locked, store: &'static str) -> Span {
     debug_span!("lock.release", template = locked.template(), store)
 }
 
@@ -62,11 +62,11 @@ pub(crate) fn acquired(
             "lock acquired after more than half of the wait timeout"
         );
     }
-    counters::acquire(locked.series(), store, "acquired", waited);
+    counters::acquire(locked.metric_label(), store, "acquired", waited);
 }
 
 /// A request is still waiting after a long time. `holder` is set if the store reports it.
-pub(crate) fn waits_long(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
+pub(crate) fn long_wait(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
     let template = locked.template();
     let holder = holder.map(tracing::field::display);
     info!(template, store, ?waited, holder, "still waiting for a held lock");
@@ -80,7 +80,7 @@ pub(crate) fn taken_over(locked: &Locked, store: &'static str, before: &Holder) 
 }
 
 /// A body reentered a lock that it holds, without contacting the store.
-pub(crate) fn entered_again(locked: &Locked, store: &'static str) {
+pub(crate) fn reentered(locked: &Locked, store: &'static str) {
     debug!(template = locked.template(), store, "lock reentered");
 }
 
@@ -109,12 +109,12 @@ pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Durat
         _ => "refused",
     };
     debug!(template, store, ?waited, outcome, "lock not acquired");
-    counters::acquire(error.locked().map_or("", Locked::series), store, outcome, waited);
+    counters::acquire(error.locked().map_or("", Locked::metric_label), store, outcome, waited);
 }
 
 /// A call was skipped as busy because the enclosing body holds its lock. It will be skipped every time that body makes
 /// it.
-pub(crate) fn left_out(error: &LockError) {
+pub(crate) fn skipped(error: &LockError) {
     let template = error.locked().map_or("", Locked::template);
     warn!(template, error = %error, "skipped because the caller already holds the lock; consider `reentrant`");
 }
@@ -128,7 +128,7 @@ pub(crate) fn acquisition_failed(
     failures: u32,
 ) {
     let (template, name) = (locked.template(), store.name());
-    if failures == TOLD_FAILURE && !store.reach().is_told() {
+    if failures == FAILURE_WARNING_THRESHOLD && !store.reach().is_told() {
         warn!(template, store = name, failures, error = %Causes(error), "acquisition keeps failing, retrying");
     } else {
         debug!(template, store = name, error = %Causes(error), "acquisition failed, retrying");
@@ -142,22 +142,22 @@ pub(crate) fn campaign_failed(locked: &Locked, store: &'static str, error: &Lock
 /// An acquisition's future was dropped before it ended.
 pub(crate) fn acquire_cancelled(locked: &Locked, store: &'static str, waited: Duration) {
     debug!(template = locked.template(), store, ?waited, "acquisition cancelled");
-    counters::acquire(locked.series(), store, "cancelled", waited);
+    counters::acquire(locked.metric_label(), store, "cancelled", waited);
 }
 
 /// A hold started at `since`. A panic in the application's metrics recorder does not affect the lock.
-pub(crate) fn begins(locked: &Locked, store: &'static str, since: Moment) {
+pub(crate) fn hold_started(locked: &Locked, store: &'static str, since: Moment) {
     if cfg!(feature = "metrics") {
-        let report = || counters::begins(locked.series(), store, since);
+        let report = || counters::hold_started(locked.metric_label(), store, since);
         let _ = catch_unwind(AssertUnwindSafe(report));
     }
 }
 
 /// A lock was lost or is being released. `times` returns the start of the hold and the current time.
-pub(crate) fn ends(locked: &Locked, store: &'static str, times: impl FnOnce() -> (Moment, Moment)) {
+pub(crate) fn hold_ended(locked: &Locked, store: &'static str, times: impl FnOnce() -> (Moment, Moment)) {
     if cfg!(feature = "metrics") {
         let (since, now) = times();
-        let report = || counters::ends(locked.series(), store, since, now);
+        let report = || counters::hold_ended(locked.metric_label(), store, since, now);
         let _ = catch_unwind(AssertUnwindSafe(report));
     }
 }
@@ -168,7 +168,7 @@ pub(crate) fn renewed(locked: &Locked, store: &'static str, now: Moment, late: b
     if late {
         warn!(template, store, "lock renewed late, with less than a fifth of its lease left");
     }
-    counters::renew(locked.series(), store, if late { "late" } else { "renewed" }, now);
+    counters::renew(locked.metric_label(), store, if late { "late" } else { "renewed" }, now);
 }
 
 /// A renewal failed, or timed out (`None`). It is retried until the deadline.
@@ -179,7 +179,7 @@ pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, 
     } else {
         debug!(template, store, "renewal timed out, retrying");
     }
-    counters::renew(locked.series(), store, "failed", now);
+    counters::renew(locked.metric_label(), store, "failed", now);
 }
 
 /// A held lock was lost. `stood_still` is how long the process was paused before it noticed, and `has_ended` is whether
@@ -208,11 +208,11 @@ pub(crate) fn lost(
     } else {
         error!(template, %cause, "lock lost");
     }
-    counters::lost(locked.series(), store.name(), cause);
+    counters::lost(locked.metric_label(), store.name(), cause);
 }
 
 /// An operator tried to force-release the lease of `key` that has `token`.
-pub(crate) fn forced(
+pub(crate) fn force_released(
     key: &str,
     token: FencingToken,
     store: &'static str,
@@ -245,35 +245,35 @@ pub(crate) fn released(locked: &Locked, store: &'static str, held_for: Duration,
     } else {
         debug!(template, store, ?held_for, "lock released");
     }
-    counters::hold(locked.series(), store, held_for);
+    counters::hold(locked.metric_label(), store, held_for);
 }
 
 /// A lock was handed off to the next local task after `held_for`, and stays held.
-pub(crate) fn passed_on(locked: &Locked, store: &'static str, held_for: Duration) {
+pub(crate) fn handed_off(locked: &Locked, store: &'static str, held_for: Duration) {
     let template = locked.template();
     debug!(template, store, ?held_for, "lock handed off");
-    counters::hold(locked.series(), store, held_for);
+    counters::hold(locked.metric_label(), store, held_for);
 }
 
 /// A lock was offered to a waiter that is not being polled, and is released instead.
-pub(crate) fn not_taken_up(locked: &Locked, store: &'static str) {
+pub(crate) fn offer_expired(locked: &Locked, store: &'static str) {
     warn!(template = locked.template(), store, "the next waiter is not being polled, releasing the lock");
 }
 
 /// A release failed, and is retried in the background until the lease expires.
 pub(crate) fn release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
     debug!(template = locked.template(), store, error = %Causes(error), "release failed, retrying");
-    counters::release_error(locked.series(), store);
+    counters::release_error(locked.metric_label(), store);
 }
 
 /// A locker's number of waiting tasks, as last reported. Several lockers may share the gauge of one kind of store, so
 /// each reports only the change in its own number.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting(AtomicUsize);
+pub(crate) struct WaiterGauge(AtomicUsize);
 
-impl Waiting {
+impl WaiterGauge {
     /// Reports the current number.
-    pub(crate) fn tell(&self, store: &'static str, count: impl Fn() -> usize) {
+    pub(crate) fn report(&self, store: &'static str, count: impl Fn() -> usize) {
         if !cfg!(feature = "metrics") {
             return;
         }

@@ -11,14 +11,18 @@ use crate::error::Locked;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Record, RecordState};
 use crate::store::contract::erased::ErasedStore;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the records of a lost lock, and logs the likely cause. Each lease comes with the last token of its block.
-pub(crate) async fn tell(store: Arc<dyn ErasedStore>, locked: Locked, leases: Vec<(Lease, FencingToken)>) {
-    let diagnosis = tokio::time::timeout(PATIENCE, async {
+pub(crate) async fn log_loss_reason(
+    store: Arc<dyn ErasedStore>,
+    locked: Locked,
+    leases: Vec<(Lease, FencingToken)>,
+) {
+    let diagnosis = tokio::time::timeout(INSPECT_TIMEOUT, async {
         for (lease, last) in &leases {
             let record = store.inspect(&lease.key).await.ok()?;
-            if let Some(why) = why(record.as_ref(), lease.mode, *last, leases.len() == 1) {
+            if let Some(why) = loss_reason(record.as_ref(), lease.mode, *last, leases.len() == 1) {
                 return Some((why, record));
             }
         }
@@ -32,7 +36,12 @@ pub(crate) async fn tell(store: Arc<dyn ErasedStore>, locked: Locked, leases: Ve
 }
 
 /// Infers from `record` why the lease whose last token was `last` ended. `None` if it may still be held.
-fn why(record: Option<&Record>, mode: Mode, last: FencingToken, is_only_key: bool) -> Option<&'static str> {
+fn loss_reason(
+    record: Option<&Record>,
+    mode: Mode,
+    last: FencingToken,
+    is_only_key: bool,
+) -> Option<&'static str> {
     let Some(record) = record else {
         return Some("the store has no record of it; the store lost data, or the key was deleted");
     };
@@ -71,11 +80,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_record_has_its_own_reason() {
+    fn the_loss_reason_is_inferred_from_the_record() {
         let record = |token, state| Record::new("k".into(), FencingToken::new(token), state);
         let held = || RecordState::Held {
-            remaining: PATIENCE,
-            age: PATIENCE,
+            remaining: INSPECT_TIMEOUT,
+            age: INSPECT_TIMEOUT,
             holder: Arc::new(Holder::new("web-1", 7, "k")),
         };
         for (record, reason) in [
@@ -86,12 +95,12 @@ mod tests {
             (Some(record(11, held())), "acquired again"),
             (Some(record(99, RecordState::Free)), "acquired again"),
         ] {
-            let found = why(record.as_ref(), Mode::Exclusive, FencingToken::new(10), true);
+            let found = loss_reason(record.as_ref(), Mode::Exclusive, FencingToken::new(10), true);
             assert!(found.is_some_and(|found| found.contains(reason)), "{record:?}: {found:?}");
         }
         // Another key of the request, or another holder of a shared key, may be the reason.
         let released = record(10, RecordState::Free);
-        assert_eq!(why(Some(&released), Mode::Exclusive, FencingToken::new(10), false), None);
-        assert_eq!(why(Some(&record(99, held())), Mode::Shared, FencingToken::new(10), true), None);
+        assert_eq!(loss_reason(Some(&released), Mode::Exclusive, FencingToken::new(10), false), None);
+        assert_eq!(loss_reason(Some(&record(99, held())), Mode::Shared, FencingToken::new(10), true), None);
     }
 }

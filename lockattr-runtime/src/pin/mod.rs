@@ -23,18 +23,18 @@ use crate::store::contract::pin::Pins;
 
 /// Checks in the transaction that all leases are held, and keeps them held until it ends.
 async fn pin<S: Pins>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
-    begin(store.name(), held)?;
+    prepare_pin(store.name(), held)?;
     let leases: Vec<_> = held.holds().flat_map(|hold| hold.leases.iter().cloned()).collect();
     match store.keep(&leases, transaction).await {
         Ok(true) => {
             // The lease may have been handed off to another local task, with the same owner. The database cannot see
             // that.
             held.check()?;
-            held.holds().for_each(|hold| hold.pin(is_kept(store), true));
+            held.holds().for_each(|hold| hold.pin(pin_check(store), true));
             Ok(())
         }
-        Ok(false) => Err(why_not(held, store.name()).await),
-        Err(source) => Err(failed(held, store.name(), source)),
+        Ok(false) => Err(diagnose_pin_failure(held, store.name()).await),
+        Err(source) => Err(store_error(held, store.name(), source)),
     }
 }
 
@@ -44,7 +44,7 @@ fn store_of<S: Pins>(held: &Held) -> Option<&S> {
 }
 
 /// Returns the callback with which the keeper checks whether a transaction still pins a lease.
-fn is_kept<S: Pins>(store: &S) -> PinCheck {
+fn pin_check<S: Pins>(store: &S) -> PinCheck {
     let store = store.clone();
     Arc::new(move |leases| {
         let store = store.clone();
@@ -53,7 +53,7 @@ fn is_kept<S: Pins>(store: &S) -> PinCheck {
 }
 
 /// Disables handoff for the lock, and makes the checks that need no database query.
-fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
+fn prepare_pin(store: &'static str, held: &Held) -> Result<(), LockError> {
     held.holds().for_each(|hold| hold.pinned.store(true, Ordering::Release));
     held.check()?;
     for hold in held.holds() {
@@ -75,12 +75,12 @@ fn begin(store: &'static str, held: &Held) -> Result<(), LockError> {
 }
 
 /// Inspects the lock's own store to find out why the transaction does not see a lock that is considered held.
-async fn why_not(held: &Held, store: &'static str) -> LockError {
+async fn diagnose_pin_failure(held: &Held, store: &'static str) -> LockError {
     for hold in held.holds() {
         for (lease, token) in hold.leases.iter().zip(&hold.tokens) {
             let record = match hold.store.inspect(&lease.key).await {
                 Ok(record) => record,
-                Err(source) => return failed(held, store, source),
+                Err(source) => return store_error(held, store, source),
             };
             let ours = token.get()..token.get() + u64::from(lease.tokens.max(1));
             let is_held = record.is_some_and(|record| {
@@ -99,7 +99,7 @@ async fn why_not(held: &Held, store: &'static str) -> LockError {
     LockError::NotPinned { locked: held.locked().clone(), reason }
 }
 
-fn failed(held: &Held, store: &'static str, source: StoreError) -> LockError {
+fn store_error(held: &Held, store: &'static str, source: StoreError) -> LockError {
     LockError::Store {
         locked: held.locked().clone(),
         step: Step::Pin,

@@ -44,8 +44,8 @@ pub(super) fn prepare<'a>(
     store: &impl Pins,
     held: &'a Held,
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
-    super::begin(store.name(), held)?;
+    super::prepare_pin(store.name(), held)?;
     // The application runs the statement, so only the database knows whether it has pinned the lock.
-    held.holds().for_each(|hold| hold.pin(super::is_kept(store), false));
+    held.holds().for_each(|hold| hold.pin(super::pin_check(store), false));
     Ok(held.holds().flat_map(|hold| hold.last_tokens()).map(|(lease, last)| (&*lease.key, last)).collect())
 }

@@ -77,7 +77,7 @@ pub(super) async fn pin<S: Pins>(
     if let Some(own) = super::store_of::<S>(held) {
         return super::pin(own, held, transaction).await;
     }
-    super::begin(store, held)?;
+    super::prepare_pin(store, held)?;
     let reason =
         format!("the locker uses a wrapper around a {store} store; call `pin` on the {store} store itself");
     Err(LockError::NotPinned { locked: held.locked().clone(), reason })

@@ -6,8 +6,8 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use super::fork::Process;
-use super::future::Boxed;
+use super::fork::ForkGuard;
+use super::future::BoxFuture;
 use super::keeper::{self, Keeper};
 use super::random;
 use crate::lease::Owner;
@@ -19,9 +19,9 @@ pub(crate) trait Environment: Send + Sync + fmt::Debug {
     /// Starts the executor if it is not running.
     fn start(&self) -> io::Result<()>;
     /// Runs `work` to completion, whatever happens to the caller. Never blocks.
-    fn spawn(&self, work: Boxed<'static, ()>);
+    fn spawn(&self, work: BoxFuture<'static, ()>);
     /// Ready once the clock has reached `at`.
-    fn sleep_until(&self, at: Moment) -> Boxed<'static, ()>;
+    fn sleep_until(&self, at: Moment) -> BoxFuture<'static, ()>;
     fn random(&self) -> u64;
     fn owner(&self) -> Owner;
     fn is_forked(&self) -> bool;
@@ -33,16 +33,16 @@ pub(crate) type Env = Arc<dyn Environment>;
 
 /// The production environment. Its keeper starts with the first lock.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct SystemEnv {
     keeper: OnceLock<Arc<Keeper>>,
-    process: Process,
-    chance: AtomicU64,
+    fork_guard: ForkGuard,
+    rng_state: AtomicU64,
 }
 
-impl Machine {
+impl SystemEnv {
     pub(crate) fn new() -> Self {
         let seed = Owner::random().as_uuid().as_u64_pair().1;
-        Self { keeper: OnceLock::new(), process: Process::this(), chance: AtomicU64::new(seed) }
+        Self { keeper: OnceLock::new(), fork_guard: ForkGuard::new(), rng_state: AtomicU64::new(seed) }
     }
 
     fn keeper(&self) -> io::Result<&Arc<Keeper>> {
@@ -54,7 +54,7 @@ impl Machine {
     }
 }
 
-impl Environment for Machine {
+impl Environment for SystemEnv {
     fn now(&self) -> Moment {
         Moment::now()
     }
@@ -63,14 +63,14 @@ impl Environment for Machine {
         self.keeper().map(drop)
     }
 
-    fn spawn(&self, work: Boxed<'static, ()>) {
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
         match self.keeper() {
             Ok(keeper) => drop(keeper.spawn(work)),
             Err(error) => tracing::error!(%error, "failed to start the keeper thread"),
         }
     }
 
-    fn sleep_until(&self, at: Moment) -> Boxed<'static, ()> {
+    fn sleep_until(&self, at: Moment) -> BoxFuture<'static, ()> {
         let keeper = self.keeper().ok().cloned();
         Box::pin(async move {
             match keeper {
@@ -83,7 +83,7 @@ impl Environment for Machine {
 
     /// These numbers are only used for jitter. They may be predictable, so they are not worth a system call each.
     fn random(&self) -> u64 {
-        random::next(&mut self.chance.fetch_add(random::INCREMENT, Ordering::Relaxed))
+        random::next(&mut self.rng_state.fetch_add(random::INCREMENT, Ordering::Relaxed))
     }
 
     fn owner(&self) -> Owner {
@@ -91,11 +91,11 @@ impl Environment for Machine {
     }
 
     fn is_forked(&self) -> bool {
-        self.process.is_forked()
+        self.fork_guard.is_forked()
     }
 
     fn may_block(&self) -> Result<(), &'static str> {
-        if keeper::is_this_thread() {
+        if keeper::is_current_thread() {
             return Err("blocking on the keeper thread would deadlock; use another thread");
         }
         Ok(())

@@ -4,24 +4,24 @@ use std::cell::OnceCell;
 use std::thread::{self, ThreadId};
 
 thread_local! {
-    static ID: OnceCell<ThreadId> = const { OnceCell::new() };
+    static EXECUTOR_ID: OnceCell<ThreadId> = const { OnceCell::new() };
 }
 
 tokio::task_local! {
-    static BLOCKED: Option<ThreadId>;
+    static BLOCKED_THREAD: Option<ThreadId>;
 }
 
 /// Marks the current thread as an executor, and returns its ID.
-pub(crate) fn mark() -> ThreadId {
-    ID.with(|id| *id.get_or_init(|| thread::current().id()))
+pub(crate) fn mark_current_thread() -> ThreadId {
+    EXECUTOR_ID.with(|id| *id.get_or_init(|| thread::current().id()))
 }
 
 /// Wraps `work` that the current thread is about to block on.
 pub(crate) fn blocking_on<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    BLOCKED.scope(ID.with(|id| id.get().copied()), work)
+    BLOCKED_THREAD.scope(EXECUTOR_ID.with(|id| id.get().copied()), work)
 }
 
 /// The executor thread that is blocked on the current task, if any.
-pub(crate) fn blocked() -> Option<ThreadId> {
-    BLOCKED.try_with(|thread| *thread).ok().flatten()
+pub(crate) fn blocked_thread() -> Option<ThreadId> {
+    BLOCKED_THREAD.try_with(|thread| *thread).ok().flatten()
 }

@@ -6,10 +6,10 @@ use std::sync::OnceLock;
 
 /// Remembers the process in which it was created.
 #[derive(Clone, Debug)]
-pub(crate) struct Process(forkguard::Guard);
+pub(crate) struct ForkGuard(forkguard::Guard);
 
-impl Process {
-    pub(crate) fn this() -> Self {
+impl ForkGuard {
+    pub(crate) fn new() -> Self {
         Self(forkguard::new())
     }
 
@@ -21,21 +21,21 @@ impl Process {
 
 /// A per-process `T`, for use in a `static`. A forked child gets a new one, because the parent's may be locked by a
 /// thread that does not exist in the child.
-pub(crate) struct OfProcess<T>(OnceLock<Generation<T>>);
+pub(crate) struct ProcessLocal<T>(OnceLock<Generation<T>>);
 
 struct Generation<T> {
-    process: Process,
+    fork_guard: ForkGuard,
     value: T,
-    of_fork: OnceLock<Box<Self>>,
+    child: OnceLock<Box<Self>>,
 }
 
 impl<T: Default> Generation<T> {
     fn new() -> Self {
-        Self { process: Process::this(), value: T::default(), of_fork: OnceLock::new() }
+        Self { fork_guard: ForkGuard::new(), value: T::default(), child: OnceLock::new() }
     }
 }
 
-impl<T: Default> OfProcess<T> {
+impl<T: Default> ProcessLocal<T> {
     pub(crate) const fn new() -> Self {
         Self(OnceLock::new())
     }
@@ -43,16 +43,16 @@ impl<T: Default> OfProcess<T> {
     /// Returns the current process's value.
     pub(crate) fn get(&self) -> &T {
         let mut generation = self.0.get_or_init(Generation::new);
-        while generation.process.is_forked() {
-            generation = generation.of_fork.get_or_init(|| Box::new(Generation::new()));
+        while generation.fork_guard.is_forked() {
+            generation = generation.child.get_or_init(|| Box::new(Generation::new()));
         }
         &generation.value
     }
 
     /// Returns the values of the processes from which this one was forked, oldest first.
-    pub(crate) fn of_ancestors(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn ancestor_values(&self) -> impl Iterator<Item = &T> {
         let all =
-            std::iter::successors(self.0.get(), |generation| generation.of_fork.get().map(|next| &**next));
-        all.filter(|generation| generation.process.is_forked()).map(|generation| &generation.value)
+            std::iter::successors(self.0.get(), |generation| generation.child.get().map(|next| &**next));
+        all.filter(|generation| generation.fork_guard.is_forked()).map(|generation| &generation.value)
     }
 }

@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns the output of `work` as `Ok`, or that of `end` as `Err` if it is ready first. `work` is polled first.
 pub(crate) fn race<T, E>(
@@ -20,7 +20,7 @@ pub(crate) fn race<T, E>(
 }
 
 /// Returns the output of `work`, or `None` if `end` is ready first. `work` is polled first.
-pub(crate) fn until<T>(
+pub(crate) fn run_until<T>(
     end: impl Future<Output = ()> + Unpin,
     work: impl Future<Output = T> + Unpin,
 ) -> impl Future<Output = Option<T>> + Unpin {
@@ -29,7 +29,7 @@ pub(crate) fn until<T>(
 }
 
 /// Waits until either future is ready. `other` is polled first.
-pub(crate) fn either(
+pub(crate) fn first_of(
     one: impl Future<Output = ()> + Unpin,
     other: impl Future<Output = ()> + Unpin,
 ) -> impl Future<Output = ()> + Unpin {

@@ -15,23 +15,23 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use super::fork::OfProcess;
-use super::future::either;
+use super::fork::ProcessLocal;
+use super::future::first_of;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// How often the keeper checks whether the machine was suspended, and the clock difference that counts as a suspend.
-const SUSPEND_CHECK: Duration = Duration::from_secs(1);
-const SUSPEND_SLACK: Duration = Duration::from_millis(50);
+const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(50);
 
-static CURRENT: OfProcess<Mutex<Option<Arc<Keeper>>>> = OfProcess::new();
+static CURRENT: ProcessLocal<Mutex<Option<Arc<Keeper>>>> = ProcessLocal::new();
 
 thread_local! {
     static IS_KEEPER: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether the caller runs on the keeper's thread.
-pub(crate) fn is_this_thread() -> bool {
+pub(crate) fn is_current_thread() -> bool {
     IS_KEEPER.get()
 }
 
@@ -106,7 +106,7 @@ impl Keeper {
                 let _context = self.handle.enter();
                 tokio::time::sleep(remaining)
             };
-            either(pin!(sleep), resumed).await;
+            first_of(pin!(sleep), resumed).await;
         }
     }
 }
@@ -116,9 +116,9 @@ impl Keeper {
 async fn watch_for_suspend(resumed: Arc<Notify>) {
     let (mut steady, mut boot) = (Instant::now(), Moment::now());
     loop {
-        tokio::time::sleep(SUSPEND_CHECK).await;
+        tokio::time::sleep(SUSPEND_CHECK_INTERVAL).await;
         let (steady_now, boot_now) = (Instant::now(), Moment::now());
-        if boot_now.since(boot) > steady_now.duration_since(steady) + SUSPEND_SLACK {
+        if boot_now.since(boot) > steady_now.duration_since(steady) + SUSPEND_THRESHOLD {
             resumed.notify_waiters();
         }
         (steady, boot) = (steady_now, boot_now);
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn without_room_for_its_thread_it_is_an_error() {
+    async fn start_fails_if_the_thread_cannot_be_spawned() {
         let huge = thread::Builder::new().stack_size(1 << 60);
         assert!(Keeper::start(huge).is_err());
     }

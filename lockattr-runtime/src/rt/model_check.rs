@@ -10,12 +10,12 @@ use std::time::Instant;
 
 use stateright::{Checker as _, HasDiscoveries, Model, Path};
 
-fn setting<T: FromStr<Err: Debug>>(name: &str) -> Option<T> {
+fn env_var<T: FromStr<Err: Debug>>(name: &str) -> Option<T> {
     std::env::var(name).ok().map(|value| value.parse().unwrap())
 }
 
 pub(crate) fn extra_depth() -> u8 {
-    setting("LOCKATTR_MODEL_DEPTH").unwrap_or_default()
+    env_var("LOCKATTR_MODEL_DEPTH").unwrap_or_default()
 }
 
 /// Asserts all properties of `model`.
@@ -24,7 +24,7 @@ where
     M: Model<State: Debug + Hash + Clone + PartialEq + Send + Sync, Action: Debug + Clone + PartialEq>,
     M: Send + Sync + 'static,
 {
-    let (limit, started) = (setting::<usize>("LOCKATTR_MODEL_STATES"), Instant::now());
+    let (limit, started) = (env_var::<usize>("LOCKATTR_MODEL_STATES"), Instant::now());
     let search = model.checker().target_state_count(limit.unwrap_or(0));
     let checker = search.finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
     eprintln!(

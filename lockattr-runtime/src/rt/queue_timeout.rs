@@ -24,6 +24,6 @@ pub(crate) fn current() -> Option<Duration> {
 }
 
 /// The share of a call's `timeout` that it may spend in the queue. The rest lets an admitted call finish.
-pub(crate) fn within(timeout: Duration) -> Duration {
+pub(crate) fn for_call_timeout(timeout: Duration) -> Duration {
     timeout / 4 * 3
 }

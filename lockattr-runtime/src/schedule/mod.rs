@@ -20,7 +20,7 @@ const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Daylight saving can lengthen a leap year.
 const MAX_GAP: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
 /// Weekdays and leap years repeat after this many years.
-const CALENDAR_CYCLE: u32 = 28;
+const CALENDAR_CYCLE_YEARS: u32 = 28;
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
 /// The cron schedule of a job, for [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
@@ -117,11 +117,15 @@ impl Schedule {
         let crons = [parse(FixedTimeRule::NoWildcard)?, parse(FixedTimeRule::All)?];
         let schedule = Self(Arc::new(Inner { crons, zone }));
         let now = Timestamp::now();
-        let gap = |time| schedule.after(time).and_then(|next| Some(between(schedule.before(next)?, next)));
-        if (0..CALENDAR_CYCLE).all(|year| gap(now + MAX_WINDOW * year).is_some_and(|gap| gap <= MAX_GAP)) {
+        let gap = |time| {
+            schedule.next_after(time).and_then(|next| Some(between(schedule.previous_before(next)?, next)))
+        };
+        if (0..CALENDAR_CYCLE_YEARS)
+            .all(|year| gap(now + MAX_WINDOW * year).is_some_and(|gap| gap <= MAX_GAP))
+        {
             return Ok(schedule);
         }
-        Err(schedule.too_rare())
+        Err(schedule.too_rare_error())
     }
 
     /// Returns how long a call that starts now may wait before its scheduled time is over.
@@ -132,36 +136,39 @@ impl Schedule {
 
     /// The window of the scheduled time that a run belongs to if it starts now.
     pub(crate) fn window(&self) -> Result<Window, InvalidSchedule> {
-        self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare())
+        self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare_error())
     }
 
-    fn too_rare(&self) -> InvalidSchedule {
+    fn too_rare_error(&self) -> InvalidSchedule {
         InvalidSchedule(format!(
             "the schedule `{self}` has more than 366 days between two runs, or never runs"
         ))
     }
 
     fn window_at(&self, now: Timestamp) -> Option<Window> {
-        let next = self.after(now)?;
-        let latest = self.before(next)?;
-        let (current, next) =
-            if now < next - early(latest, next) { (latest, next) } else { (next, self.after(next)?) };
-        let start = current - early(self.before(current)?, current);
-        let end = (next - early(current, next)).min(start + MAX_WINDOW);
+        let next = self.next_after(now)?;
+        let latest = self.previous_before(next)?;
+        let (current, next) = if now < next - early_allowance(latest, next) {
+            (latest, next)
+        } else {
+            (next, self.next_after(next)?)
+        };
+        let start = current - early_allowance(self.previous_before(current)?, current);
+        let end = (next - early_allowance(current, next)).min(start + MAX_WINDOW);
         let length = between(start, end);
         let offset = between(Timestamp::UNIX_EPOCH, start).as_millis() % length.as_millis();
         let offset = Duration::from_millis(offset.try_into().ok()?);
-        let max_wait = between(now.min(end), end).saturating_sub(early(current, next));
+        let max_wait = between(now.min(end), end).saturating_sub(early_allowance(current, next));
         (between(current, next) <= MAX_GAP).then_some(Window { length, offset, max_wait })
     }
 
-    fn after(&self, time: Timestamp) -> Option<Timestamp> {
+    fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         let time = self.zoned(time)?;
         let [one, other] = self.0.crons.each_ref().map(|cron| cron.find_next_occurrence(&time, false).ok());
         Some(one?.timestamp().min(other?.timestamp()))
     }
 
-    fn before(&self, time: Timestamp) -> Option<Timestamp> {
+    fn previous_before(&self, time: Timestamp) -> Option<Timestamp> {
         let time = self.zoned(time)?;
         let [one, other] =
             self.0.crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());
@@ -174,7 +181,7 @@ impl Schedule {
 }
 
 /// How early a run for the time `current` may start. Most of a short interval is left to runs that are late.
-fn early(previous: Timestamp, current: Timestamp) -> Duration {
+fn early_allowance(previous: Timestamp, current: Timestamp) -> Duration {
     (between(previous, current) / 4).min(MAX_EARLY)
 }
 

@@ -12,7 +12,7 @@ fn time(text: &str) -> Timestamp {
 }
 
 /// The start and end of the window that a store computes at `now`.
-fn bounds(schedule: &Schedule, now: Timestamp) -> (Timestamp, Timestamp) {
+fn window_bounds(schedule: &Schedule, now: Timestamp) -> (Timestamp, Timestamp) {
     let Window { length, offset, max_wait } = schedule.window_at(now).unwrap();
     let elapsed = between(Timestamp::UNIX_EPOCH + offset, now).as_millis() % length.as_millis();
     let start = now - Duration::from_millis(elapsed.try_into().unwrap());
@@ -21,15 +21,15 @@ fn bounds(schedule: &Schedule, now: Timestamp) -> (Timestamp, Timestamp) {
 }
 
 /// The scheduled times that follow `from`, after checking that their windows neither overlap nor leave gaps.
-fn times(expression: &str, from: &str, count: usize) -> String {
+fn scheduled_times(expression: &str, from: &str, count: usize) -> String {
     let schedule = helsinki(expression).unwrap();
-    let mut start = bounds(&schedule, time(from)).1;
+    let mut start = window_bounds(&schedule, time(from)).1;
     let next = |_| {
-        let window = bounds(&schedule, start);
+        let window = window_bounds(&schedule, start);
         assert_eq!(window.0, start);
         for step in 1..=48 {
             let now = start + Duration::from_secs(between(start, window.1).as_secs() * step / 48 - 1);
-            assert_eq!(bounds(&schedule, now), window, "{expression} at {now}");
+            assert_eq!(window_bounds(&schedule, now), window, "{expression} at {now}");
         }
         let scheduled = start + MAX_EARLY;
         start = window.1;
@@ -39,50 +39,53 @@ fn times(expression: &str, from: &str, count: usize) -> String {
 }
 
 #[test]
-fn a_skipped_time_counts_from_the_change() {
+fn a_time_skipped_by_daylight_saving_runs_at_the_clock_change() {
     // At 01:00 UTC on 28 March, 03:00 becomes 04:00.
     let from = "2027-03-27T23:45:00Z";
-    assert_eq!(times("30 2 * * *", from, 2), "03-28 00:30, 03-28 23:30");
-    assert_eq!(times("30 3 * * *", from, 2), "03-28 01:00, 03-29 00:30");
-    assert_eq!(times("0,30 3,4 * * *", from, 3), "03-28 01:00, 03-28 01:30, 03-29 00:00");
-    assert_eq!(times("0 */3 * * *", from, 2), "03-28 01:00, 03-28 03:00");
-    assert_eq!(times("@hourly", from, 3), "03-28 00:00, 03-28 01:00, 03-28 02:00");
+    assert_eq!(scheduled_times("30 2 * * *", from, 2), "03-28 00:30, 03-28 23:30");
+    assert_eq!(scheduled_times("30 3 * * *", from, 2), "03-28 01:00, 03-29 00:30");
+    assert_eq!(scheduled_times("0,30 3,4 * * *", from, 3), "03-28 01:00, 03-28 01:30, 03-29 00:00");
+    assert_eq!(scheduled_times("0 */3 * * *", from, 2), "03-28 01:00, 03-28 03:00");
+    assert_eq!(scheduled_times("@hourly", from, 3), "03-28 00:00, 03-28 01:00, 03-28 02:00");
 }
 
 #[test]
 fn a_repeated_hour_counts_once_for_a_fixed_time() {
     // At 01:00 UTC on 31 October, 04:00 becomes 03:00.
     let from = "2027-10-30T23:45:00Z";
-    assert_eq!(times("30 3 * * *", from, 2), "10-31 00:30, 11-01 01:30");
-    assert_eq!(times("30 3,15 * * *", from, 2), "10-31 00:30, 10-31 13:30");
-    assert_eq!(times("30 * * * *", from, 3), "10-31 00:30, 10-31 01:30, 10-31 02:30");
+    assert_eq!(scheduled_times("30 3 * * *", from, 2), "10-31 00:30, 11-01 01:30");
+    assert_eq!(scheduled_times("30 3,15 * * *", from, 2), "10-31 00:30, 10-31 13:30");
+    assert_eq!(scheduled_times("30 * * * *", from, 3), "10-31 00:30, 10-31 01:30, 10-31 02:30");
 }
 
 #[test]
-fn months_and_leap_years_have_their_lengths() {
-    assert_eq!(times("@monthly", "2028-01-15T00:00:00Z", 3), "01-31 22:00, 02-29 22:00, 03-31 21:00");
-    assert_eq!(times("0 12 31 * *", "2028-01-15T00:00:00Z", 2), "01-31 10:00, 03-31 09:00");
+fn windows_follow_the_lengths_of_months_and_leap_years() {
+    assert_eq!(
+        scheduled_times("@monthly", "2028-01-15T00:00:00Z", 3),
+        "01-31 22:00, 02-29 22:00, 03-31 21:00"
+    );
+    assert_eq!(scheduled_times("0 12 31 * *", "2028-01-15T00:00:00Z", 2), "01-31 10:00, 03-31 09:00");
     let leap_year = helsinki("@yearly").unwrap().window_at(time("2028-06-01T00:00:00Z")).unwrap();
     assert_eq!(leap_year.length, HOUR * 24 * 366);
     // From summer time in 2027 to winter time in 2028.
-    let longer = bounds(&helsinki("0 12 30 10 *").unwrap(), time("2027-10-30T09:00:00Z"));
+    let longer = window_bounds(&helsinki("0 12 30 10 *").unwrap(), time("2027-10-30T09:00:00Z"));
     assert_eq!(longer, (time("2027-10-30T08:59:30Z"), time("2028-10-30T08:59:30Z")));
 }
 
 #[test]
 fn day_fields_combine_as_in_cron_and_tokio_cron_scheduler() {
     let from = "2027-08-01T00:00:00Z";
-    assert_eq!(times("0 12 10 * FRI", from, 2), "08-06 09:00, 08-10 09:00");
-    assert_eq!(times("0 12 */2 * FRI", from, 2), "08-13 09:00, 08-27 09:00");
-    assert_eq!(times("0 0 12 1-7 * Fri", from, 2), "08-06 09:00, 09-03 09:00");
+    assert_eq!(scheduled_times("0 12 10 * FRI", from, 2), "08-06 09:00, 08-10 09:00");
+    assert_eq!(scheduled_times("0 12 */2 * FRI", from, 2), "08-13 09:00, 08-27 09:00");
+    assert_eq!(scheduled_times("0 0 12 1-7 * Fri", from, 2), "08-06 09:00, 09-03 09:00");
 }
 
 #[test]
-fn a_short_interval_allows_a_quarter_for_early_hosts() {
+fn a_run_may_start_a_quarter_of_a_short_interval_early() {
     let schedule = helsinki("0/2 * * * * *").unwrap();
     let window = (time("2027-01-01T00:00:01.5Z"), time("2027-01-01T00:00:03.5Z"));
     for now in ["01.5", "02", "02.001", "03.499"] {
-        assert_eq!(bounds(&schedule, time(&format!("2027-01-01T00:00:{now}Z"))), window);
+        assert_eq!(window_bounds(&schedule, time(&format!("2027-01-01T00:00:{now}Z"))), window);
     }
 }
 

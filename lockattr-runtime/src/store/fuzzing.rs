@@ -104,7 +104,7 @@ fn successors(record: &Entry, at: Reading) -> Vec<Entry> {
     let lease = |owner, mode| Lease { mode, waits: TTL, ..Lease::new("k", owner, TTL) };
     let newcomer = Owner::from_uuid(Uuid::max());
     for lease in [
-        Lease { once_per: Some(TTL), ..lease(OWNER, Mode::Exclusive) }.unused(),
+        Lease { once_per: Some(TTL), ..lease(OWNER, Mode::Exclusive) }.to_unused(),
         lease(MEMBER, Mode::Shared),
         lease(newcomer, Mode::Exclusive),
         lease(newcomer, Mode::Permits(2.try_into().expect("it is not zero"))),

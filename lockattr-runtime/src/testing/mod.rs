@@ -18,7 +18,8 @@ use crate::registry;
 /// Panics if no locker is installed or its store fails.
 #[must_use]
 pub fn is_held(key: &str) -> bool {
-    let locker = registry::needed(|| Locked::plain(key)).expect("`is_held` requires an installed locker");
+    let locker = registry::require_installed(|| Locked::from_key(key))
+        .expect("`is_held` requires an installed locker");
     // Use a separate thread, since the caller may be inside a runtime, where `block_on` panics.
     let record = thread::scope(|scope| {
         let query = scope.spawn(|| {

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use crate::lease::Owner;
 use crate::lock::Locker;
 use crate::rt::env::Environment;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::rt::random;
 use crate::rt::sync::Mutex;
 use crate::store::backend::quorum::Quorum;
@@ -178,14 +178,14 @@ impl Environment for SimMachine {
         Ok(())
     }
 
-    fn spawn(&self, work: Boxed<'static, ()>) {
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
         // A simulation whose runtime has ended has nothing left to run.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(self.run(work));
         }
     }
 
-    fn sleep_until(&self, at: Moment) -> Boxed<'static, ()> {
+    fn sleep_until(&self, at: Moment) -> BoxFuture<'static, ()> {
         let machine = self.clone();
         Box::pin(async move {
             loop {
@@ -196,7 +196,7 @@ impl Environment for SimMachine {
                 }
                 // The runtime's timers are exact to a millisecond. A clock that drifts is checked again.
                 let sleep = tokio::time::sleep(remaining.max(Duration::from_millis(1)));
-                crate::rt::future::either(pin!(jumped), pin!(sleep)).await;
+                crate::rt::future::first_of(pin!(jumped), pin!(sleep)).await;
             }
         })
     }

@@ -22,7 +22,7 @@ use crate::lock::state::retry::{AttemptOutcome, GiveUpReason, LONG_WAIT, NextSte
 use crate::lock::state::table::OfferExpired;
 use crate::observe;
 use crate::options::Wait;
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 use crate::store::contract::Feature;
 use crate::store::waiting::Join;
 use crate::time::Moment;
@@ -155,7 +155,7 @@ impl<'a> Acquisition<'a> {
                     notify.notified().await;
                 }
             });
-            until(granted, request).await?
+            run_until(granted, request).await?
         };
         let has_timed_out = result.is_none();
         let (outcome, tokens) = self.history.record(shared, claim.leases(), sent, result);
@@ -285,7 +285,7 @@ impl<'a> Acquisition<'a> {
             && blocker.window.is_none()
             && !std::mem::replace(&mut self.long_wait_logged, true)
         {
-            observe::waits_long(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
+            observe::long_wait(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{Blocker, ExhaustedWindow, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout};
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
 use crate::store::waiting::{Join, NextPoll, Position, Response};
@@ -30,7 +30,7 @@ pub(super) fn send<'a>(
     limit: Duration,
     max_queued: Duration,
 ) -> impl Future<Output = AttemptResult> {
-    let request: Boxed<'a, _> = match join {
+    let request: BoxFuture<'a, _> = match join {
         Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join)),
         None => Box::pin(shared.wait_client.attempt(leases, None)),
     };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::acquisition::Acquisition;
 use super::request::LockRequest;
-use crate::error::{LockError, Step, StoreError, window_may_be_used};
+use crate::error::{LockError, Step, StoreError, with_window_warning};
 use crate::held::Grant;
 use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
@@ -141,7 +141,7 @@ impl Acquisition<'_> {
             || self.claim.as_ref().is_some_and(Claim::may_waste_window);
         // A provisional lease reopens its window by expiring.
         if is_in_doubt && self.request.options.once_per.is_some() && !self.request.options.rerun_failed {
-            return self.store_error(Arc::new(window_may_be_used(&source)));
+            return self.store_error(Arc::new(with_window_warning(&source)));
         }
         self.store_error(source)
     }

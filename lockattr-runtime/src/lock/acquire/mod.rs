@@ -36,14 +36,14 @@ impl Locker {
         call_site: &'static Location<'static>,
     ) -> Result<Guard, LockError> {
         let shared = &self.shared;
-        let name = keys.first().cloned().unwrap_or_else(|| Locked::plain(""));
+        let name = keys.first().cloned().unwrap_or_else(|| Locked::from_key(""));
         #[cfg(feature = "cron")]
         options
             .resolve_schedule()
             .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
         let started = shared.env.now();
         let mut cancel_guard = CancelGuard { shared, name: &name, started, armed: true };
-        let span = observe::acquiring(&name, shared.store.name());
+        let span = observe::acquire_span(&name, shared.store.name());
         let waits = options.wait != Wait::AtMost(Duration::ZERO);
         let result = if options.reentrant {
             Box::pin(self.reenter(keys, &options, call_site, started)).instrument(span).await

@@ -48,7 +48,7 @@ impl<'a> LockRequest<'a> {
     ) -> Result<Self, LockError> {
         let Some(first) = names.first().cloned() else {
             return Err(LockError::InvalidKey {
-                locked: Locked::plain(""),
+                locked: Locked::from_key(""),
                 reason: "list is empty; lock at least one key, or skip the call",
             });
         };
@@ -134,7 +134,7 @@ impl<'a> LockRequest<'a> {
     /// The leases for one owner, each with a block of `tokens` and the `rank` of its index.
     pub(crate) fn leases(&self, owner: Owner, tokens: u16, rank: impl Fn(usize) -> u8) -> Arc<[Lease]> {
         let is_provisional = self.options.rerun_failed && self.options.once_per.is_some();
-        let owner = if is_provisional { owner.provisional() } else { owner };
+        let owner = if is_provisional { owner.into_provisional() } else { owner };
         self.keys
             .iter()
             .enumerate()

@@ -21,7 +21,7 @@ use crate::lock::state::queue::{Blocker, LastResponse, QueueClass, Waiter, Waite
 use crate::lock::state::retry::{self, AttemptOutcome, GiveUpReason, full_jitter};
 use crate::lock::state::table::Offer;
 use crate::rt::executor;
-use crate::rt::future::either;
+use crate::rt::future::first_of;
 use crate::store::contract::Feature;
 use crate::store::waiting::Position;
 use crate::time::Moment;
@@ -46,9 +46,9 @@ pub(super) struct QueueHandle<'a> {
 
 impl<'a> QueueHandle<'a> {
     pub(super) fn new(shared: &'a Arc<LockerInner>, request: &LockRequest<'_>) -> Self {
-        executor::mark();
+        executor::mark_current_thread();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
-        let class = QueueClass { is_blocking: executor::blocked().is_some(), window };
+        let class = QueueClass { is_blocking: executor::blocked_thread().is_some(), window };
         let outer_keys = scope::held_keys(shared.store_id()).into();
         let waiter = Waiter::new(
             Arc::clone(&request.keys),
@@ -100,9 +100,9 @@ impl Acquisition<'_> {
             let sleep = shared.env.sleep_until(until);
             match &self.queue_handle {
                 Some(queued) => {
-                    either(pin!(closed), either(pin!(queued.waiter.notify.notified()), sleep)).await;
+                    first_of(pin!(closed), first_of(pin!(queued.waiter.notify.notified()), sleep)).await;
                 }
-                None => either(pin!(closed), sleep).await,
+                None => first_of(pin!(closed), sleep).await,
             }
         }
     }
@@ -230,7 +230,7 @@ impl Acquisition<'_> {
             if !shared.leases.has_any(&releasing) || shared.env.now() >= limit {
                 break;
             }
-            either(pin!(changed), shared.env.sleep_until(limit)).await;
+            first_of(pin!(changed), shared.env.sleep_until(limit)).await;
         }
         if shared.leases.finished_releases() == releases_before {
             return Err(self.give_up_error(GiveUpReason::Busy));

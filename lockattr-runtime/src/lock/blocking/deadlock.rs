@@ -18,7 +18,7 @@ use crate::lock::engine::claim::Claim;
 use crate::lock::scope;
 use crate::options::Wait;
 use crate::rt::executor;
-use crate::rt::fork::OfProcess;
+use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 
 /// Shorter waits skip the checks, which scan all leases.
@@ -27,7 +27,7 @@ const DETECTION_DELAY: Duration = Duration::from_millis(100);
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// For each thread that waits forever, the threads of the stalled holders that it waits for.
-static WAITS_FOR: OfProcess<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = OfProcess::new();
+static WAITS_FOR: ProcessLocal<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = ProcessLocal::new();
 
 /// Runs on the keeper alongside `request`, and completes only on a deadlock. `runtime` is the caller's.
 pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> LockError {
@@ -40,7 +40,7 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
     keys.retain(|key| scope::find_hold(shared.store_id(), key).is_none());
-    let blocked = executor::blocked();
+    let blocked = executor::blocked_thread();
     let endless = blocked.filter(|_| wait == Wait::Forever).map(BlockedThread);
     let mut probe: Option<JoinHandle<()>> = None;
     loop {

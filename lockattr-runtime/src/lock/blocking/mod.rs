@@ -21,7 +21,7 @@ use super::scope;
 use super::shutdown::shutdown;
 use crate::error::{LockError, Locked};
 use crate::held::Held;
-use crate::rt::env::{Env, Environment, Machine};
+use crate::rt::env::{Env, Environment, SystemEnv};
 use crate::rt::executor;
 use crate::rt::future::race;
 
@@ -71,7 +71,7 @@ impl Locker {
     /// Same as [`connect`](Self::connect).
     pub fn connect_blocking(url: &str) -> Result<Self, LockError> {
         let url = url.to_owned();
-        block_on_keeper(&Machine::new(), async move { Self::connect(&url).await })?
+        block_on_keeper(&SystemEnv::new(), async move { Self::connect(&url).await })?
     }
 
     /// Like [`shutdown`](Self::shutdown), but blocks the current thread and needs no async runtime.
@@ -97,7 +97,7 @@ impl Locker {
 ///
 /// Returns [`LockError::Setup`] on the keeper, the background thread that runs store callbacks.
 pub fn shutdown_blocking(grace: Duration) -> Result<Vec<Held>, LockError> {
-    block_on_keeper(&Machine::new(), shutdown(grace))
+    block_on_keeper(&SystemEnv::new(), shutdown(grace))
 }
 
 impl Blocking {

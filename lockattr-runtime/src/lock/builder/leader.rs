@@ -19,7 +19,7 @@ use crate::lock::locker::Locker;
 use crate::lock::state::retry::full_jitter;
 use crate::observe;
 use crate::options::{LockOptions, OnLost, Wait};
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 use crate::time::Moment;
 
 /// The longest that a campaign retries errors that look permanent. A password may be in the middle of a rotation, or a
@@ -193,7 +193,7 @@ async fn run_leader_term<T>(
             }
         });
         let mut body = pin!(body(leader.clone()));
-        until(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
+        run_until(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
     };
     // A body may return because of the loss, as when a fenced write is rejected. That is not a resignation.
     match guard.release().await {

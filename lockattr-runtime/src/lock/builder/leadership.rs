@@ -11,7 +11,7 @@ use crate::held::Held;
 use crate::lease::FencingToken;
 use crate::lock::engine::renewal;
 use crate::observe;
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 
 /// A handle to a background leader election, created by [`LockBuilder::campaign`].
 ///
@@ -138,7 +138,7 @@ impl LockBuilder {
             let _term = StepDownOnDrop(sender);
             pending::<()>().await;
         }));
-        let error = match until(pin!(state.closed()), campaign).await {
+        let error = match run_until(pin!(state.closed()), campaign).await {
             None => return,
             Some(Ok(_)) => LockError::ShuttingDown { locked },
             Some(Err(error)) => {

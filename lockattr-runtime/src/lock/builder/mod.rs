@@ -33,7 +33,7 @@ impl Locker {
     #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
     #[track_caller]
     pub fn lock(&self, key: impl AsRef<str>) -> LockBuilder {
-        LockBuilder::new(self.clone(), vec![Locked::plain(key.as_ref())])
+        LockBuilder::new(self.clone(), vec![Locked::from_key(key.as_ref())])
     }
 
     /// Creates a request that acquires all of `keys` or none of them. It accepts up to 64 keys in any order,
@@ -41,7 +41,7 @@ impl Locker {
     #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
     #[track_caller]
     pub fn lock_many<K: AsRef<str>>(&self, keys: impl IntoIterator<Item = K>) -> LockBuilder {
-        LockBuilder::new(self.clone(), keys.into_iter().map(|key| Locked::plain(key.as_ref())).collect())
+        LockBuilder::new(self.clone(), keys.into_iter().map(|key| Locked::from_key(key.as_ref())).collect())
     }
 }
 
@@ -338,7 +338,7 @@ impl LockBuilder {
 
     /// The lock's name: its first key.
     pub(crate) fn name(&self) -> Locked {
-        self.keys.first().cloned().unwrap_or_else(|| Locked::plain(""))
+        self.keys.first().cloned().unwrap_or_else(|| Locked::from_key(""))
     }
 
     pub(crate) fn get_options(&self) -> &LockOptions {

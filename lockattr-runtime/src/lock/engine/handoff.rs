@@ -20,7 +20,7 @@ pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Opti
         shared.leases.offer_to_next(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
         if shared.wait_queues.hand_off(&lease.key, requirements, lease.owner) {
-            observe::passed_on(hold.name(), shared.store.name(), hold.held_for());
+            observe::handed_off(hold.name(), shared.store.name(), hold.held_for());
             return None;
         }
     }

@@ -13,10 +13,10 @@ use crate::lock::state::contention::Contention;
 use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
 use crate::lock::state::table::LeaseTable;
-use crate::observe::Waiting;
+use crate::observe::WaiterGauge;
 use crate::rt::env::Env;
-use crate::rt::fork::OfProcess;
-use crate::rt::future::until;
+use crate::rt::fork::ProcessLocal;
+use crate::rt::future::run_until;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::StoreQueue;
@@ -26,7 +26,7 @@ const MAX_CONCURRENT_RECHECKS: usize = 8;
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All lockers of the process, for a shutdown.
-static LOCKERS: OfProcess<Mutex<Vec<Weak<LockerInner>>>> = OfProcess::new();
+static LOCKERS: ProcessLocal<Mutex<Vec<Weak<LockerInner>>>> = ProcessLocal::new();
 
 pub(crate) struct LockerInner {
     pub(crate) store: Arc<dyn ErasedStore>,
@@ -51,7 +51,7 @@ pub(crate) struct LockerInner {
     pub(crate) is_listener_running: AtomicBool,
     /// Notified when the locker is dropped, which ends its wakeup stream.
     pub(crate) dropped: Arc<Notify>,
-    waiter_gauge: Waiting,
+    waiter_gauge: WaiterGauge,
     /// The minimum timeout per key. Only set for a high-latency store.
     min_timeout: OnceLock<Duration>,
     /// Its reference count tracks the number of background release loops.
@@ -81,7 +81,7 @@ impl LockerInner {
             is_renewal_running: AtomicBool::new(false),
             is_listener_running: AtomicBool::new(false),
             dropped: Arc::default(),
-            waiter_gauge: Waiting::default(),
+            waiter_gauge: WaiterGauge::default(),
             min_timeout: OnceLock::new(),
             release_loops: Arc::default(),
             recheck_permits: Semaphore::new(MAX_CONCURRENT_RECHECKS),
@@ -101,7 +101,7 @@ impl LockerInner {
 
     /// Updates the gauge of waiting tasks.
     pub(crate) fn report_waiters(&self) {
-        self.waiter_gauge.tell(self.store.name(), || self.wait_queues.waiter_count());
+        self.waiter_gauge.report(self.store.name(), || self.wait_queues.waiter_count());
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -133,7 +133,7 @@ impl LockerInner {
         limit: Duration,
         work: impl Future<Output = T> + Unpin,
     ) -> impl Future<Output = Option<T>> + Unpin {
-        until(self.env.sleep_until(self.env.now() + limit), work)
+        run_until(self.env.sleep_until(self.env.now() + limit), work)
     }
 }
 

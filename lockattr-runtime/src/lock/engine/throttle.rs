@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lock::state::limiter::{AdaptiveLimiter, RequestCost};
 use crate::rt::env::Env;
-use crate::rt::future::{Boxed, either};
+use crate::rt::future::{BoxFuture, first_of};
 use crate::rt::queue_timeout;
 use crate::time::Moment;
 
@@ -19,7 +19,7 @@ use crate::time::Moment;
 const MAX_LATENCY: Duration = Duration::from_millis(250);
 const NOT_ENGAGED: u64 = 0;
 
-type StoreFuture<'a, T> = Boxed<'a, Result<T, StoreError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 #[derive(Default)]
 pub(crate) struct Throttle {
@@ -54,7 +54,7 @@ impl Throttle {
                 .limiter
                 .enter(env, RequestCost { keys: 1, renewal_rate: 0, deadline, timeout: MAX_LATENCY });
             if let Some(ready) = slot.ready.clone() {
-                either(env.sleep_until(deadline), pin!(ready.notified())).await;
+                first_of(env.sleep_until(deadline), pin!(ready.notified())).await;
                 if !slot.try_start(timeout / 2) {
                     return Err(StoreError::refused(
                         "the store is overloaded or blocked, so the request was not sent; check the \

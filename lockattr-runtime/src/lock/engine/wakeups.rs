@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::claim::Claim;
 use super::inner::LockerInner;
 use crate::error::Locked;
-use crate::rt::future::{either, until};
+use crate::rt::future::{first_of, run_until};
 use crate::store::contract::{Feature, Wake, Watch};
 
 /// How often the listener checks whether any task is still waiting.
@@ -49,7 +49,7 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
             Some(shared) => watch.poll(cx).map(|wake| Some((shared, wake))),
             None => Poll::Ready(None),
         });
-        let wake = until(either(pin!(dropped.notified()), &mut idle_check), pin!(next_wake)).await;
+        let wake = run_until(first_of(pin!(dropped.notified()), &mut idle_check), pin!(next_wake)).await;
         match wake {
             Some(Some((shared, Some(wake)))) => on_wake(&shared, &watch, wake),
             // The store has ended the stream, and would end the next one too.

@@ -92,7 +92,7 @@ impl Guard {
     ) -> Option<Self> {
         let id = hold.guards.add()?;
         let guard = Self::with_id(shared, Arc::clone(hold), id, options);
-        observe::entered_again(hold.name(), shared.store.name());
+        observe::reentered(hold.name(), shared.store.name());
         Some(guard)
     }
 
@@ -113,7 +113,7 @@ impl Guard {
         };
         // Create the span after the guard, so that the lock is released if the application's subscriber panics.
         let (hold, store) = (&guard.hold, guard.shared.store.name());
-        guard.span = observe::holding(hold.name(), store, hold.tokens.first());
+        guard.span = observe::hold_span(hold.name(), store, hold.tokens.first());
         guard
     }
 
@@ -253,7 +253,7 @@ impl Guard {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.name().clone() });
         }
-        let span = observe::releasing(self.hold.name(), self.shared.store.name());
+        let span = observe::release_span(self.hold.name(), self.shared.store.name());
         self.has_ended = true;
         let mut last = Box::pin(self.release_one()).instrument(span).await;
         let mut result = Ok(());

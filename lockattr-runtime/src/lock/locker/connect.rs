@@ -8,8 +8,8 @@ use super::Locker;
 use crate::error::{LockError, Step, StoreError};
 use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
-use crate::rt::env::{Env, Machine};
-use crate::rt::future::{Boxed, until};
+use crate::rt::env::{Env, SystemEnv};
+use crate::rt::future::{BoxFuture, run_until};
 use crate::store::connect::connect;
 use crate::store::contract::{Finding, Level};
 use crate::time::Moment;
@@ -54,7 +54,7 @@ impl Locker {
     async fn connect_once(url: &str) -> Result<Self, LockError> {
         let started = Moment::now();
         let locker =
-            Self::from_parts(connect(url).await?, Arc::new(Machine::new())).run_startup_audit().await?;
+            Self::from_parts(connect(url).await?, Arc::new(SystemEnv::new())).run_startup_audit().await?;
         locker.shared.record_connect_time(Moment::now().since(started));
         Ok(locker)
     }
@@ -85,7 +85,7 @@ impl Locker {
     ///
     /// This method is cancel safe.
     pub async fn connect_with_retry(url: &str, wait: impl Into<Wait>) -> Result<Self, LockError> {
-        let env: Env = Arc::new(Machine::new());
+        let env: Env = Arc::new(SystemEnv::new());
         let deadline = match wait.into() {
             Wait::AtMost(limit) => env.now() + limit,
             Wait::Forever => Moment::NEVER,
@@ -136,12 +136,12 @@ impl Locker {
 
     async fn with_audit_timeout<T>(
         &self,
-        request: Boxed<'_, Result<T, StoreError>>,
+        request: BoxFuture<'_, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let env = &self.shared.env;
         // Lazy, so that the memory store does not start the keeper.
         let timeout = pin!(async { env.sleep_until(env.now() + AUDIT_TIMEOUT).await });
-        let response = until(timeout, request).await;
+        let response = run_until(timeout, request).await;
         response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {AUDIT_TIMEOUT:?}"))))
     }
 }

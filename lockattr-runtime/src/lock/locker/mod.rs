@@ -10,7 +10,7 @@ use super::engine::inner::LockerInner;
 use crate::error::{LockError, Step};
 use crate::held::Held;
 use crate::key;
-use crate::rt::env::{Env, Machine};
+use crate::rt::env::{Env, SystemEnv};
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::contract::{Audit, Finding, Level, Store};
 
@@ -62,7 +62,7 @@ impl Locker {
     /// Creates a locker for `store` without sending any request.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        Self::from_parts(erase(store), Arc::new(Machine::new()))
+        Self::from_parts(erase(store), Arc::new(SystemEnv::new()))
     }
 
     /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
@@ -219,7 +219,7 @@ impl Locker {
     }
 
     pub(super) fn store_error(&self, what: &str, step: Step, source: crate::error::StoreError) -> LockError {
-        LockError::of_store(what, step, self.shared.store.name(), source)
+        LockError::store_error(what, step, self.shared.store.name(), source)
     }
 }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::probe::{CheckError, KeyProbe, ProbeLease, join_all};
 use crate::lease::{Released, Renewed};
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
-pub(super) type CheckFn = for<'a> fn(&'a KeyProbe<'a>) -> Boxed<'a, Result<(), CheckError>>;
+pub(super) type CheckFn = for<'a> fn(&'a KeyProbe<'a>) -> BoxFuture<'a, Result<(), CheckError>>;
 
 pub(super) const ALL: [(&str, &str, CheckFn); 6] = [
     ("exclusion", "a held key cannot be acquired", |probe| Box::pin(exclusion(probe))),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::error::{StoreError, causes};
+use crate::error::{StoreError, format_causes};
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Released, Renewed};
 use crate::lock::locker::Locker;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Feature;
 use crate::time::Moment;
@@ -121,11 +121,11 @@ impl<'a> KeyProbe<'a> {
             .await;
     }
 
-    async fn send<T>(&self, request: Boxed<'_, Result<T, StoreError>>) -> Result<T, CheckError> {
+    async fn send<T>(&self, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, CheckError> {
         let response = self.lockers[0].shared.with_timeout(REQUEST_TIMEOUT, request).await;
         let response =
             response.ok_or_else(|| CheckError::Store(format!("no response within {REQUEST_TIMEOUT:?}")))?;
-        response.map_err(|error| CheckError::Store(causes(&error)))
+        response.map_err(|error| CheckError::Store(format_causes(&error)))
     }
 
     fn forget(&self, owner: Owner) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::{SECOND, is_key_held, store};
 use crate::lease::Owner;
 use crate::rt::env::Environment;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::contract::erased::erase;
 use crate::{LockError, Locker, Moment, SimMachine};
 
@@ -21,11 +21,11 @@ impl Environment for ForkableEnv {
     fn start(&self) -> std::io::Result<()> {
         Ok(())
     }
-    fn spawn(&self, work: Boxed<'static, ()>) {
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
         assert!(!self.is_forked(), "there is no thread that could run it");
         tokio::spawn(work);
     }
-    fn sleep_until(&self, at: Moment) -> Boxed<'static, ()> {
+    fn sleep_until(&self, at: Moment) -> BoxFuture<'static, ()> {
         if self.is_forked() {
             return Box::pin(std::future::pending());
         }

@@ -313,7 +313,7 @@ async fn the_record_names_its_holder() {
     assert!(!holder.host.is_empty());
     let labelled = LockOptions { label: Some("nightly".to_owned()), ..options(SECOND, Duration::ZERO) };
     let _other =
-        locker.acquire(vec![Locked::plain("k")], labelled, caller_location()).await.expect("it is free");
+        locker.acquire(vec![Locked::from_key("k")], labelled, caller_location()).await.expect("it is free");
     let record = locker.inspect("k").await.expect("the store answers").expect("it is held");
     assert!(matches!(record.state, RecordState::Held { holder, .. } if holder.label == "nightly"));
 }

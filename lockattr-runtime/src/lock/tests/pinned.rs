@@ -25,7 +25,7 @@ impl Transaction {
         let this = Self(Arc::new(Mutex::new(PinResponse::Open)));
         for hold in held.holds() {
             let this = this.clone();
-            let pin_check = move |_| -> crate::rt::future::Boxed<'static, _> {
+            let pin_check = move |_| -> crate::rt::future::BoxFuture<'static, _> {
                 let status = *this.0.lock().expect("no panic");
                 Box::pin(async move {
                     match status {

@@ -13,9 +13,13 @@ async fn the_futures_of_a_waiter_stay_small() {
     let (locker, _) = locker();
     let options = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
     let now = locker.shared.env.now();
-    let waiting =
-        size_of_val(&locker.acquire_from_store(vec![Locked::plain("k")], &options, Location::caller(), now));
+    let waiting = size_of_val(&locker.acquire_from_store(
+        vec![Locked::from_key("k")],
+        &options,
+        Location::caller(),
+        now,
+    ));
     assert!(waiting <= 1200, "{waiting} bytes");
-    let entering = size_of_val(&locker.acquire(vec![Locked::plain("k")], options, Location::caller()));
+    let entering = size_of_val(&locker.acquire(vec![Locked::from_key("k")], options, Location::caller()));
     assert!(entering <= 464, "{entering} bytes");
 }

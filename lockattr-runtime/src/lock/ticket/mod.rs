@@ -12,11 +12,11 @@ use super::engine::inner::{LockerInner, RELEASE_TIMEOUT};
 use super::engine::renewal;
 use super::locker::Locker;
 use super::state::retry::Backoff;
-use crate::error::{LockError, Locked, LossCause, Step, StoreError, causes};
+use crate::error::{LockError, Locked, LossCause, Step, StoreError, format_causes};
 use crate::held::HeldState;
 use crate::key;
 use crate::lease::{FencingToken, Lease, Mode, Owner, Renewed};
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::contract::Feature;
 use crate::time::valid_until;
 
@@ -95,7 +95,7 @@ impl Ticket {
         if remaining.is_zero() {
             let error =
                 StoreError::unknown("the response took longer than the lease; use a longer `expires`");
-            return Err(LockError::of_store(&self.key, step, shared.store.name(), error));
+            return Err(LockError::store_error(&self.key, step, shared.store.name(), error));
         }
         Ok(Some(remaining))
     }
@@ -113,22 +113,22 @@ impl Ticket {
         &self,
         shared: &LockerInner,
         step: Step,
-        request: impl Fn() -> Boxed<'a, Result<T, StoreError>>,
+        request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, LockError> {
         let (env, limit) = (&shared.env, shared.adjusted_timeout(RELEASE_TIMEOUT, &[self.lease()]));
         let (mut backoff, mut is_in_doubt) = (Backoff::new(env.now(), env.now() + limit), false);
         loop {
-            let error = match shared
-                .with_timeout(limit, pin!(shared.throttle.apply(env, limit, request())))
-                .await
-            {
-                Some(Ok(response)) => return Ok(response),
-                Some(Err(error)) if is_in_doubt => StoreError::unknown(causes(&error)).retried_like(&error),
-                Some(Err(error)) => error,
-                None => StoreError::unknown(format!("no response within {limit:.0?}")),
-            };
+            let error =
+                match shared.with_timeout(limit, pin!(shared.throttle.apply(env, limit, request()))).await {
+                    Some(Ok(response)) => return Ok(response),
+                    Some(Err(error)) if is_in_doubt => {
+                        StoreError::unknown(format_causes(&error)).with_retry_policy_of(&error)
+                    }
+                    Some(Err(error)) => error,
+                    None => StoreError::unknown(format!("no response within {limit:.0?}")),
+                };
             let Some(retry_at) = backoff.retry_at(&error, env.now(), env.random()) else {
-                return Err(LockError::of_store(&self.key, step, shared.store.name(), error));
+                return Err(LockError::store_error(&self.key, step, shared.store.name(), error));
             };
             is_in_doubt = error.is_unknown();
             env.sleep_until(retry_at).await;
@@ -179,7 +179,7 @@ impl Locker {
     }
 
     async fn renew_ticket(&self, ticket: &Ticket, step: Step) -> Result<Duration, LockError> {
-        let (shared, locked) = (&self.shared, Locked::plain(&ticket.key));
+        let (shared, locked) = (&self.shared, Locked::from_key(&ticket.key));
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked });
         }

@@ -13,7 +13,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
@@ -60,7 +60,7 @@ impl Lines {
             }
             let keeper = Keeper::get().ok()?;
             let timeout = pin!(keeper.sleep_until(Moment::now() + PATIENCE));
-            if let Some(guard) = until(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
+            if let Some(guard) = run_until(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
                 return Some(guard);
             }
             let mut current = current();

@@ -13,7 +13,7 @@ use super::backend::quorum::Quorum;
 use super::contract::erased::{ErasedStore, erase};
 use super::support::scheme::normalize;
 use crate::error::LockError;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
 /// Opens the store that `url` names.
 ///
@@ -56,7 +56,7 @@ pub(crate) async fn node(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
 }
 
 /// Boxed as `dyn`. Otherwise the compiler would process the futures of all stores again for each caller.
-fn single(url: &str) -> Boxed<'_, Result<Arc<dyn ErasedStore>, LockError>> {
+fn single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
         let url = &*normalize(url);
         let (scheme, rest) = split(url)?;

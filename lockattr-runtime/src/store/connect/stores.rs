@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::error::LockError;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::backend;
 use crate::store::contract::erased::{ErasedStore, erase};
 
@@ -15,7 +15,7 @@ pub(super) struct StoreEntry {
     pub(super) driver: Option<Driver>,
 }
 
-type Connecting<'a> = Boxed<'a, Result<Arc<dyn ErasedStore>, LockError>>;
+type Connecting<'a> = BoxFuture<'a, Result<Arc<dyn ErasedStore>, LockError>>;
 
 /// Each function takes a URL, and the part after its scheme.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
 pub(crate) trait ErasedStore: Send + Sync {
     /// The concrete store, for downcasting.
@@ -28,42 +28,43 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn offsets_windows(&self) -> bool;
     fn supports_rerun_failed(&self) -> bool;
     fn retention(&self) -> Duration;
-    fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>>;
-    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>>;
+    fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>>;
+    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>>;
     fn has_waitlist(&self) -> bool;
     fn waitlist<'a>(
         &'a self,
         lease: &'a Lease,
         request: WaitlistRequest,
-    ) -> Boxed<'a, Result<WaitlistStatus, StoreError>>;
-    fn renew<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Renewed, StoreError>>;
+    ) -> BoxFuture<'a, Result<WaitlistStatus, StoreError>>;
+    fn renew<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Renewed, StoreError>>;
     fn release<'a>(
         &'a self,
         lease: &'a Lease,
         keep: Option<Duration>,
-    ) -> Boxed<'a, Result<Released, StoreError>>;
-    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> Boxed<'a, Result<AcquiredMany, StoreError>>;
+    ) -> BoxFuture<'a, Result<Released, StoreError>>;
+    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> BoxFuture<'a, Result<AcquiredMany, StoreError>>;
     fn release_many<'a>(
         &'a self,
         leases: &'a [Lease],
         keep: Option<Duration>,
-    ) -> Boxed<'a, Result<Vec<Released>, StoreError>>;
-    fn inspect<'a>(&'a self, key: &'a str) -> Boxed<'a, Result<Option<Record>, StoreError>>;
+    ) -> BoxFuture<'a, Result<Vec<Released>, StoreError>>;
+    fn inspect<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, StoreError>>;
     fn list<'a>(
         &'a self,
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Boxed<'a, Result<Vec<Record>, StoreError>>;
+    ) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
     fn force_release<'a>(
         &'a self,
         key: &'a str,
         token: FencingToken,
-    ) -> Boxed<'a, Result<Forced, StoreError>>;
-    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Boxed<'a, Result<Reopened, StoreError>>;
-    fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>>;
+    ) -> BoxFuture<'a, Result<Forced, StoreError>>;
+    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken)
+    -> BoxFuture<'a, Result<Reopened, StoreError>>;
+    fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>>;
     fn watch(&self) -> Option<Watch>;
-    fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>>;
+    fn audit(&self) -> BoxFuture<'_, Result<Audit, StoreError>>;
 }
 
 /// Erases the type of `store`.
@@ -89,40 +90,40 @@ impl<S: Store> ErasedStore for Erased<S> {
     fn reach(&self) -> &Health {
         &self.reach
     }
-    fn acquire<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Acquired, StoreError>> {
+    fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.acquire(lease))).await })
     }
-    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Boxed<'a, Result<Acquired, StoreError>> {
+    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.join(lease, waiting))).await })
     }
     fn waitlist<'a>(
         &'a self,
         lease: &'a Lease,
         request: WaitlistRequest,
-    ) -> Boxed<'a, Result<WaitlistStatus, StoreError>> {
+    ) -> BoxFuture<'a, Result<WaitlistStatus, StoreError>> {
         Box::pin(self.store.waitlist(lease, request))
     }
-    fn renew<'a>(&'a self, lease: &'a Lease) -> Boxed<'a, Result<Renewed, StoreError>> {
+    fn renew<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Renewed, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.renew(lease))).await })
     }
     fn release<'a>(
         &'a self,
         lease: &'a Lease,
         keep: Option<Duration>,
-    ) -> Boxed<'a, Result<Released, StoreError>> {
+    ) -> BoxFuture<'a, Result<Released, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.release(lease, keep))).await })
     }
-    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> Boxed<'a, Result<AcquiredMany, StoreError>> {
+    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> BoxFuture<'a, Result<AcquiredMany, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.acquire_many(leases))).await })
     }
     fn release_many<'a>(
         &'a self,
         leases: &'a [Lease],
         keep: Option<Duration>,
-    ) -> Boxed<'a, Result<Vec<Released>, StoreError>> {
+    ) -> BoxFuture<'a, Result<Vec<Released>, StoreError>> {
         Box::pin(async move { self.reach.note(pin!(self.store.release_many(leases, keep))).await })
     }
-    fn inspect<'a>(&'a self, key: &'a str) -> Boxed<'a, Result<Option<Record>, StoreError>> {
+    fn inspect<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
         Box::pin(self.store.inspect(key))
     }
     fn list<'a>(
@@ -130,23 +131,27 @@ impl<S: Store> ErasedStore for Erased<S> {
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Boxed<'a, Result<Vec<Record>, StoreError>> {
+    ) -> BoxFuture<'a, Result<Vec<Record>, StoreError>> {
         Box::pin(self.store.list(prefix, after, limit))
     }
     fn force_release<'a>(
         &'a self,
         key: &'a str,
         token: FencingToken,
-    ) -> Boxed<'a, Result<Forced, StoreError>> {
+    ) -> BoxFuture<'a, Result<Forced, StoreError>> {
         Box::pin(self.store.force_release(key, token))
     }
-    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Boxed<'a, Result<Reopened, StoreError>> {
+    fn reopen<'a>(
+        &'a self,
+        key: &'a str,
+        token: FencingToken,
+    ) -> BoxFuture<'a, Result<Reopened, StoreError>> {
         Box::pin(self.store.reopen(key, token))
     }
-    fn collect(&self, retention: Duration, limit: usize) -> Boxed<'_, Result<usize, StoreError>> {
+    fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>> {
         Box::pin(self.store.collect(retention, limit))
     }
-    fn audit(&self) -> Boxed<'_, Result<Audit, StoreError>> {
+    fn audit(&self) -> BoxFuture<'_, Result<Audit, StoreError>> {
         Box::pin(self.store.audit())
     }
 }

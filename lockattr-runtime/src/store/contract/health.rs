@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::error::{Duty, StoreError};
+use crate::error::{Capability, StoreError};
 use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
 use crate::rt::sync::Mutex;
 
@@ -30,8 +30,8 @@ pub(crate) trait Answer {
     const IS_TIMED: bool = false;
 
     /// The capability that this response proves to be working.
-    fn shows(&self) -> Duty {
-        Duty::Answer
+    fn shows(&self) -> Capability {
+        Capability::Respond
     }
 }
 
@@ -43,20 +43,20 @@ impl Answer for Renewed {
     /// The timeout is a fraction of the TTL, and may be shorter than [`SILENCE_THRESHOLD`].
     const IS_TIMED: bool = true;
 
-    fn shows(&self) -> Duty {
-        if *self == Self::Lost { Duty::Answer } else { Duty::Renew }
+    fn shows(&self) -> Capability {
+        if *self == Self::Lost { Capability::Respond } else { Capability::Renew }
     }
 }
 
 impl Answer for Acquired {
-    fn shows(&self) -> Duty {
-        if matches!(self, Self::Granted { .. }) { Duty::Grant } else { Duty::Answer }
+    fn shows(&self) -> Capability {
+        if matches!(self, Self::Granted { .. }) { Capability::Grant } else { Capability::Respond }
     }
 }
 
 impl Answer for AcquiredMany {
-    fn shows(&self) -> Duty {
-        if matches!(self, Self::Granted { .. }) { Duty::Grant } else { Duty::Answer }
+    fn shows(&self) -> Capability {
+        if matches!(self, Self::Granted { .. }) { Capability::Grant } else { Capability::Respond }
     }
 }
 
@@ -109,20 +109,20 @@ impl Health {
         match &response {
             Ok(response) if self.fails.load(Ordering::Relaxed) => self.works(response.shows()),
             Ok(_) => {}
-            Err(error) => self.failed(error.fails_at(), &Causes(error)),
+            Err(error) => self.failed(error.failed_capability(), &Causes(error)),
         }
         response
     }
 
     /// Records that a request was abandoned after `waited` without a response.
     pub(crate) fn silent(&self, waited: Duration) {
-        self.failed(Duty::Answer, &format_args!("no response within {waited:.1?}"));
+        self.failed(Capability::Respond, &format_args!("no response within {waited:.1?}"));
     }
 
     /// The duration of the current outage, if it puts held locks at risk.
     pub(crate) fn fails_for(&self) -> Option<Duration> {
         let state = self.state.lock();
-        let outages = state.outages[..Duty::Grant as usize].iter().flatten();
+        let outages = state.outages[..Capability::Grant as usize].iter().flatten();
         outages.map(|outage| outage.since.elapsed()).max()
     }
 
@@ -139,7 +139,7 @@ impl Health {
         }
     }
 
-    fn failed(&self, capability: Duty, why: &dyn fmt::Display) {
+    fn failed(&self, capability: Capability, why: &dyn fmt::Display) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         let may_log = state.told.is_none_or(|logged_at| logged_at.elapsed() >= PAUSE);
         let outage = &mut state.outages[capability as usize];
@@ -161,7 +161,7 @@ impl Health {
     }
 
     /// Ends the outages of `capability` and of all lesser capabilities.
-    fn works(&self, capability: Duty) {
+    fn works(&self, capability: Capability) {
         let mut state = self.state.lock();
         let ended = state.outages[..=capability as usize].iter_mut().filter_map(Option::take);
         let ended = ended.filter(|outage| outage.is_told).min_by_key(|outage| outage.since);
@@ -216,17 +216,24 @@ mod tests {
             health.fails.load(Ordering::Relaxed)
         }
         let remaining = Duration::from_secs(1);
-        for capability in [Duty::Answer, Duty::Renew, Duty::Grant] {
+        for capability in [Capability::Respond, Capability::Renew, Capability::Grant] {
             let health = Health::of("redis");
             assert!(
-                goes_on::<Acquired>(&health, Err(StoreError::refused("no").failing_at(capability))).await
+                goes_on::<Acquired>(
+                    &health,
+                    Err(StoreError::refused("no").with_failed_capability(capability))
+                )
+                .await
             );
-            assert_eq!(health.fails_for().is_some(), capability < Duty::Grant);
+            assert_eq!(health.fails_for().is_some(), capability < Capability::Grant);
             // An unresponsive server puts locks at risk, whatever failed before.
             assert!(goes_on::<Acquired>(&health, Err(StoreError::refused("no"))).await);
             assert!(health.fails_for().is_some());
-            assert_eq!(goes_on(&health, Ok(Released::Released)).await, capability > Duty::Answer);
-            assert_eq!(goes_on(&health, Ok(Renewed::Renewed { remaining })).await, capability > Duty::Renew);
+            assert_eq!(goes_on(&health, Ok(Released::Released)).await, capability > Capability::Respond);
+            assert_eq!(
+                goes_on(&health, Ok(Renewed::Renewed { remaining })).await,
+                capability > Capability::Renew
+            );
             let token = FencingToken::new(1);
             assert!(!goes_on(&health, Ok(Acquired::Granted { token, remaining })).await);
         }

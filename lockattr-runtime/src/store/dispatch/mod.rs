@@ -26,8 +26,8 @@ use self::priority::Acquisitions;
 pub(crate) use self::priority::Priority;
 use crate::error::StoreError;
 use crate::lease::AcquiredMany;
-use crate::rt::fork::Process;
-use crate::rt::future::Boxed;
+use crate::rt::fork::ForkGuard;
+use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
 
@@ -64,7 +64,7 @@ struct Shared {
     acquisitions: Acquisitions,
     dispatched: AtomicU64,
     succeeded: AtomicU64,
-    process: Process,
+    process: ForkGuard,
     /// Replaces the process's keeper in a simulation.
     keeper: Option<Arc<Keeper>>,
 }
@@ -109,7 +109,7 @@ impl Dispatcher {
             acquisitions: Acquisitions::default(),
             dispatched: AtomicU64::new(0),
             succeeded: AtomicU64::new(0),
-            process: Process::this(),
+            process: ForkGuard::new(),
             keeper,
         }))
     }
@@ -124,7 +124,7 @@ impl Dispatcher {
         priority: Priority,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> impl Future<Output = Result<T, E>> + Send {
-        let work: Boxed<'static, _> = Box::pin(priority.scope(work));
+        let work: BoxFuture<'static, _> = Box::pin(priority.scope(work));
         async move { if operation::belongs_to(&self.0) { work.await } else { self.spawn(priority, work)?.await } }
     }
 
@@ -133,7 +133,7 @@ impl Dispatcher {
         &self,
         request: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> impl Future<Output = Result<T, E>> + Send {
-        let (inner, request): (_, Boxed<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
+        let (inner, request): (_, BoxFuture<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
         let admitted = async move {
             operation::admit(&inner.queue(Priority::current()).slots).await?;
             request.await.inspect(|_| _ = inner.succeeded.fetch_add(1, Ordering::Relaxed))
@@ -159,7 +159,7 @@ impl Dispatcher {
     fn spawn<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         priority: Priority,
-        work: Boxed<'static, Result<T, E>>,
+        work: BoxFuture<'static, Result<T, E>>,
     ) -> Result<impl Future<Output = Result<T, E>> + use<T, E>, StoreError> {
         let inner = Arc::clone(&self.0);
         check_fork(self.is_forked())?;

@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::*;
-use crate::error::causes;
+use crate::error::format_causes;
 use crate::lease::Owner;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ async fn a_full_queue_rejects_the_excess_but_no_renewal_or_release() {
     let dispatcher = dispatcher(2);
     let _stalled = [(); 2].map(|()| start(dispatcher.send(pending::<Result<(), StoreError>>())));
     let error = request(&dispatcher, Priority::Other, SECOND).await.unwrap_err();
-    assert!(!error.is_unknown() && causes(&error).contains("overloaded"));
+    assert!(!error.is_unknown() && format_causes(&error).contains("overloaded"));
     for priority in [Priority::Renewal, Priority::Release(Owner::random())] {
         request(&dispatcher, priority, SECOND).await.unwrap();
     }

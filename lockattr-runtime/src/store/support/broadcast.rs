@@ -9,7 +9,7 @@ use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 
 use crate::lease::Turn;
-use crate::rt::fork::Process;
+use crate::rt::fork::ForkGuard;
 use crate::rt::sync::Mutex;
 use crate::store::contract::watch::Direct;
 use crate::store::contract::{Wake, Watch};
@@ -63,7 +63,7 @@ struct Reader {
     mailbox: Arc<Mailbox>,
     /// Releases a queue grant that is still unread when the watcher is dropped.
     give_back: Box<dyn Fn(Turn) + Send>,
-    process: Process,
+    process: ForkGuard,
 }
 
 impl Reader {
@@ -172,7 +172,7 @@ impl Broadcast {
         watchers.retain(|watcher| watcher.strong_count() > 0);
         watchers.push(Arc::downgrade(&mailbox));
         drop(watchers);
-        let reader = Reader { mailbox, give_back: Box::new(release_grant), process: Process::this() };
+        let reader = Reader { mailbox, give_back: Box::new(release_grant), process: ForkGuard::new() };
         Watch::new(move |cx| reader.poll(cx)).numbered(id).with_direct(inline_handler)
     }
 

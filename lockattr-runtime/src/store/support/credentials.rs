@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
 /// How long the application's callback may take.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ impl fmt::Debug for Credentials {
 
 /// The application's callback that supplies credentials.
 #[derive(Clone)]
-pub(crate) struct Giver(Arc<dyn Fn() -> Boxed<'static, Result<Credentials, String>> + Send + Sync>);
+pub(crate) struct Giver(Arc<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>);
 
 // The callback's state after a panic is the application's concern. Options with a provider must be usable across
 // `catch_unwind`, like those without.

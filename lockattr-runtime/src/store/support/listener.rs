@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use super::broadcast::Broadcast;
 use crate::error::StoreError;
-use crate::rt::fork::Process;
-use crate::rt::future::either;
+use crate::rt::fork::ForkGuard;
+use crate::rt::future::first_of;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Watch;
@@ -34,7 +34,7 @@ pub(crate) struct Listener {
 /// Stops the task when dropped.
 struct Task {
     over: Arc<Notify>,
-    process: Process,
+    process: ForkGuard,
 }
 
 impl Listener {
@@ -67,7 +67,7 @@ impl Listener {
         let stop = Arc::new(Notify::new());
         let work = listen_again(self.hints.clone(), listen);
         Keeper::get().ok()?.spawn(until(Arc::clone(&stop), work));
-        let task = Arc::new(Task { over: stop, process: Process::this() });
+        let task = Arc::new(Task { over: stop, process: ForkGuard::new() });
         *slot = Arc::downgrade(&task);
         Some(task)
     }
@@ -94,7 +94,7 @@ fn tell(error: &StoreError, pause: Duration) {
 
 /// Runs `work` until `stop` is notified, then drops it and its connection on this task.
 async fn until(stop: Arc<Notify>, work: impl Future<Output = ()>) {
-    either(pin!(work), pin!(stop.notified())).await;
+    first_of(pin!(work), pin!(stop.notified())).await;
 }
 
 impl Drop for Task {

@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::pacing::{self, MS};
 use super::{Join, NextPoll, Response, StoreQueue};
 use crate::lease::{AcquiredMany, Lease, Mode};
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 use crate::store::contract::waitlist::{
     GRACE, KeyState, MAX_POLL_INTERVAL, PlaceId, WaitlistRequest, WaitlistStatus,
 };
@@ -221,7 +221,7 @@ impl Drop for Place {
         self.queue.env.spawn(Box::pin(async move {
             let timeout = client.env.sleep_until(client.env.now() + CLEANUP_TIMEOUT);
             // If this fails, the entry expires.
-            until(timeout, pin!(client.store.waitlist(&lease, request))).await;
+            run_until(timeout, pin!(client.store.waitlist(&lease, request))).await;
             drop(permit);
         }));
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Claim;
-use crate::error::{LossCause, MAY_BE_USED, StoreError};
+use crate::error::{LossCause, StoreError, WINDOW_IN_DOUBT_WARNING};
 use crate::held::HeldState;
 use crate::held::validity::Status;
 use crate::lease::{Lease, Owner, Released};
@@ -37,9 +37,11 @@ impl Claim {
         let limit = self.shared.adjusted_timeout(RELEASE_TIMEOUT, &self.leases);
         let response = {
             let unused: Option<Box<[Lease]>> =
-                self.is_unused.then(|| self.leases.iter().map(Lease::unused).collect());
+                self.is_unused.then(|| self.leases.iter().map(Lease::to_unused).collect());
             let work = pin!(send_release(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
-            self.shared.with_timeout(limit, queue_timeout::scope(queue_timeout::within(limit), work)).await
+            self.shared
+                .with_timeout(limit, queue_timeout::scope(queue_timeout::for_call_timeout(limit), work))
+                .await
         };
         let timed_out = || Err(StoreError::unknown(format!("no response within {limit:.0?}")));
         let response = response.unwrap_or_else(timed_out).map(|response| {
@@ -59,7 +61,7 @@ impl Claim {
             tracing::warn!(
                 template = self.locked.template(),
                 store = self.shared.store.name(),
-                "{MAY_BE_USED}"
+                "{WINDOW_IN_DOUBT_WARNING}"
             );
         }
         response
@@ -68,7 +70,7 @@ impl Claim {
     /// Repeats the release of `hold`, whose task is stalled. That task still reports the outcome, and retries a failure.
     pub(crate) async fn repeat_release(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
         drop(hold.renewing.lock().await);
-        let ended = |lease: &Lease| if hold.has_failed() { lease.unused() } else { lease.clone() };
+        let ended = |lease: &Lease| if hold.has_failed() { lease.to_unused() } else { lease.clone() };
         let leases: Vec<Lease> = hold.leases.iter().map(ended).collect();
         let request = pin!(send_release(&shared, &leases, minimum_hold(&shared, &hold)));
         match shared.with_timeout(RELEASE_TIMEOUT, request).await {

@@ -21,7 +21,7 @@ use crate::lease::{Lease, Mode, Renewed};
 use crate::lock::state::limiter::{self, RequestCost, Slot};
 use crate::lock::state::table::{DueWork, Offer};
 use crate::observe;
-use crate::rt::future::{either, until};
+use crate::rt::future::{first_of, run_until};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
@@ -55,7 +55,7 @@ async fn run(weak: Weak<LockerInner>) {
         if next == Moment::NEVER {
             earlier.notified().await;
         } else {
-            either(env.sleep_until(next), pin!(earlier.notified())).await;
+            first_of(env.sleep_until(next), pin!(earlier.notified())).await;
         }
     }
 }
@@ -65,7 +65,7 @@ fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offe
         Offer::QueueGrant(turn) => Claim::from_unclaimed_grant(shared, turn, locked.clone()),
         Offer::Handoff(hold, _) => Claim::from_handoff(shared, &hold),
     };
-    observe::not_taken_up(locked, shared.store.name());
+    observe::offer_expired(locked, shared.store.name());
 }
 
 /// Renews `hold` if that is due, and schedules its next check.
@@ -101,7 +101,7 @@ async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
         let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
-        either(either(pin!(hold.ended()), pause), pin!(ready.notified())).await;
+        first_of(first_of(pin!(hold.ended()), pause), pin!(ready.notified())).await;
         now = due()?;
         if slot.try_start(stall_timeout) {
             break;
@@ -131,7 +131,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
     let limit = hold.update(|validity| validity.renewal_timeout(sent));
     let response = {
         let timeout = pin!(wait_for_timeout(shared, hold, &slot, sent, limit));
-        until(either(pin!(hold.ended()), timeout), pin!(renew_all(shared, &hold.leases))).await
+        run_until(first_of(pin!(hold.ended()), timeout), pin!(renew_all(shared, &hold.leases))).await
     };
     let (now, random) = (shared.env.now(), shared.env.random());
     if now.since(sent) > limit / 2 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::held::HeldState;
 use crate::held::validity::Validity;
 use crate::lock::engine::inner::LockerInner;
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 
 const PIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -32,7 +32,7 @@ pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
         if hold.update(|validity| validity.may_still_be_pinned())
             && let Some(check) = hold.check_pin()
         {
-            let response = until(shared.env.sleep_until(deadline), check).await;
+            let response = run_until(shared.env.sleep_until(deadline), check).await;
             let now = shared.env.now();
             match response {
                 Some(Ok(true)) => hold.update(|validity| validity.on_pinned(sent)),

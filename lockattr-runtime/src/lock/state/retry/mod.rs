@@ -179,7 +179,7 @@ impl Retry {
 
     /// How long an attempt sent at `now` may wait in the store's queue.
     pub(crate) fn queue_timeout(&self, now: Moment) -> Duration {
-        let max = queue_timeout::within(max_attempt_timeout(self.policy.ttl));
+        let max = queue_timeout::for_call_timeout(max_attempt_timeout(self.policy.ttl));
         now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(max / 16, max)
     }
 

@@ -105,7 +105,7 @@ pub(crate) struct OfferExpired;
 impl LeaseTable {
     /// Registers `leases`, which a task is about to request.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
-        let (owner, thread) = (leases[0].owner, executor::mark());
+        let (owner, thread) = (leases[0].owner, executor::mark_current_thread());
         let (stage, release) = (Stage::Requested, ReleaseState::Other);
         self.table()
             .entries
@@ -378,7 +378,7 @@ mod tests {
         let add = |key: &str| {
             let lease = Lease::new(key, Owner::random(), OFFER_TIMEOUT);
             let owner = lease.owner;
-            leases.add([lease].into(), Locked::plain(key), None);
+            leases.add([lease].into(), Locked::from_key(key), None);
             owner
         };
         let owners: Vec<_> = (0..50_000).map(|_| add("k")).collect();

@@ -86,7 +86,7 @@ impl EtcdOptions {
             Ok(()) => Ok(store),
             Err(source) => {
                 let source = if tls.is_some() { of_tls_connect(source) } else { source };
-                Err(LockError::of_store(&store.cells().place(), Step::Connect, "etcd", source))
+                Err(LockError::store_error(&store.cells().place(), Step::Connect, "etcd", source))
             }
         }
     }

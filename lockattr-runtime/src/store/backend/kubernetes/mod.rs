@@ -54,7 +54,7 @@ impl KubernetesStore {
             tracing::warn!("{warning}");
         }
         if let Err(error) = audit::check_version(&connection).await {
-            return Err(LockError::of_store(&location, Step::Connect, "kubernetes", error));
+            return Err(LockError::store_error(&location, Step::Connect, "kubernetes", error));
         }
         let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
         let dispatcher = connection.dispatcher.clone();

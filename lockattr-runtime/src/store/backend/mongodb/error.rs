@@ -303,7 +303,7 @@ fn name(code_name: &str, code: i32) -> String {
 /// Marks the outcome as unknown, because an earlier attempt may have had an effect.
 pub(super) fn after_unknown(error: StoreError) -> StoreError {
     match std::error::Error::source(&error) {
-        Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()).retried_like(&error),
+        Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()).with_retry_policy_of(&error),
         _ => error,
     }
 }

@@ -167,7 +167,7 @@ impl MongoDbOptions {
         match store.check().await {
             Ok(()) => Ok(store),
             Err(source) => {
-                Err(LockError::of_store(&store.connection.place(), Step::Connect, "mongodb", source))
+                Err(LockError::store_error(&store.connection.place(), Step::Connect, "mongodb", source))
             }
         }
     }

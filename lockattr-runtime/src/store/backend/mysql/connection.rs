@@ -7,7 +7,7 @@ use super::error::{
     self, NOT_WITH_THIS_OPTION, UNKNOWN_VARIABLE, is_read_only, is_refusal, lacks_right, number,
 };
 use super::queries;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::support::sql::Server;
 
 impl Server for MySql {
@@ -27,7 +27,7 @@ impl Server for MySql {
     fn fetch(
         connection: &mut Self::Connection,
         statements: String,
-    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
+    ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>> {
         sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
     }
 

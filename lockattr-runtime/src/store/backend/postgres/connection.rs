@@ -4,7 +4,7 @@ use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
 
 use super::error::{self, NO_RIGHT, NO_SCHEMA, NO_TABLE, READ_ONLY, TOOK_TOO_LONG, is_fatal};
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::support::sql::Server;
 
 impl Server for Postgres {
@@ -23,7 +23,7 @@ impl Server for Postgres {
     fn fetch(
         connection: &mut Self::Connection,
         statements: String,
-    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>> {
+    ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>> {
         sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
     }
 

@@ -150,7 +150,7 @@ impl PostgresOptions {
         let location = store.0.pool.login.addresses();
         for schemas in &schemas {
             let checked = store.0.check_schema(schemas).await;
-            checked.map_err(|source| LockError::of_store(&location, Step::Connect, "postgres", source))?;
+            checked.map_err(|source| LockError::store_error(&location, Step::Connect, "postgres", source))?;
         }
         store.0.prepare(migrate, &location).await?;
         Ok(store)

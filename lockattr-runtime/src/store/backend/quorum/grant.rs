@@ -7,7 +7,7 @@ use super::fanout::{release, renew, why};
 use super::round::{Late, Round};
 use super::votes::{self, Answers, Verdict};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Mode, Remarks, Renewed};
+use crate::lease::{Acquired, FencingToken, Lease, Mode, RemarkSlot, Renewed};
 
 impl Quorum {
     pub(super) async fn grant(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -16,7 +16,7 @@ impl Quorum {
                 .not_retryable());
         }
         // Discards the nodes' remarks: one may report a takeover from a holder whose release only missed that node.
-        let lease = &Lease { remarks: Remarks::default(), ..lease.clone() };
+        let lease = &Lease { remarks: RemarkSlot::default(), ..lease.clone() };
         let sent = self.env.now();
         let on_abandon =
             Late::GiveBack { until: sent + lease.ttl, lease: lease.clone(), if_it: votes::may_hold };
@@ -41,7 +41,11 @@ impl Quorum {
                 let failure = self.failure(&responses, "grant the lock");
                 // If the request had no effect on any node, the same owner may retry.
                 let did_any = responses.iter().any(votes::may_hold);
-                Err(if did_any { StoreError::unknown(why(&failure)).retried_like(&failure) } else { failure })
+                Err(if did_any {
+                    StoreError::unknown(why(&failure)).with_retry_policy_of(&failure)
+                } else {
+                    failure
+                })
             }
         };
         self.undo(lease, &responses).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Quorum;
 use super::round::{Limit, Node};
 use crate::error::LockError;
-use crate::rt::env::Machine;
+use crate::rt::env::SystemEnv;
 use crate::store::contract::erased::erase;
 use crate::store::contract::{Feature, Store, TtlRange};
 
@@ -70,7 +70,7 @@ impl QuorumOptions {
         check(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
         Ok(Quorum {
             nodes: self.nodes.into(),
-            env: Arc::new(Machine::new()),
+            env: Arc::new(SystemEnv::new()),
             node_timeout: self.node_timeout,
         })
     }

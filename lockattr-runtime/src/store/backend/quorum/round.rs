@@ -12,13 +12,13 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::env::Env;
-use crate::rt::future::{Boxed, either};
+use crate::rt::future::{BoxFuture, first_of};
 use crate::store::contract::erased::ErasedStore;
 use crate::store::dispatch;
 use crate::time::Moment;
 
 pub(super) type Node = Arc<dyn ErasedStore>;
-pub(super) type Request<T> = Boxed<'static, Result<T, StoreError>>;
+pub(super) type Request<T> = BoxFuture<'static, Result<T, StoreError>>;
 
 /// The timeouts of a round, from its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl<T: Send + 'static> Drop for Round<T> {
                 (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
                 let rest = pin!(finish(flight, lease));
-                either(env.sleep_until(until), rest).await;
+                first_of(env.sleep_until(until), rest).await;
             }));
         }
     }

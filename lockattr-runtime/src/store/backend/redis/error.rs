@@ -10,7 +10,7 @@ use std::sync::Arc;
 use redis::{RedisError, ServerErrorKind};
 
 use super::queries::Script;
-use crate::error::{Duty, StoreError};
+use crate::error::{Capability, StoreError};
 use crate::store::support::tls;
 
 /// The minimal ACL permissions of the store's user, in the syntax of `ACL SETUSER`.
@@ -110,10 +110,10 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
     if !NOTHING_DONE.contains(&code.as_str()) {
         return StoreError::unknown(text).not_retryable_if(is_permanent);
     }
-    StoreError::refused(text).not_retryable_if(is_permanent).failing_at(match code.as_str() {
-        "OOM" => Duty::Grant,
-        "MISCONF" | "NOREPLICAS" => Duty::Renew,
-        _ => Duty::Answer,
+    StoreError::refused(text).not_retryable_if(is_permanent).with_failed_capability(match code.as_str() {
+        "OOM" => Capability::Grant,
+        "MISCONF" | "NOREPLICAS" => Capability::Renew,
+        _ => Capability::Respond,
     })
 }
 

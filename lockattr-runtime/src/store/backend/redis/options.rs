@@ -161,7 +161,7 @@ impl RedisOptions {
         match store.0.check().await {
             Ok(()) => Ok(store),
             Err(source) => {
-                Err(LockError::of_store(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
+                Err(LockError::store_error(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
             }
         }
     }

@@ -115,7 +115,7 @@ impl SqliteOptions {
         self.open_checked(path).await.map_err(|error| match error {
             Closed::Unfit(reason) | Closed::Foreign(reason) => LockError::Setup { reason },
             Closed::Locked(_) => {
-                LockError::of_store(&path.display().to_string(), Step::Connect, "sqlite", error.into())
+                LockError::store_error(&path.display().to_string(), Step::Connect, "sqlite", error.into())
             }
         })
     }

@@ -13,7 +13,7 @@ use super::connection::{Connection, TLS, tls};
 use super::records::Records;
 use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step, StoreError};
-use crate::rt::fork::Process;
+use crate::rt::fork::ForkGuard;
 use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::support::listener::Listener;
 
@@ -98,15 +98,15 @@ impl ZooKeeperOptions {
                 dispatcher: dispatcher.clone(),
             })
             .dispatched_by(dispatcher.clone())),
-            Err(source) => Err(LockError::of_store(&location, Step::Connect, "zookeeper", source)),
+            Err(source) => Err(LockError::store_error(&location, Step::Connect, "zookeeper", source)),
         }
     }
 }
 
 async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<Records, StoreError> {
     // A forked child inherits the descriptors of the driver's thread, but not the thread.
-    static FIRST: OnceLock<Process> = OnceLock::new();
-    if FIRST.get_or_init(Process::this).is_forked() {
+    static FIRST: OnceLock<ForkGuard> = OnceLock::new();
+    if FIRST.get_or_init(ForkGuard::new).is_forked() {
         return Err(StoreError::refused(
             "the ZooKeeper driver cannot be used in a process forked from one that has used it; connect \
              only after forking, or exec the child",

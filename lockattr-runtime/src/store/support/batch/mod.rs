@@ -80,7 +80,7 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
 pub(crate) fn copy_error(error: &StoreError) -> StoreError {
     let why = error.source().map(ToString::to_string).unwrap_or_default();
     let copy = if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) };
-    copy.retried_like(error)
+    copy.with_retry_policy_of(error)
 }
 
 /// The batching state of one store.

@@ -6,7 +6,7 @@ use sqlx::Database;
 use sqlx::error::DatabaseError;
 
 use crate::error::StoreError;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::support::batch::Response;
 use crate::store::support::tls;
 
@@ -32,7 +32,7 @@ pub(crate) trait Server: Database + Sized {
     fn fetch(
         connection: &mut Self::Connection,
         statements: String,
-    ) -> Boxed<'_, Result<Vec<Self::Row>, sqlx::Error>>;
+    ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
     /// Whether the connection is still usable after this error from `SESSION_SETUP`, whose last statements are
     /// optional.

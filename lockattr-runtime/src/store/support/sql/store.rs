@@ -53,7 +53,9 @@ impl<D: Dialect> SqlStore<D> {
             self.table.show();
             D::check(self).await
         };
-        prepared.await.map_err(|source| LockError::of_store(location, Step::Connect, D::STORE_NAME, source))
+        prepared
+            .await
+            .map_err(|source| LockError::store_error(location, Step::Connect, D::STORE_NAME, source))
     }
 
     async fn create(&self) -> Reply<()> {

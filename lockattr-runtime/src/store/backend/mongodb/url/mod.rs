@@ -61,7 +61,7 @@ const WRONG: &str = "invalid MongoDB URL or parameters; expected \
 
 /// Looks up the hosts of a `mongodb+srv:` URL in DNS. Runs on the keeper, since that needs tokio.
 pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, LockError> {
-    let failed = |source| LockError::of_store("mongodb+srv:", Step::Connect, "mongodb", source);
+    let failed = |source| LockError::store_error("mongodb+srv:", Step::Connect, "mongodb", source);
     let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
     let found = keeper.spawn(async move { ClientOptions::parse(url).await }).await;
     match found.map_err(|error| failed(StoreError::refused(error)))? {

@@ -272,7 +272,7 @@ fn several_keys_are_taken_together_or_not_at_all() {
 fn an_expired_lease_reopens_its_window_only_between_provisional_owners() {
     for (first, second) in [(true, true), (true, false), (false, true)] {
         let job = |is_provisional: bool| {
-            let owner = if is_provisional { Owner::random().provisional() } else { Owner::random() };
+            let owner = if is_provisional { Owner::random().into_provisional() } else { Owner::random() };
             Lease { owner, once_per: Some(SECOND * 3_600), ..lease() }
         };
         let mut record = Entry::default();

@@ -113,7 +113,7 @@ fn the_window_before_the_first_offset_is_a_window_too() {
 fn an_unused_grant_is_backdated_to_just_before_its_window() {
     let (mut record, first) = (Entry::default(), once_per(60));
     take(&mut record, &first, at(45));
-    ask(&mut record, Release(&first.unused(), None), at(46));
+    ask(&mut record, Release(&first.to_unused(), None), at(46));
     let tick = Duration::from_millis(1);
     assert_eq!((record.granted + tick, record.granted_wall + tick), (at(40).now, at(40).wall));
     take(&mut record, &once_per(60), at(46));

@@ -20,7 +20,7 @@ use super::address::{moved, tls_names};
 use super::endpoint::Endpoint;
 use super::slots::{self, Address, Primary, Slots, slot};
 use crate::error::StoreError;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::connection::transport::config::Config;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
@@ -253,7 +253,7 @@ impl Discovery for Seeds {
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
-    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
+    ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         let mut addresses = self.addresses.clone();
         for (host, port) in self.cluster.upgrade().map(|cluster| cluster.addresses()).unwrap_or_default() {
             let node = moved(configured, host.to_string(), port);
@@ -268,7 +268,7 @@ impl Discovery for Seeds {
         self.cluster.upgrade().map(|cluster| cluster.tls_names(address)).unwrap_or_default()
     }
 
-    fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
+    fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: Opened) -> BoxFuture<'a, Opened> {
         Box::pin(async move {
             let (link, server) = opened?;
             if link.ask(&slots::question()).await.is_ok_and(|response| Slots::read(&response, "").is_none()) {
@@ -292,7 +292,7 @@ impl Discovery for Member {
         self.0.upgrade().map(|cluster| cluster.tls_names(address)).unwrap_or_default()
     }
 
-    fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
+    fn has_moved<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let Some(cluster) = self.0.upgrade() else { return false };
             cluster.has_left(address).await

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::address::{listed, moved, tls_names};
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
 use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
 use crate::store::backend::redis::connection::transport::{dial, tls};
@@ -128,7 +128,7 @@ impl Discovery for Sentinels {
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
-    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
+    ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         Box::pin(async move {
             let (host, port) = self.primary().await?;
             Ok(vec![moved(configured, host, port)])
@@ -139,7 +139,7 @@ impl Discovery for Sentinels {
         tls_names(self.hosts())
     }
 
-    fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
+    fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> BoxFuture<'a, Opened> {
         // During a failover the Sentinels may still name the former primary.
         let opened = opened.and_then(|(link, server)| {
             if server.is_replica() {
@@ -153,13 +153,13 @@ impl Discovery for Sentinels {
         ))
     }
 
-    fn has_moved<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
+    fn has_moved<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(
             async move { self.primary().await.is_ok_and(|(host, port)| format!("{host}:{port}") != address) },
         )
     }
 
-    fn is_replaced<'a>(&'a self, address: &'a str) -> Boxed<'a, bool> {
+    fn is_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(self.agree_on_another(address))
     }
 }

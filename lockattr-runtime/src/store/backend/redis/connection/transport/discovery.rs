@@ -7,7 +7,7 @@ use redis::ConnectionAddr;
 use super::connect_error::ConnectError;
 use super::info::ServerInfo;
 use super::link::Link;
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
 /// A new link and what its server reports, or why connecting failed.
 pub(crate) type Opened = Result<(Link, ServerInfo), ConnectError>;
@@ -18,7 +18,7 @@ pub(crate) trait Discovery: Send + Sync {
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
-    ) -> Boxed<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
+    ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         Box::pin(ready(Ok(vec![configured.clone()])))
     }
 
@@ -28,17 +28,17 @@ pub(crate) trait Discovery: Send + Sync {
     }
 
     /// Checks the outcome of connecting to one of these addresses. After an error, the next one is tried.
-    fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: Opened) -> Boxed<'a, Opened> {
+    fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: Opened) -> BoxFuture<'a, Opened> {
         Box::pin(ready(opened))
     }
 
     /// Whether another server has taken over from one that is silent or rejects writes.
-    fn has_moved<'a>(&'a self, _address: &'a str) -> Boxed<'a, bool> {
+    fn has_moved<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(ready(false))
     }
 
     /// Whether another server has taken over from one that looks healthy, which takes stronger evidence.
-    fn is_replaced<'a>(&'a self, _address: &'a str) -> Boxed<'a, bool> {
+    fn is_replaced<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(ready(false))
     }
 

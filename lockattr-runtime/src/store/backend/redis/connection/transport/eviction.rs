@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::info::ServerInfo;
-use crate::error::{Duty, StoreError};
+use crate::error::{Capability, StoreError};
 use crate::store::backend::redis::queries::Script;
 
 const REMEDY: &str = "turn eviction off (`noeviction`), set the policy to `volatile-lru`, use another server, or set \
@@ -57,7 +57,7 @@ impl Eviction {
     pub(super) fn check_policy(&self, script: &Script) -> Result<(), StoreError> {
         if self.refuses_grants.load(Ordering::Relaxed) && script.grants() {
             let why = format!("the server's `maxmemory-policy` now allows it to evict held locks; {REMEDY}");
-            return Err(StoreError::refused(why).lasting().failing_at(Duty::Grant));
+            return Err(StoreError::refused(why).lasting().with_failed_capability(Capability::Grant));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
 use super::replicas::ReplicaAcks;
-use crate::rt::future::until;
+use crate::rt::future::run_until;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 
@@ -133,7 +133,7 @@ impl Link {
             return Err(no_answer());
         }
         let mut guard = Waiting::new(self);
-        let response = until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_answer()));
+        let response = run_until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_answer()));
         guard.answered = true;
         response
     }

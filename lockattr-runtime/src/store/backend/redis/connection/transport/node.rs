@@ -25,7 +25,7 @@ use super::link::Link;
 use super::watchdog::watch_over;
 use crate::error::StoreError;
 use crate::lease::Turn;
-use crate::rt::fork::Process;
+use crate::rt::fork::ForkGuard;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX};
@@ -54,7 +54,7 @@ pub(crate) struct Node {
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
     /// waiting.
     turns: String,
-    process: Process,
+    process: ForkGuard,
     keeper: OnceLock<Arc<Keeper>>,
     state: Mutex<State>,
     changed: Notify,
@@ -86,7 +86,7 @@ impl Node {
             replicas: config.replicas,
             channel,
             turns: grant_channel,
-            process: Process::this(),
+            process: ForkGuard::new(),
             keeper: OnceLock::new(),
             state: Mutex::new(State::Idle),
             changed: Notify::new(),

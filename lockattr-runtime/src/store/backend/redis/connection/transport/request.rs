@@ -11,7 +11,7 @@ use super::batch_queue::Operation;
 use super::info::ServerInfo;
 use super::link::Link;
 use super::node::Node;
-use crate::error::{Duty, StoreError};
+use crate::error::{Capability, StoreError};
 use crate::lease::Lease;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
@@ -121,7 +121,7 @@ async fn copied(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<(), Sto
                 "{replicas} of the {wanted} replicas that `replicas` requires acknowledged the write, so a failover \
                  could lose it; restore the missing replicas"
             ))
-            .failing_at(Duty::Renew))
+            .with_failed_capability(Capability::Renew))
         }
         Err(error) => {
             node.look_at(link, &error);

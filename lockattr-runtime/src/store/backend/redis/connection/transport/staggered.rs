@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::rt::future::Boxed;
+use crate::rt::future::BoxFuture;
 
 pub(crate) struct Staggered<'a, T> {
-    attempts: Vec<Boxed<'a, T>>,
+    attempts: Vec<BoxFuture<'a, T>>,
     started: usize,
     delay: Duration,
 }

@@ -10,15 +10,15 @@ use crate::rt::sync::Mutex;
 
 /// Boxes `F`. A locked function's future is then `Sync` whenever its body is, whatever futures the store creates, and
 /// does not grow by their size.
-pub(super) struct Alone<F>(Mutex<Pin<Box<F>>>);
+pub(super) struct SyncWrapper<F>(Mutex<Pin<Box<F>>>);
 
-impl<F: Future> Alone<F> {
+impl<F: Future> SyncWrapper<F> {
     pub(super) fn new(future: F) -> Self {
         Self(Mutex::new(Box::pin(future)))
     }
 }
 
-impl<F: Future> Future for Alone<F> {
+impl<F: Future> Future for SyncWrapper<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {

@@ -13,11 +13,11 @@ use crate::lock;
 /// If the body does not hold it.
 #[track_caller]
 pub fn assert_locked(template: &'static str, key: &str) {
-    assert!(lock::holds(key), "`{template}` is not locked here: {}", instead(template, key));
+    assert!(lock::holds(key), "`{template}` is not locked here: {}", describe_held_locks(template, key));
 }
 
 /// Describes what is held instead, for the panic message.
-fn instead(template: &str, key: &str) -> String {
+fn describe_held_locks(template: &str, key: &str) -> String {
     let mut text = String::new();
     for held in lock::held_by_body() {
         if held.keys().any(|held| held == key) {

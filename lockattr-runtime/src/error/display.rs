@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use super::{Locked, REOPENING, Step, StoreError, UsedWindow};
+use super::{Locked, REOPEN_FEATURE, Step, StoreError, UsedWindow};
 use crate::lease::Holder;
 
 pub(super) fn busy(
@@ -15,26 +15,26 @@ pub(super) fn busy(
     used: Option<&UsedWindow>,
 ) -> String {
     let Some(used) = used else {
-        return format!("{}; retry later or increase `wait`", taken(locked, waited, holder));
+        return format!("{}; retry later or increase `wait`", held_message(locked, waited, holder));
     };
-    let by = used.last_holder.as_deref().map(|last| format!(", in {}", brief(last, locked)));
+    let by = used.last_holder.as_deref().map(|last| format!(", in {}", format_holder(last, locked)));
     format!(
         "{locked} has already run in this {} window{}; the next one begins in {}",
-        span(used.length),
+        format_duration(used.length),
         by.unwrap_or_default(),
-        span(used.next_in)
+        format_duration(used.next_in)
     )
 }
 
 /// Formats the holder, omitting a label that equals the template, which the message already contains.
-fn brief(holder: &Holder, locked: &Locked) -> String {
+fn format_holder(holder: &Holder, locked: &Locked) -> String {
     let holder = holder.to_string();
     let label = format!(" ({})", locked.template());
     holder.strip_suffix(&label).unwrap_or(&holder).to_owned()
 }
 
 /// Formats a duration in its two largest units.
-fn span(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     if seconds < 10 {
         return format!("{time:.1?}");
@@ -45,8 +45,10 @@ fn span(time: Duration) -> String {
     largest.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().join(" ")
 }
 
-fn taken(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> String {
-    let by = |phrase| holder.map(|holder| format!("{phrase} {}", brief(holder, locked))).unwrap_or_default();
+fn held_message(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> String {
+    let by = |phrase| {
+        holder.map(|holder| format!("{phrase} {}", format_holder(holder, locked))).unwrap_or_default()
+    };
     // A single attempt also takes some time, but that does not count as waiting.
     if waited < Duration::from_millis(1) {
         return format!("{locked} is held{}", by(" by"));
@@ -56,7 +58,7 @@ fn taken(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> String {
 }
 
 pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &StoreError) -> String {
-    let why = causes(error);
+    let why = format_causes(error);
     let location = locked.template();
     let what = match step {
         // Some stores name their address in every failure.
@@ -71,12 +73,12 @@ pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &Sto
     format!("{what} failed{outcome}: {why}")
 }
 
-pub(super) fn last_renewal(error: Option<&StoreError>) -> String {
-    error.map(|error| format!(" (last renewal error: {})", causes(error))).unwrap_or_default()
+pub(super) fn renewal_error_clause(error: Option<&StoreError>) -> String {
+    error.map(|error| format!(" (last renewal error: {})", format_causes(error))).unwrap_or_default()
 }
 
 /// Joins the messages of an error's causes, skipping duplicates: many driver errors repeat their own cause.
-pub(crate) fn causes(error: &StoreError) -> String {
+pub(crate) fn format_causes(error: &StoreError) -> String {
     let mut text = String::new();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let cause = cause.to_string();
@@ -87,19 +89,19 @@ pub(crate) fn causes(error: &StoreError) -> String {
     text
 }
 
-pub(super) fn after(held_for: Duration) -> String {
+pub(super) fn held_for_clause(held_for: Duration) -> String {
     if held_for.is_zero() { String::new() } else { format!(" after {held_for:.1?}") }
 }
 
 pub(super) fn unsupported(locked: &Locked, feature: &str, store: &str) -> String {
     let (verb, remedy) = match feature {
-        REOPENING => ("reopened", "run the job once without `once_per`"),
+        REOPEN_FEATURE => ("reopened", "run the job once without `once_per`"),
         _ => ("locked", "use a store that does"),
     };
     format!("{locked} cannot be {verb}: the {store} store does not support {feature}; {remedy}")
 }
 
-pub(super) const fn way_out(is_shared: bool) -> &'static str {
+pub(super) const fn deadlock_advice(is_shared: bool) -> &'static str {
     if is_shared {
         "a shared lock cannot be upgraded, so acquire the outer lock in the mode this call needs"
     } else {

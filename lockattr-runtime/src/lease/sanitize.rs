@@ -5,15 +5,15 @@ use std::fmt::{self, Write as _};
 use crate::key::truncate;
 
 /// Longer strings are truncated. A key may have 64 KiB.
-const LONGEST: usize = 255;
+const MAX_DISPLAY_BYTES: usize = 255;
 
 /// Displays a string truncated and with control characters escaped, so that it cannot forge log lines or control a
 /// terminal.
-pub(crate) struct Shown<'a>(pub(crate) &'a str);
+pub(crate) struct Sanitized<'a>(pub(crate) &'a str);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for Sanitized<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let end = truncate(self.0, LONGEST).len();
+        let end = truncate(self.0, MAX_DISPLAY_BYTES).len();
         for c in self.0[..end].chars() {
             if c.is_control() {
                 write!(f, "{}", c.escape_debug())?;
@@ -30,10 +30,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_line_is_forged_and_none_is_endless() {
+    fn control_characters_are_escaped_and_long_strings_truncated() {
         for (text, expected) in [("a:7 é", "a:7 é"), ("a\nERROR b\u{1b}[2J", "a\\nERROR b\\u{1b}[2J")] {
-            assert_eq!(Shown(text).to_string(), expected);
+            assert_eq!(Sanitized(text).to_string(), expected);
         }
-        assert_eq!(Shown(&"é".repeat(1_000)).to_string(), "é".repeat(127) + "…");
+        assert_eq!(Sanitized(&"é".repeat(1_000)).to_string(), "é".repeat(127) + "…");
     }
 }
