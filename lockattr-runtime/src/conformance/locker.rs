@@ -154,8 +154,8 @@ pub(super) async fn a_request_that_arrives_after_later_owners_is_undone<S: Store
         for _ in 0..2 {
             observer.lock("k").wait(PATIENCE).acquire().await.unwrap().release().await.unwrap();
         }
-        let was_last = faults.arrived() == 0;
-        eventually("the late request", async || (faults.arrived() > 0).then_some(())).await;
+        let was_last = faults.late_requests_completed() == 0;
+        eventually("the late request", async || (faults.late_requests_completed() > 0).then_some(())).await;
         becomes_free(&observer, "k").await;
         if was_last {
             return;

@@ -5,19 +5,19 @@ use std::time::Duration;
 use super::bench::{Bench, PATIENCE, eventually, rival, take};
 use crate::Locker;
 use crate::lease::Lease;
-use crate::store::contract::waitlist::PlaceId;
+use crate::store::contract::waitlist::WaiterId;
 use crate::store::{Store, WaitlistRequest};
 
 /// Adds a waitlist entry that is never polled.
 async fn join(store: &impl Store, held: &Lease) {
-    store.waitlist(&rival(held), WaitlistRequest::new(PlaceId(1), Duration::MAX)).await.unwrap();
+    store.waitlist(&rival(held), WaitlistRequest::new(WaiterId(1), Duration::MAX)).await.unwrap();
 }
 
 async fn until_places(store: &impl Store, held: &Lease, count: u32) {
     eventually(&format!("{count} places"), async || {
         let status =
-            store.waitlist(&rival(held), WaitlistRequest::new(PlaceId(0), Duration::ZERO)).await.unwrap();
-        (status.ahead == count).then_some(())
+            store.waitlist(&rival(held), WaitlistRequest::new(WaiterId(0), Duration::ZERO)).await.unwrap();
+        (status.waiters_ahead == count).then_some(())
     })
     .await;
 }

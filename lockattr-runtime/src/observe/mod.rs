@@ -17,7 +17,7 @@ use tracing::{Span, debug, debug_span, error, info, info_span, warn};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::lease::{FencingToken, Forced, Holder};
 use crate::store::contract::erased::ErasedStore;
-use crate::store::contract::health::Causes;
+use crate::store::contract::health::ErrorChain;
 use crate::time::Moment;
 
 /// An acquisition logs a warning at this many failures. Fewer may be transient.
@@ -128,10 +128,10 @@ pub(crate) fn acquisition_failed(
     failures: u32,
 ) {
     let (template, name) = (locked.template(), store.name());
-    if failures == FAILURE_WARNING_THRESHOLD && !store.reach().is_told() {
-        warn!(template, store = name, failures, error = %Causes(error), "acquisition keeps failing, retrying");
+    if failures == FAILURE_WARNING_THRESHOLD && !store.health().is_logged() {
+        warn!(template, store = name, failures, error = %ErrorChain(error), "acquisition keeps failing, retrying");
     } else {
-        debug!(template, store = name, error = %Causes(error), "acquisition failed, retrying");
+        debug!(template, store = name, error = %ErrorChain(error), "acquisition failed, retrying");
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn renewed(locked: &Locked, store: &'static str, now: Moment, late: b
 pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, error: Option<&StoreError>) {
     let template = locked.template();
     if let Some(error) = error {
-        debug!(template, store, error = %Causes(error), "renewal failed, retrying");
+        debug!(template, store, error = %ErrorChain(error), "renewal failed, retrying");
     } else {
         debug!(template, store, "renewal timed out, retrying");
     }
@@ -192,7 +192,7 @@ pub(crate) fn lost(
     has_ended: bool,
 ) {
     let template = locked.template();
-    store.reach().lost();
+    store.health().record_lost_lock();
     if has_ended {
         let lost_for = stood_still.map(tracing::field::debug);
         warn!(
@@ -203,7 +203,7 @@ pub(crate) fn lost(
         );
     } else if let Some(stood_still) = stood_still.filter(|_| cause == LossCause::Expired) {
         error!(template, %cause, ?stood_still, "lock lost: the process or machine was paused");
-    } else if let Some(store_failed_for) = store.reach().fails_for() {
+    } else if let Some(store_failed_for) = store.health().outage_duration() {
         error!(template, %cause, ?store_failed_for, "lock lost: the store is unavailable");
     } else {
         error!(template, %cause, "lock lost");
@@ -262,7 +262,7 @@ pub(crate) fn offer_expired(locked: &Locked, store: &'static str) {
 
 /// A release failed, and is retried in the background until the lease expires.
 pub(crate) fn release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
-    debug!(template = locked.template(), store, error = %Causes(error), "release failed, retrying");
+    debug!(template = locked.template(), store, error = %ErrorChain(error), "release failed, retrying");
     counters::release_error(locked.metric_label(), store);
 }
 

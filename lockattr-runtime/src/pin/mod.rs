@@ -19,13 +19,13 @@ pub use self::transaction::PinTransaction;
 use crate::error::{LockError, LossCause, Step, StoreError};
 use crate::held::{Held, PinCheck};
 use crate::lease::{Mode, RecordState};
-use crate::store::contract::pin::Pins;
+use crate::store::contract::pin::PinStore;
 
 /// Checks in the transaction that all leases are held, and keeps them held until it ends.
-async fn pin<S: Pins>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
+async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
     prepare_pin(store.name(), held)?;
     let leases: Vec<_> = held.holds().flat_map(|hold| hold.leases.iter().cloned()).collect();
-    match store.keep(&leases, transaction).await {
+    match store.pin_leases(&leases, transaction).await {
         Ok(true) => {
             // The lease may have been handed off to another local task, with the same owner. The database cannot see
             // that.
@@ -39,16 +39,16 @@ async fn pin<S: Pins>(store: &S, held: &Held, transaction: &mut S::Connection) -
 }
 
 /// The lock's own store, if it is an `S`.
-fn store_of<S: Pins>(held: &Held) -> Option<&S> {
+fn store_of<S: PinStore>(held: &Held) -> Option<&S> {
     held.holds().find_map(|hold| hold.store.as_any().downcast_ref())
 }
 
 /// Returns the callback with which the keeper checks whether a transaction still pins a lease.
-fn pin_check<S: Pins>(store: &S) -> PinCheck {
+fn pin_check<S: PinStore>(store: &S) -> PinCheck {
     let store = store.clone();
     Arc::new(move |leases| {
         let store = store.clone();
-        Box::pin(async move { store.is_kept(&leases).await })
+        Box::pin(async move { store.is_pinned(&leases).await })
     })
 }
 

@@ -7,7 +7,7 @@ use crate::lease::FencingToken;
 use crate::store::backend::mysql::MySqlStore;
 #[cfg(feature = "postgres")]
 use crate::store::backend::postgres::PostgresStore;
-use crate::store::contract::pin::Pins;
+use crate::store::contract::pin::PinStore;
 
 impl Held {
     /// Returns a SQL statement equivalent to [`pin`](Self::pin), for diesel, other versions of sqlx, and any
@@ -41,7 +41,7 @@ impl Held {
 
 /// Prepares `held` for a pin statement, and returns the keys and tokens that the statement must find.
 pub(super) fn prepare<'a>(
-    store: &impl Pins,
+    store: &impl PinStore,
     held: &'a Held,
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
     super::prepare_pin(store.name(), held)?;

@@ -6,7 +6,7 @@ use std::future::Future;
 
 use crate::error::LockError;
 use crate::held::Held;
-use crate::store::contract::pin::Pins;
+use crate::store::contract::pin::PinStore;
 
 /// A sqlx transaction on PostgreSQL, MySQL or SQLite that [`Held::pin`] accepts. This trait is sealed.
 #[diagnostic::on_unimplemented(
@@ -69,7 +69,7 @@ impl Held {
 }
 
 /// Pins `held` through its own store, which must be an `S`. `store` is the name of that kind of store.
-pub(super) async fn pin<S: Pins>(
+pub(super) async fn pin<S: PinStore>(
     store: &'static str,
     held: &Held,
     transaction: &mut S::Connection,

@@ -24,7 +24,7 @@ pub(crate) fn start(shared: &Arc<LockerInner>) {
     }
     if let Some(watch) = shared.store.watch() {
         let weak = Arc::downgrade(shared);
-        watch.take_at_once(move |wake| match (weak.upgrade(), wake) {
+        watch.set_inline_handler(move |wake| match (weak.upgrade(), wake) {
             (Some(shared), Wake::Granted(turn)) => {
                 shared.leases.deliver_queue_grant(turn, shared.env.now()).map_err(Wake::Granted)
             }

@@ -184,7 +184,7 @@ pub(crate) async fn acquire<S: Records>(backend: &S, lease: &Lease) -> Result<Ac
     if lease.mode != Mode::Exclusive {
         // An operation that has a dispatcher slot must not wait here: the stripe's holder may be waiting for that slot.
         let lock = backend.lines().turn(&lease.key);
-        let _guard = if dispatch::has_slot() { None } else { Some(dispatch::wait(lock).await?) };
+        let _guard = if dispatch::has_slot() { None } else { Some(dispatch::wait_in_queue(lock).await?) };
         return step(backend, &lease.key, Acquire(lease)).await;
     }
     let mut snapshot = None;

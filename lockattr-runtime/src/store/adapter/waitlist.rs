@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use super::cas::{ROUNDS, Records, Replaced, Seen, overtaken};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
-use crate::store::contract::waitlist::{GRACE, KeyState, PlaceId, WaitlistRequest, WaitlistStatus};
+use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, WaiterId, WaitlistRequest, WaitlistStatus};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::Reading;
 use crate::store::rules::entry::Entry;
@@ -39,7 +39,7 @@ pub(crate) fn key_of(key: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     arrival: u64,
-    id: PlaceId,
+    id: WaiterId,
     expires: u64,
     is_shared: bool,
 }
@@ -49,7 +49,7 @@ pub(crate) fn decode(label: &str) -> Vec<Place> {
     let entry = |text: &str| {
         let mut fields = text.split(':');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
-        Some(Place { arrival: next()?, id: PlaceId(next()?), expires: next()?, is_shared: next()? != 0 })
+        Some(Place { arrival: next()?, id: WaiterId(next()?), expires: next()?, is_shared: next()? != 0 })
     };
     label.split(' ').filter_map(entry).take(MAX_PLACES).collect()
 }
@@ -76,8 +76,9 @@ pub(crate) fn step(
     // A later expiry was written before the clock went back.
     entries.retain(|entry| now < entry.expires && entry.expires <= after(PLACE_TTL * 2));
     // Drop waiters that were already granted the key: they remove their own entries only later, in the background.
-    let is_served =
-        |entry: &Place| lock.owner.into_iter().chain(lock.last_owner).any(|owner| entry.id.is_of(owner));
+    let is_served = |entry: &Place| {
+        lock.owner.into_iter().chain(lock.last_owner).any(|owner| entry.id.matches_owner(owner))
+    };
     entries.retain(|entry| entry.id == request.id || !is_served(entry));
     entries.sort_unstable();
     let before = entries.clone();
@@ -101,14 +102,14 @@ pub(crate) fn step(
     // This is stored in the list, so the grace period is paid only once, however many callers give up in the meantime.
     let shorten = |entry: &mut Place, left: Duration| entry.expires = entry.expires.min(after(left));
     if let Some(first) =
-        waiters_ahead.first().filter(|first| first.expires > after(GRACE) && !request.is_cleanup)
+        waiters_ahead.first().filter(|first| first.expires > after(GRACE_PERIOD) && !request.is_cleanup)
     {
         let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
-        let suspected = request.suspect.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
+        let suspected = request.suspected_waiter.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
         let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
         // The nearest live waiter acts first, because each shortened entry costs its waiter a write.
         if unused >= USUAL_GAP * count(waiters_ahead.len()).min(12) {
-            let left = GRACE.saturating_sub(unused).max(MIN_GRACE);
+            let left = GRACE_PERIOD.saturating_sub(unused).max(MIN_GRACE);
             for entry in &mut waiters_ahead {
                 shorten(entry, left);
             }
@@ -116,7 +117,7 @@ pub(crate) fn step(
     } else if waiters_ahead.is_empty() && is_available && matches!(lease.mode, Mode::Permits(_)) {
         // A dead waiter would otherwise keep a permit unused.
         for entry in passed {
-            shorten(entry, GRACE);
+            shorten(entry, GRACE_PERIOD);
         }
     }
     let (ahead, first) = (count(waiters_ahead.len()), waiters_ahead.first().map(|first| **first));
@@ -124,14 +125,16 @@ pub(crate) fn step(
     let needs_entry = !ttl.is_zero() && (known.is_some() || !is_next);
     let status = WaitlistStatus {
         arrival: needs_entry.then_some(own.arrival),
-        ahead,
-        first: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
-        others: count(entries.len()),
+        waiters_ahead: ahead,
+        first_waiter: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
+        other_waiters: count(entries.len()),
         // In a steady state, the first waiter has waited for one grant per entry in the list.
-        per_turn: entries.first().map_or(Duration::ZERO, |first| since(first.arrival) / count(entries.len())),
+        grant_interval: entries
+            .first()
+            .map_or(Duration::ZERO, |first| since(first.arrival) / count(entries.len())),
         should_attempt: must_attempt || is_next,
         token: lock.token,
-        key,
+        key_state: key,
     };
     if needs_entry {
         entries.push(own);
@@ -229,8 +232,8 @@ mod tests {
             assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
             let mut poll = |lease, id| {
                 let status =
-                    step(&lock, &mut list, lease, WaitlistRequest::new(PlaceId(id), Duration::MAX), at);
-                (status.ahead, status.should_attempt)
+                    step(&lock, &mut list, lease, WaitlistRequest::new(WaiterId(id), Duration::MAX), at);
+                (status.waiters_ahead, status.should_attempt)
             };
             assert_eq!(poll(&other, 1), (0, false), "{mode:?}");
             assert_eq!(poll(&own, 2), (1, true), "{mode:?}");
@@ -242,7 +245,7 @@ mod tests {
         let lock = Entry { expires: Some(Moment::default() + PLACE_TTL), ttl: PLACE_TTL, ..Entry::default() };
         let at = Reading { now: Moment::default(), wall: Duration::from_secs(second) };
         let lease = Lease::new("k", Owner::random(), PLACE_TTL);
-        step(&lock, list, &lease, WaitlistRequest::new(PlaceId(waiter), Duration::MAX), at).ahead
+        step(&lock, list, &lease, WaitlistRequest::new(WaiterId(waiter), Duration::MAX), at).waiters_ahead
     }
 
     #[test]

@@ -148,7 +148,8 @@ impl Store for MemoryStore {
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        matches!(feature, Feature::AtomicMany | Feature::Watch | Feature::Queue) || feature.is_of_records()
+        matches!(feature, Feature::AtomicMany | Feature::Watch | Feature::Queue)
+            || feature.is_supported_by_rules()
     }
 
     fn offsets_windows(&self) -> bool {

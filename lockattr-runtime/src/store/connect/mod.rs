@@ -41,22 +41,22 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError
         Some((scheme, nodes)) if scheme.eq_ignore_ascii_case("quorum") => {
             Ok(erase(Quorum::connect(nodes.split_ascii_whitespace()).await?))
         }
-        _ => single(url).await,
+        _ => connect_single(url).await,
     }
 }
 
 /// Opens a member of a quorum. It connects lazily if possible, so that one unavailable server does not prevent the
 /// quorum from using the others.
-pub(crate) async fn node(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
+pub(crate) async fn connect_quorum_member(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
     #[cfg(feature = "redis")]
     if let Some(store) = super::backend::redis::RedisOptions::open_url(url)? {
         return Ok(erase(store));
     }
-    single(url).await
+    connect_single(url).await
 }
 
 /// Boxed as `dyn`. Otherwise the compiler would process the futures of all stores again for each caller.
-fn single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
+fn connect_single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
         let url = &*normalize(url);
         let (scheme, rest) = split(url)?;
@@ -66,11 +66,11 @@ fn single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
 
 #[cfg(test)]
 mod tests {
-    use super::scheme::{parse, unknown};
+    use super::scheme::{parse, unknown_scheme};
     use super::stores::STORES;
     use super::*;
 
-    async fn refusal(url: &str) -> String {
+    async fn connect_error(url: &str) -> String {
         match connect(url).await {
             Ok(_) => panic!("`{url}` was accepted"),
             Err(error) => format!("{error} {error:?}"),
@@ -78,25 +78,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_is_always_there() {
+    async fn memory_urls_connect_without_any_feature() {
         for url in ["memory:", "memory://", "MEMORY:"] {
             assert_eq!(connect(url).await.map(|store| store.name()).ok(), Some("memory"));
         }
-        assert!(refusal("memory:/tmp/x").await.contains("takes no path"));
+        assert!(connect_error("memory:/tmp/x").await.contains("takes no path"));
     }
 
     #[tokio::test]
-    async fn white_space_does_not_count_and_quotation_marks_are_named() {
+    async fn whitespace_is_trimmed_and_quotation_marks_are_reported() {
         assert!(connect(" \tmemory:\r\n").await.is_ok());
         for url in ["\"memory:\"", "'redis://:hunter2@host'"] {
-            let text = refusal(url).await;
+            let text = connect_error(url).await;
             assert!(text.contains("quotation mark") && !text.contains("hunter2"), "{text}");
         }
     }
 
     #[tokio::test]
     async fn an_unknown_url_gets_examples_and_is_not_echoed() {
-        let text = refusal("consul://user:hunter2@host:8500/0").await;
+        let text = connect_error("consul://user:hunter2@host:8500/0").await;
         assert!(
             text.contains("`consul:`") && text.contains("`redis://HOST:6379`") && text.len() < 400,
             "{text}"
@@ -104,21 +104,21 @@ mod tests {
         for dsn in
             ["ann:hunter2@tcp(db:3306)/shop", "host=db user=ann password=hunter2", "ann:hunter2@db/shop"]
         {
-            let text = refusal(dsn).await;
+            let text = connect_error(dsn).await;
             assert!(
                 text.contains("`postgres://") && !text.contains("ann:") && !text.contains("hunter2"),
                 "{text}"
             );
         }
         assert!(!text.contains("hunter2") && !text.contains("host"), "{text}");
-        assert!(!refusal("//user:hunter2@host").await.contains("user"));
-        assert!(refusal("locks.db").await.contains("has no scheme"));
-        assert!(refusal("").await.contains("has no scheme"));
+        assert!(!connect_error("//user:hunter2@host").await.contains("user"));
+        assert!(connect_error("locks.db").await.contains("has no scheme"));
+        assert!(connect_error("").await.contains("has no scheme"));
     }
 
     #[cfg(all(feature = "_all-stores", feature = "mongodb-srv"))]
     #[test]
-    fn urls_that_others_give_out_are_read_or_refused_as_the_guide_says() {
+    fn third_party_urls_are_accepted_or_rejected_as_documented() {
         let pages = [
             include_str!("../../../../docs/stores/mongodb.md"),
             include_str!("../../../../docs/stores/mysql.md"),
@@ -166,17 +166,17 @@ mod tests {
             ("sqlite", "sqlite"),
             ("zookeepers", "zookeeper"),
         ] {
-            let text = unknown(scheme).to_string();
+            let text = unknown_scheme(scheme).to_string();
             assert!(text.contains(&format!("`{scheme}:` needs the Cargo feature `{feature}`")), "{text}");
             if STORES.iter().any(|store| store.driver.is_none() && store.schemes.contains(&scheme)) {
-                assert!(refusal(&format!("{scheme}://host")).await.contains(&text), "{scheme}");
+                assert!(connect_error(&format!("{scheme}://host")).await.contains(&text), "{scheme}");
             }
         }
     }
 
     #[cfg(feature = "sqlite-system")]
     #[tokio::test]
-    async fn wrong_sqlite_urls_are_explained() {
+    async fn invalid_sqlite_urls_get_a_helpful_error() {
         for (url, word) in [
             ("sqlite:", "names a file"),
             ("sqlite://", "names a file"),
@@ -188,7 +188,7 @@ mod tests {
             ("sqlite:x%2.db", "percent-encoded"),
             ("sqlite:x#.db", "%23"),
         ] {
-            let text = refusal(url).await;
+            let text = connect_error(url).await;
             assert!(text.contains(word), "{url}: {text}");
         }
     }
@@ -200,7 +200,7 @@ mod tests {
             "sqlite://user:hunter2@host/locks.db", "sqlite://hunter2@host",
             "sqlite://user:hunter2/x@host/locks.db", "sqlite://user:hunter2?mode=x@host",
         ] {
-            let text = refusal(url).await;
+            let text = connect_error(url).await;
             assert!(text.contains("no user and no host") && !text.contains("hunter2"), "{text}");
         }
     }

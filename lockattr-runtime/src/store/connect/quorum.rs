@@ -43,7 +43,7 @@ impl QuorumOptions {
             }
         }
         for url in urls {
-            self.nodes.push(super::node(url.as_ref()).await?);
+            self.nodes.push(super::connect_quorum_member(url.as_ref()).await?);
         }
         self.open()
     }

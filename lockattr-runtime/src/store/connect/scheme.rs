@@ -1,6 +1,6 @@
 //! Parses URL schemes, and suggests corrections for URLs in the formats of other tools.
 
-use super::stores::{Driver, STORES, StoreEntry, setup};
+use super::stores::{Driver, STORES, StoreEntry, setup_error};
 use crate::error::LockError;
 use crate::store::support::scheme::normalize;
 
@@ -8,7 +8,7 @@ const EXAMPLES: &str =
     "use a URL such as `postgres://USER:PASSWORD@HOST/DB`, `redis://HOST:6379` or `sqlite:locks.db`";
 
 /// Maps default server ports to URL schemes.
-const PORTS: [(&str, &str); 6] = [
+const DEFAULT_PORTS: [(&str, &str); 6] = [
     ("2181", "zookeeper"),
     ("2379", "etcd"),
     ("3306", "mysql"),
@@ -20,25 +20,25 @@ const PORTS: [(&str, &str); 6] = [
 /// The URL's scheme, in lower case, and what follows its colon. Fails if no store has that scheme.
 pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
     if url.starts_with(['"', '\'', '`']) {
-        return Err(setup(
+        return Err(setup_error(
             "the URL starts with a quotation mark; remove the quotes, which `docker run --env-file` does not strip",
         ));
     }
     let Some((scheme, rest)) = url.split_once(':') else {
-        return Err(no_scheme());
+        return Err(missing_scheme());
     };
     let scheme = scheme.to_ascii_lowercase();
     // Also accept hyphens, as in `redis-sentinel:`.
     for scheme in [&scheme, &scheme.replace('-', "+")] {
-        if find(scheme).is_some() {
+        if find_store(scheme).is_some() {
             return Ok((scheme.clone(), rest));
         }
     }
-    Err(match instead(&scheme, rest) {
-        Some(advice) => setup(advice),
-        None if rest.starts_with("//") => unknown(&scheme),
+    Err(match suggest_correction(&scheme, rest) {
+        Some(advice) => setup_error(advice),
+        None if rest.starts_with("//") => unknown_scheme(&scheme),
         // In `user:password@tcp(host)/db`, the text before the colon is a username.
-        None => no_scheme(),
+        None => missing_scheme(),
     })
 }
 
@@ -63,17 +63,17 @@ pub(crate) fn parse(url: &str) -> Result<(), LockError> {
 }
 
 pub(super) fn driver(scheme: &str) -> Result<Driver, LockError> {
-    find(scheme).and_then(|store| store.driver).ok_or_else(|| unknown(scheme))
+    find_store(scheme).and_then(|store| store.driver).ok_or_else(|| unknown_scheme(scheme))
 }
 
-fn find(scheme: &str) -> Option<&'static StoreEntry> {
+fn find_store(scheme: &str) -> Option<&'static StoreEntry> {
     STORES.iter().find(|store| store.schemes.contains(&scheme))
 }
 
 /// Suggests a corrected URL, if possible. Echoes only the URL's scheme, or its host and port.
-fn instead(scheme: &str, rest: &str) -> Option<String> {
+fn suggest_correction(scheme: &str, rest: &str) -> Option<String> {
     let port = rest.split(['/', ',']).next().unwrap_or_default();
-    if let Some((port, missing)) = PORTS.iter().find(|(known, _)| *known == port)
+    if let Some((port, missing)) = DEFAULT_PORTS.iter().find(|(known, _)| *known == port)
         && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
     {
         return Some(format!("the URL has no scheme; use `{missing}://{scheme}:{port}`"));
@@ -86,19 +86,19 @@ fn instead(scheme: &str, rest: &str) -> Option<String> {
     })
 }
 
-pub(super) fn unknown(scheme: &str) -> LockError {
-    setup(match find(scheme).and_then(|store| store.feature) {
+pub(super) fn unknown_scheme(scheme: &str) -> LockError {
+    setup_error(match find_store(scheme).and_then(|store| store.feature) {
         Some(feature) => {
             format!("`{scheme}:` needs the Cargo feature `{feature}`; enable it on the lockattr dependency")
         }
         // A mistyped URL may have anything before its first colon, so that part is not shown.
         _ if !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)) => {
-            return no_scheme();
+            return missing_scheme();
         }
         _ => format!("unknown URL scheme `{scheme}:`; {EXAMPLES}"),
     })
 }
 
-fn no_scheme() -> LockError {
-    setup(format!("the URL has no scheme that lockattr knows; {EXAMPLES}"))
+fn missing_scheme() -> LockError {
+    setup_error(format!("the URL has no scheme that lockattr knows; {EXAMPLES}"))
 }

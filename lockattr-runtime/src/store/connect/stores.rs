@@ -15,12 +15,12 @@ pub(super) struct StoreEntry {
     pub(super) driver: Option<Driver>,
 }
 
-type Connecting<'a> = BoxFuture<'a, Result<Arc<dyn ErasedStore>, LockError>>;
+type ConnectFuture<'a> = BoxFuture<'a, Result<Arc<dyn ErasedStore>, LockError>>;
 
 /// Each function takes a URL, and the part after its scheme.
 #[derive(Clone, Copy)]
 pub(super) struct Driver {
-    pub(super) connect: for<'a> fn(&'a str, &'a str) -> Connecting<'a>,
+    pub(super) connect: for<'a> fn(&'a str, &'a str) -> ConnectFuture<'a>,
     #[cfg(any(test, fuzzing))]
     pub(super) parse: fn(&str, &str) -> Result<(), LockError>,
 }
@@ -56,18 +56,18 @@ stores! {
     "etcd" if "etcd": ["etcd"] => ETCD;
     "etcd-tls" if "etcd-tls-no-provider": ["etcds"] => ETCD;
     "kubernetes" if "kubernetes-core": ["kubernetes"] => driver!(
-        |url, _| backend::kubernetes::url::Url::parse(url).map_err(setup),
+        |url, _| backend::kubernetes::url::Url::parse(url).map_err(setup_error),
         backend::kubernetes::KubernetesStore::connect(url).await
     );
     "mongodb" if "mongodb-core": ["mongodb"] => MONGODB;
     // The application may enable the driver's `dns-resolver` itself, which only the store can detect.
     "mongodb-srv" if "mongodb-core": ["mongodb+srv"] => MONGODB;
     "mysql" if "mysql": ["mysql", "mariadb"] => driver!(
-        |url, _| backend::mysql::MySqlOptions::new().read(url).map_err(setup),
+        |url, _| backend::mysql::MySqlOptions::new().read(url).map_err(setup_error),
         backend::mysql::MySqlStore::connect(url).await
     );
     "postgres" if "postgres": ["postgres", "postgresql"] => driver!(
-        |url, _| backend::postgres::PostgresOptions::new().read(url).map_err(setup),
+        |url, _| backend::postgres::PostgresOptions::new().read(url).map_err(setup_error),
         backend::postgres::PostgresStore::connect(url).await
     );
     "redis" if "redis": [
@@ -77,25 +77,25 @@ stores! {
     "redis-tls" if "redis-tls-no-provider": [
         "rediss", "valkeys", "rediss+sentinel", "valkeys+sentinel", "rediss+cluster", "valkeys+cluster"
     ] => REDIS;
-    "sqlite" if "sqlite-system": ["sqlite"] => driver!(|_, rest| backend::sqlite::read_url(rest).map_err(setup), {
-        let (options, path) = backend::sqlite::read_url(rest).map_err(setup)?;
+    "sqlite" if "sqlite-system": ["sqlite"] => driver!(|_, rest| backend::sqlite::read_url(rest).map_err(setup_error), {
+        let (options, path) = backend::sqlite::read_url(rest).map_err(setup_error)?;
         options.open(path).await
     });
     "zookeeper" if "zookeeper": ["zookeeper", "zookeepers"] => driver!(
-        |url, _| backend::zookeeper::ZooKeeperOptions::new().read(url).map_err(setup),
+        |url, _| backend::zookeeper::ZooKeeperOptions::new().read(url).map_err(setup_error),
         backend::zookeeper::ZooKeeperStore::connect(url).await
     );
 }
 
-const BUILT_IN: Driver = driver!(|url, rest| memory(url, rest), memory(url, rest));
+const BUILT_IN: Driver = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
 #[cfg(feature = "etcd")]
 const ETCD: Driver = driver!(
-    |url, _| backend::etcd::EtcdOptions::new().read(url).map_err(setup),
+    |url, _| backend::etcd::EtcdOptions::new().read(url).map_err(setup_error),
     backend::etcd::EtcdStore::connect(url).await
 );
 #[cfg(feature = "mongodb-core")]
 const MONGODB: Driver = driver!(
-    |url, _| backend::mongodb::MongoDbOptions::new().read(url).map_err(setup),
+    |url, _| backend::mongodb::MongoDbOptions::new().read(url).map_err(setup_error),
     backend::mongodb::MongoDbStore::connect(url).await
 );
 #[cfg(feature = "redis")]
@@ -104,17 +104,17 @@ const REDIS: Driver = driver!(
     backend::redis::RedisStore::connect(url).await
 );
 
-pub(super) fn setup(reason: impl Into<String>) -> LockError {
+pub(super) fn setup_error(reason: impl Into<String>) -> LockError {
     LockError::Setup { reason: reason.into() }
 }
 
 /// Opens a `memory:` URL. A `quorum:` URL reaches this only when nested in another quorum, which is an error.
-fn memory(url: &str, rest: &str) -> Result<backend::memory::MemoryStore, LockError> {
+fn open_memory(url: &str, rest: &str) -> Result<backend::memory::MemoryStore, LockError> {
     if url.starts_with(['q', 'Q']) {
-        return Err(setup("quorums cannot be nested; list the stores in one quorum"));
+        return Err(setup_error("quorums cannot be nested; list the stores in one quorum"));
     }
     if !matches!(rest, "" | "//") {
-        return Err(setup("the memory store takes no path or parameters; use `memory:`"));
+        return Err(setup_error("the memory store takes no path or parameters; use `memory:`"));
     }
     Ok(backend::memory::MemoryStore::new())
 }

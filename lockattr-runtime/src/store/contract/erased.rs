@@ -19,7 +19,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     /// The concrete store, for downcasting.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any;
-    fn reach(&self) -> &Health;
+    fn health(&self) -> &Health;
     fn name(&self) -> &'static str;
     fn location(&self) -> Option<String>;
     fn default_prefix(&self) -> &'static str;
@@ -69,14 +69,14 @@ pub(crate) trait ErasedStore: Send + Sync {
 
 /// Erases the type of `store`.
 pub(crate) fn erase(store: impl Store) -> Arc<dyn ErasedStore> {
-    Arc::new(Erased { reach: Health::of(store.name()), store })
+    Arc::new(Erased { health: Health::new(store.name()), store })
 }
 
 struct Erased<S> {
     store: S,
     /// Tracks only acquisitions, renewals and releases: a client without permission to list or delete records can still
     /// lock.
-    reach: Health,
+    health: Health,
 }
 
 impl<S: Store> ErasedStore for Erased<S> {
@@ -87,14 +87,14 @@ impl<S: Store> ErasedStore for Erased<S> {
     fn as_any(&self) -> &dyn Any {
         &self.store
     }
-    fn reach(&self) -> &Health {
-        &self.reach
+    fn health(&self) -> &Health {
+        &self.health
     }
     fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async move { self.reach.note(pin!(self.store.acquire(lease))).await })
+        Box::pin(async move { self.health.track(pin!(self.store.acquire(lease))).await })
     }
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async move { self.reach.note(pin!(self.store.join(lease, waiting))).await })
+        Box::pin(async move { self.health.track(pin!(self.store.join(lease, waiting))).await })
     }
     fn waitlist<'a>(
         &'a self,
@@ -104,24 +104,24 @@ impl<S: Store> ErasedStore for Erased<S> {
         Box::pin(self.store.waitlist(lease, request))
     }
     fn renew<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Renewed, StoreError>> {
-        Box::pin(async move { self.reach.note(pin!(self.store.renew(lease))).await })
+        Box::pin(async move { self.health.track(pin!(self.store.renew(lease))).await })
     }
     fn release<'a>(
         &'a self,
         lease: &'a Lease,
         keep: Option<Duration>,
     ) -> BoxFuture<'a, Result<Released, StoreError>> {
-        Box::pin(async move { self.reach.note(pin!(self.store.release(lease, keep))).await })
+        Box::pin(async move { self.health.track(pin!(self.store.release(lease, keep))).await })
     }
     fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> BoxFuture<'a, Result<AcquiredMany, StoreError>> {
-        Box::pin(async move { self.reach.note(pin!(self.store.acquire_many(leases))).await })
+        Box::pin(async move { self.health.track(pin!(self.store.acquire_many(leases))).await })
     }
     fn release_many<'a>(
         &'a self,
         leases: &'a [Lease],
         keep: Option<Duration>,
     ) -> BoxFuture<'a, Result<Vec<Released>, StoreError>> {
-        Box::pin(async move { self.reach.note(pin!(self.store.release_many(leases, keep))).await })
+        Box::pin(async move { self.health.track(pin!(self.store.release_many(leases, keep))).await })
     }
     fn inspect<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
         Box::pin(self.store.inspect(key))

@@ -7,13 +7,13 @@ use crate::error::StoreError;
 use crate::lease::Lease;
 
 /// A store whose records can be locked (pinned) by one of the application's transactions.
-pub(crate) trait Pins: Store + Clone {
+pub(crate) trait PinStore: Store + Clone {
     /// The transaction's connection.
     type Connection: Send;
 
     /// Pins `leases` until the transaction ends. Returns `false` unless their owners hold all of them in the
     /// transaction's database.
-    fn keep(
+    fn pin_leases(
         &self,
         leases: &[Lease],
         transaction: &mut Self::Connection,
@@ -22,5 +22,5 @@ pub(crate) trait Pins: Store + Clone {
     /// Whether a transaction still pins `leases` for their owners. Does not wait for the transaction.
     ///
     /// A concurrent request can briefly be mistaken for the transaction, so the caller must check again.
-    fn is_kept(&self, leases: &[Lease]) -> impl Future<Output = Result<bool, StoreError>> + Send;
+    fn is_pinned(&self, leases: &[Lease]) -> impl Future<Output = Result<bool, StoreError>> + Send;
 }

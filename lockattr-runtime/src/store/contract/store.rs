@@ -335,7 +335,7 @@ pub enum Feature {
 
 impl Feature {
     /// Whether every store built on `rules::ops` supports this feature.
-    pub(crate) fn is_of_records(self) -> bool {
+    pub(crate) fn is_supported_by_rules(self) -> bool {
         matches!(
             self,
             Self::Shared

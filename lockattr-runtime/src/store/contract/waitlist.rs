@@ -8,24 +8,24 @@ use crate::lease::{Holder, Owner};
 /// The longest time between two polls. It leaves room to refresh a waitlist entry within two requests per second.
 pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
 /// How long an available key is reserved for the waiters ahead, which may be polling at the slowest rate.
-pub(crate) const GRACE: Duration = Duration::from_millis(700);
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_millis(700);
 
 /// Identifies a waitlist entry. Its low four bytes come from the waiter's owner, so that others can detect when it has
 /// been granted the key. A separate field would not work: earlier releases drop unknown fields when they rewrite a
 /// waitlist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PlaceId(pub(crate) u64);
+pub(crate) struct WaiterId(pub(crate) u64);
 
-impl PlaceId {
+impl WaiterId {
     /// The high byte, which signals to release 0.1.3 that this waiter neither expects nor performs a handoff.
-    const POLLS: u64 = 0x80 << 56;
+    const POLL_ONLY_FLAG: u64 = 0x80 << 56;
 
     pub(crate) fn new(owner: Owner) -> Self {
         let (high, low) = owner.as_uuid().as_u64_pair();
-        Self(Self::POLLS | (high ^ low) & (u64::MAX >> 8))
+        Self(Self::POLL_ONLY_FLAG | (high ^ low) & (u64::MAX >> 8))
     }
 
-    pub(crate) fn is_of(self, owner: Owner) -> bool {
+    pub(crate) fn matches_owner(self, owner: Owner) -> bool {
         (self.0 ^ Self::new(owner).0) << 32 == 0
     }
 }
@@ -33,14 +33,14 @@ impl PlaceId {
 /// An opaque request for [`Store::waitlist`](super::Store::waitlist).
 #[derive(Clone, Copy, Debug)]
 pub struct WaitlistRequest {
-    pub(crate) id: PlaceId,
+    pub(crate) id: WaiterId,
     /// The arrival time from an earlier response. It restores the position of a waiter whose entry was removed.
     pub(crate) arrival: Option<u64>,
     /// How much longer the caller will wait. Zero adds no entry, and removes an existing one.
     pub(crate) remaining: Duration,
     /// The first waiter at an earlier poll, which may have crashed, and for how long the key may have been available to
     /// it.
-    pub(crate) suspect: Option<(PlaceId, Duration)>,
+    pub(crate) suspected_waiter: Option<(WaiterId, Duration)>,
     /// The caller will almost certainly need an entry, so the store may append one without reading the list.
     pub(crate) is_contended: bool,
     /// The request must run after its owner's earlier requests, even if its caller has been cancelled.
@@ -48,8 +48,8 @@ pub struct WaitlistRequest {
 }
 
 impl WaitlistRequest {
-    pub(crate) fn new(id: PlaceId, remaining: Duration) -> Self {
-        Self { id, arrival: None, remaining, suspect: None, is_contended: false, is_cleanup: false }
+    pub(crate) fn new(id: WaiterId, remaining: Duration) -> Self {
+        Self { id, arrival: None, remaining, suspected_waiter: None, is_contended: false, is_cleanup: false }
     }
 }
 
@@ -59,17 +59,17 @@ pub struct WaitlistStatus {
     /// The waiter's arrival time, or `None` if it did not need an entry.
     pub(crate) arrival: Option<u64>,
     /// The number of waiters ahead of this one.
-    pub(crate) ahead: u32,
+    pub(crate) waiters_ahead: u32,
     /// The first of the waiters ahead, and the time until its entry expires.
-    pub(crate) first: Option<(PlaceId, Duration)>,
+    pub(crate) first_waiter: Option<(WaiterId, Duration)>,
     /// The number of other waiters, ahead or behind.
-    pub(crate) others: u32,
+    pub(crate) other_waiters: u32,
     /// An estimate of the time between two grants.
-    pub(crate) per_turn: Duration,
+    pub(crate) grant_interval: Duration,
     pub(crate) should_attempt: bool,
     /// The key's last fencing token. A change shows that the key was granted between two polls.
     pub(crate) token: u64,
-    pub(crate) key: KeyState,
+    pub(crate) key_state: KeyState,
 }
 
 #[derive(Clone, Debug)]

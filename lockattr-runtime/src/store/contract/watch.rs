@@ -24,18 +24,18 @@ pub enum Wake {
 pub struct Watch {
     poll: Box<PollWake>,
     number: u64,
-    direct: Arc<OnceLock<Box<Direct>>>,
+    inline_handler: Arc<OnceLock<Box<InlineHandler>>>,
 }
 
 type PollWake = dyn FnMut(&mut Context<'_>) -> Poll<Option<Wake>> + Send;
 /// Handles a notification on the thread that received it, or returns it as `Err` for delivery through the stream.
-pub(crate) type Direct = dyn Fn(Wake) -> Result<(), Wake> + Send + Sync;
+pub(crate) type InlineHandler = dyn Fn(Wake) -> Result<(), Wake> + Send + Sync;
 
 impl Watch {
     /// Creates a stream from a poll function, which returns `None` to end it.
     #[must_use]
     pub fn new(poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Wake>> + Send + 'static) -> Self {
-        Self { poll: Box::new(poll), number: 0, direct: Arc::default() }
+        Self { poll: Box::new(poll), number: 0, inline_handler: Arc::default() }
     }
 
     /// Sets an ID that is unique among the store's watches. Required for
@@ -65,14 +65,17 @@ impl Watch {
     }
 
     /// Sets the slot in which [`Watch::set_inline_handler`] stores its handler.
-    pub(crate) fn with_direct(self, inline_handler: Arc<OnceLock<Box<Direct>>>) -> Self {
-        Self { direct: inline_handler, ..self }
+    pub(crate) fn with_handler_slot(self, inline_handler: Arc<OnceLock<Box<InlineHandler>>>) -> Self {
+        Self { inline_handler, ..self }
     }
 
     /// Passes notifications to `handler` first, if the store supports that. The stream yields only those that it
     /// returns.
-    pub(crate) fn take_at_once(&self, handler: impl Fn(Wake) -> Result<(), Wake> + Send + Sync + 'static) {
-        self.direct.set(Box::new(handler)).ok();
+    pub(crate) fn set_inline_handler(
+        &self,
+        handler: impl Fn(Wake) -> Result<(), Wake> + Send + Sync + 'static,
+    ) {
+        self.inline_handler.set(Box::new(handler)).ok();
     }
 }
 

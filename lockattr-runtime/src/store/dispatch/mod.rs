@@ -21,8 +21,10 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 use self::operation::Operation;
-pub(crate) use self::operation::{Caller, check_caller, has_slot, mark_started, sequence, wait, yield_slot};
-use self::priority::Acquisitions;
+pub(crate) use self::operation::{
+    Caller, check_caller, has_slot, mark_started, sequence, wait_in_queue, yield_slot,
+};
+use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;
 use crate::error::StoreError;
 use crate::lease::AcquiredMany;
@@ -55,22 +57,22 @@ impl Limits {
 }
 
 #[derive(Clone)]
-pub(crate) struct Dispatcher(Arc<Shared>);
+pub(crate) struct Dispatcher(Arc<DispatcherInner>);
 
-struct Shared {
-    renewals: Queue,
-    releases: Queue,
-    others: Queue,
-    acquisitions: Acquisitions,
+struct DispatcherInner {
+    renewals: PriorityLimits,
+    releases: PriorityLimits,
+    others: PriorityLimits,
+    acquisitions: InFlightAcquisitions,
     dispatched: AtomicU64,
     succeeded: AtomicU64,
-    process: ForkGuard,
+    fork_guard: ForkGuard,
     /// Replaces the process's keeper in a simulation.
     keeper: Option<Arc<Keeper>>,
 }
 
-impl Shared {
-    fn queue(&self, priority: Priority) -> &Queue {
+impl DispatcherInner {
+    fn limits_for(&self, priority: Priority) -> &PriorityLimits {
         match priority {
             Priority::Renewal => &self.renewals,
             Priority::Release(_) => &self.releases,
@@ -79,12 +81,12 @@ impl Shared {
     }
 }
 
-struct Queue {
+struct PriorityLimits {
     pending: Arc<Semaphore>,
     slots: Arc<Semaphore>,
 }
 
-impl Queue {
+impl PriorityLimits {
     fn new(pending: usize, slots: usize) -> Self {
         Self { pending: Arc::new(Semaphore::new(pending)), slots: Arc::new(Semaphore::new(slots)) }
     }
@@ -92,30 +94,30 @@ impl Queue {
 
 impl Dispatcher {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self::with(limits, MAX_PENDING, None)
+        Self::with_options(limits, MAX_PENDING, None)
     }
 
     /// Runs operations on the test's own runtime, whose time can be paused.
     #[cfg(test)]
     pub(crate) fn simulated(limits: Limits) -> Self {
-        Self::with(limits, MAX_PENDING, Some(Arc::new(Keeper::on_current_runtime())))
+        Self::with_options(limits, MAX_PENDING, Some(Arc::new(Keeper::on_current_runtime())))
     }
 
-    fn with(limits: Limits, max_pending: usize, keeper: Option<Arc<Keeper>>) -> Self {
-        Self(Arc::new(Shared {
-            renewals: Queue::new(Semaphore::MAX_PERMITS, limits.renewals),
-            releases: Queue::new(max_pending, limits.releases),
-            others: Queue::new(max_pending, limits.others),
-            acquisitions: Acquisitions::default(),
+    fn with_options(limits: Limits, max_pending: usize, keeper: Option<Arc<Keeper>>) -> Self {
+        Self(Arc::new(DispatcherInner {
+            renewals: PriorityLimits::new(Semaphore::MAX_PERMITS, limits.renewals),
+            releases: PriorityLimits::new(max_pending, limits.releases),
+            others: PriorityLimits::new(max_pending, limits.others),
+            acquisitions: InFlightAcquisitions::default(),
             dispatched: AtomicU64::new(0),
             succeeded: AtomicU64::new(0),
-            process: ForkGuard::new(),
+            fork_guard: ForkGuard::new(),
             keeper,
         }))
     }
 
     pub(crate) fn is_forked(&self) -> bool {
-        self.0.process.is_forked()
+        self.0.fork_guard.is_forked()
     }
 
     /// Runs `work` as one operation, or as part of the current one. It sends its requests with [`send`](Self::send).
@@ -135,7 +137,7 @@ impl Dispatcher {
     ) -> impl Future<Output = Result<T, E>> + Send {
         let (inner, request): (_, BoxFuture<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
         let admitted = async move {
-            operation::admit(&inner.queue(Priority::current()).slots).await?;
+            operation::admit(&inner.limits_for(Priority::current()).slots).await?;
             request.await.inspect(|_| _ = inner.succeeded.fetch_add(1, Ordering::Relaxed))
         };
         async move { self.run(Priority::current(), admitted).await }
@@ -165,16 +167,16 @@ impl Dispatcher {
         check_fork(self.is_forked())?;
         let keeper = inner.keeper.clone().map_or_else(Keeper::get, Ok).map_err(StoreError::refused)?;
         let is_release = matches!(priority, Priority::Release(_));
-        let pending = Arc::clone(&inner.queue(priority).pending).try_acquire_owned();
+        let pending = Arc::clone(&inner.limits_for(priority).pending).try_acquire_owned();
         let pending = pending.map_err(|_| overloaded().with_retry_after(QUEUE_FULL_BACKOFF))?;
-        let acquisition = inner.acquisitions.begin(priority);
+        let acquisition = inner.acquisitions.register(priority);
         let timeout = queue_timeout::current().or((!is_release).then_some(DEFAULT_QUEUE_TIMEOUT));
         let (mut is_waiting, caller) = (!is_release).then(|| watch::channel(())).unzip();
         let operation = Operation::new(&inner, caller, timeout.map(|timeout| keeper.now() + timeout));
         let mut task = keeper.spawn(operation.scope(async move {
             let _guards = (pending, acquisition);
             if let Priority::Release(owner) = priority {
-                inner.acquisitions.until_ended(owner).await;
+                inner.acquisitions.wait_until_finished(owner).await;
             }
             work.await
         }));

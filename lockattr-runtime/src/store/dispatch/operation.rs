@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Priority, Shared, overloaded};
+use super::{DispatcherInner, Priority, overloaded};
 use crate::error::StoreError;
 use crate::rt::future::race;
 
@@ -23,7 +23,7 @@ tokio::task_local! {
 }
 
 pub(super) struct Operation {
-    dispatcher: Arc<Shared>,
+    dispatcher: Arc<DispatcherInner>,
     sequence: u64,
     /// How many of the dispatcher's requests had succeeded when this one arrived.
     succeeded_before: u64,
@@ -38,7 +38,7 @@ pub(super) struct Operation {
 
 impl Operation {
     pub(super) fn new(
-        dispatcher: &Arc<Shared>,
+        dispatcher: &Arc<DispatcherInner>,
         caller: Option<watch::Receiver<()>>,
         deadline: Option<Instant>,
     ) -> Self {
@@ -69,12 +69,12 @@ impl Operation {
 }
 
 /// Reads the current operation. Outside of one, as in a watch, returns the default, so nothing is queued or cancelled.
-fn with<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
+fn with_current<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
     CURRENT.try_with(read).unwrap_or_default()
 }
 
-pub(super) fn belongs_to(dispatcher: &Arc<Shared>) -> bool {
-    with(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
+pub(super) fn belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
+    with_current(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
 }
 
 /// Waits for the operation's slot before its first request. Before later requests, fails if the caller was cancelled.
@@ -82,8 +82,8 @@ pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
     if has_slot() {
         return check_caller();
     }
-    let slot = wait(Arc::clone(slots).acquire_owned()).await?;
-    with(|operation| {
+    let slot = wait_in_queue(Arc::clone(slots).acquire_owned()).await?;
+    with_current(|operation| {
         operation.slot.set(slot.ok());
         operation.is_admitted.set(true);
     });
@@ -92,26 +92,26 @@ pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
 }
 
 pub(crate) fn has_slot() -> bool {
-    with(|operation| operation.is_admitted.get())
+    with_current(|operation| operation.is_admitted.get())
 }
 
 /// Lets the next operation start while this one waits for a connection that may be dead.
 pub(crate) fn yield_slot() {
-    with(|operation| drop(operation.slot.take()));
+    with_current(|operation| drop(operation.slot.take()));
 }
 
 /// Records that the operation may have had an effect, after which it no longer times out in a queue.
 pub(crate) fn mark_started() {
-    with(|operation| operation.has_started.set(true));
+    with_current(|operation| operation.has_started.set(true));
 }
 
 pub(super) fn has_started() -> bool {
-    with(|operation| operation.has_started.get())
+    with_current(|operation| operation.has_started.get())
 }
 
 /// The operation's position in arrival order.
 pub(crate) fn sequence() -> u64 {
-    with(|operation| operation.sequence)
+    with_current(|operation| operation.sequence)
 }
 
 /// Awaits `ready`. Fails if the caller is cancelled or the operation's deadline passes first.
@@ -119,7 +119,7 @@ pub(crate) fn sequence() -> u64 {
 /// An operation that need not wait always proceeds, even if cancelled. A locker cannot know that an acquisition was
 /// never sent, so it retries the release until the lease would have expired, whereas a granted lease needs only one
 /// release.
-pub(crate) async fn wait<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
+pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
     let mut ready = pin!(ready);
     if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await {
         return Ok(output);
@@ -130,7 +130,8 @@ pub(crate) async fn wait<T>(ready: impl Future<Output = T>) -> Result<T, StoreEr
         cancelled()
     });
     let timeout = pin!(async {
-        let Some(deadline) = with(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
+        let Some(deadline) =
+            with_current(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
         else {
             return pending().await;
         };
@@ -159,7 +160,7 @@ impl Caller {
     pub(crate) fn current() -> Self {
         // An acquisition releases its earlier keys when a later one is busy.
         let is_release = matches!(Priority::current(), Priority::Release(_));
-        Self(with(|operation| operation.caller.clone().filter(|_| !is_release)))
+        Self(with_current(|operation| operation.caller.clone().filter(|_| !is_release)))
     }
 
     pub(crate) fn check(&self) -> Result<(), StoreError> {

@@ -40,28 +40,28 @@ impl Priority {
 
 /// Tracks in-flight acquisitions by owner.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Acquisitions(Arc<Mutex<Underway>>);
+pub(super) struct InFlightAcquisitions(Arc<Mutex<InFlightByOwner>>);
 
 /// Each owner's number of in-flight acquisitions, and a `Notify` that fires when the last one ends.
-type Underway = HashMap<Owner, (usize, Arc<Notify>)>;
+type InFlightByOwner = HashMap<Owner, (usize, Arc<Notify>)>;
 
 /// Counts an acquisition as in flight until dropped.
 #[derive(Debug)]
-pub(super) struct Acquisition {
-    all: Acquisitions,
+pub(super) struct InFlightGuard {
+    acquisitions: InFlightAcquisitions,
     owner: Owner,
 }
 
-impl Acquisitions {
+impl InFlightAcquisitions {
     /// Registers the request if it is an acquisition.
-    pub(super) fn begin(&self, priority: Priority) -> Option<Acquisition> {
+    pub(super) fn register(&self, priority: Priority) -> Option<InFlightGuard> {
         let Priority::Acquisition(owner) = priority else { return None };
         self.owners().entry(owner).or_default().0 += 1;
-        Some(Acquisition { all: self.clone(), owner })
+        Some(InFlightGuard { acquisitions: self.clone(), owner })
     }
 
     /// Waits until this owner has no acquisition in flight.
-    pub(super) async fn until_ended(&self, owner: Owner) {
+    pub(super) async fn wait_until_finished(&self, owner: Owner) {
         loop {
             let ended = self.owners().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
             let Some(ended) = ended else { return };
@@ -69,14 +69,14 @@ impl Acquisitions {
         }
     }
 
-    fn owners(&self) -> MutexGuard<'_, Underway> {
+    fn owners(&self) -> MutexGuard<'_, InFlightByOwner> {
         self.0.lock()
     }
 }
 
-impl Drop for Acquisition {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut owners = self.all.owners();
+        let mut owners = self.acquisitions.owners();
         if let Entry::Occupied(mut entry) = owners.entry(self.owner) {
             entry.get_mut().0 -= 1;
             if entry.get().0 == 0 {

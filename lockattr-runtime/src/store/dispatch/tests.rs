@@ -13,10 +13,10 @@ const SECOND: Duration = Duration::from_secs(1);
 /// One slot of each kind, and room for `max_pending` operations.
 fn dispatcher(max_pending: usize) -> Dispatcher {
     let limits = Limits { renewals: 1, releases: 1, others: 1 };
-    Dispatcher::with(limits, max_pending, Some(Arc::new(Keeper::on_current_runtime())))
+    Dispatcher::with_options(limits, max_pending, Some(Arc::new(Keeper::on_current_runtime())))
 }
 
-fn start<F: Future>(call: F) -> Pin<Box<F>> {
+fn poll_once<F: Future>(call: F) -> Pin<Box<F>> {
     let mut call = Box::pin(call);
     assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     call
@@ -33,7 +33,7 @@ async fn request(dispatcher: &Dispatcher, priority: Priority, latency: Duration)
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_rejects_the_excess_but_no_renewal_or_release() {
     let dispatcher = dispatcher(2);
-    let _stalled = [(); 2].map(|()| start(dispatcher.send(pending::<Result<(), StoreError>>())));
+    let _stalled = [(); 2].map(|()| poll_once(dispatcher.send(pending::<Result<(), StoreError>>())));
     let error = request(&dispatcher, Priority::Other, SECOND).await.unwrap_err();
     assert!(!error.is_unknown() && format_causes(&error).contains("overloaded"));
     for priority in [Priority::Renewal, Priority::Release(Owner::random())] {
@@ -42,7 +42,7 @@ async fn a_full_queue_rejects_the_excess_but_no_renewal_or_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_release_sends_its_next_request_after_its_caller_has_gone() {
+async fn only_a_release_sends_further_requests_after_cancellation() {
     let (dispatcher, owner) = (dispatcher(2), Owner::random());
     for priority in [Priority::Acquisition(owner), Priority::Renewal, Priority::Release(owner)] {
         let (inner, (server, received)) = (dispatcher.clone(), oneshot::channel());
@@ -50,24 +50,24 @@ async fn only_a_release_sends_its_next_request_after_its_caller_has_gone() {
             request(&inner, priority, SECOND).await?;
             inner.send(async { Ok::<_, StoreError>(server.send(())) }).await
         };
-        drop(start(dispatcher.run(priority, read_and_write)));
+        drop(poll_once(dispatcher.run(priority, read_and_write)));
         assert_eq!(received.await.is_ok(), priority == Priority::Release(owner));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_waits_for_its_owners_acquisition_however_long() {
+async fn a_release_waits_indefinitely_for_its_owners_acquisition() {
     let (dispatcher, owner, started) = (dispatcher(2), Owner::random(), tokio::time::Instant::now());
-    drop(start(request(&dispatcher, Priority::Acquisition(owner), SECOND * 60)));
+    drop(poll_once(request(&dispatcher, Priority::Acquisition(owner), SECOND * 60)));
     request(&dispatcher, Priority::Release(owner), Duration::ZERO).await.unwrap();
     assert!(started.elapsed() >= SECOND * 60);
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_store_that_makes_progress_is_overloaded() {
+async fn a_queue_timeout_reports_overload_only_if_other_requests_succeeded() {
     for (latency, is_overloaded) in [(SECOND * 6, true), (SECOND * 60, false)] {
         let dispatcher = dispatcher(3);
-        let _ahead = [(); 2].map(|()| start(request(&dispatcher, Priority::Other, latency)));
+        let _ahead = [(); 2].map(|()| poll_once(request(&dispatcher, Priority::Other, latency)));
         let error = request(&dispatcher, Priority::Other, latency).await.unwrap_err();
         assert_eq!((error.is_unknown(), error.retry_after().is_some()), (false, is_overloaded));
     }

@@ -80,7 +80,7 @@ impl<S: Store> FaultStore<S> {
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send,
     {
-        let fault = self.faults.take(verb);
+        let fault = self.faults.next_fault(verb);
         let (inner, faults) = (Arc::clone(&self.inner), self.faults.clone());
         let sent = tokio::spawn(async move {
             match fault {
@@ -88,7 +88,7 @@ impl<S: Store> FaultStore<S> {
                 Some(Fault::LateRequest(delay)) => {
                     tokio::time::sleep(delay).await;
                     let response = request(inner).await;
-                    faults.arrive();
+                    faults.record_late_request();
                     response
                 }
                 Some(Fault::LateAnswer(delay)) => {

@@ -55,16 +55,16 @@ pub enum Fault {
 
 /// The fault configuration of a [`FaultStore`](super::FaultStore), shared between clones.
 #[derive(Clone, Debug, Default)]
-pub struct Faults(Arc<Mutex<Script>>);
+pub struct Faults(Arc<Mutex<FaultState>>);
 
 #[derive(Debug, Default)]
-struct Script {
-    next: HashMap<Verb, VecDeque<Fault>>,
+struct FaultState {
+    queued: HashMap<Verb, VecDeque<Fault>>,
     always: HashMap<Verb, Fault>,
-    cut: Option<Fault>,
-    hidden: HashSet<Feature>,
+    partition: Option<Fault>,
+    hidden_features: HashSet<Feature>,
     calls: HashMap<Verb, usize>,
-    arrived: usize,
+    late_requests_completed: usize,
 }
 
 impl Faults {
@@ -75,13 +75,13 @@ impl Faults {
 
     /// Queues `fault` for `count` `verb` requests, after any faults already queued.
     pub fn times(&self, verb: Verb, count: usize, fault: Fault) {
-        self.script().next.entry(verb).or_default().extend(std::iter::repeat_n(fault, count));
+        self.state().queued.entry(verb).or_default().extend(std::iter::repeat_n(fault, count));
     }
 
     /// Injects `fault` into every `verb` request until [`heal`](Self::heal). Faults queued with
     /// [`once`](Self::once) and [`times`](Self::times) come first.
     pub fn always(&self, verb: Verb, fault: Fault) {
-        self.script().always.insert(verb, fault);
+        self.state().always.insert(verb, fault);
     }
 
     /// Simulates a network partition: every request is lost until [`heal`](Self::heal). Overrides all other
@@ -93,52 +93,52 @@ impl Faults {
 
     /// Injects `fault` into every request until [`heal`](Self::heal). Overrides all other faults.
     pub fn cut_with(&self, fault: Fault) {
-        self.script().cut = Some(fault);
+        self.state().partition = Some(fault);
     }
 
     /// Clears all faults. Requests that are already hanging or delayed are unaffected.
     pub fn heal(&self) {
-        let mut script = self.script();
-        script.cut = None;
-        script.next.clear();
+        let mut script = self.state();
+        script.partition = None;
+        script.queued.clear();
         script.always.clear();
     }
 
     /// Makes the store report that it does not support `feature`.
     pub fn hide(&self, feature: Feature) {
-        self.script().hidden.insert(feature);
+        self.state().hidden_features.insert(feature);
     }
 
     /// Returns the number of `verb` requests made so far.
     #[must_use]
     pub fn calls(&self, verb: Verb) -> usize {
-        self.script().calls.get(&verb).copied().unwrap_or_default()
+        self.state().calls.get(&verb).copied().unwrap_or_default()
     }
 
     /// How many [late requests](Fault::LateRequest) the store has completed.
-    pub(crate) fn arrived(&self) -> usize {
-        self.script().arrived
+    pub(crate) fn late_requests_completed(&self) -> usize {
+        self.state().late_requests_completed
     }
 
-    pub(super) fn arrive(&self) {
-        self.script().arrived += 1;
+    pub(super) fn record_late_request(&self) {
+        self.state().late_requests_completed += 1;
     }
 
     pub(super) fn hides(&self, feature: Feature) -> bool {
-        self.script().hidden.contains(&feature)
+        self.state().hidden_features.contains(&feature)
     }
 
     /// Counts a request, and returns its fault.
-    pub(super) fn take(&self, verb: Verb) -> Option<Fault> {
-        let mut script = self.script();
+    pub(super) fn next_fault(&self, verb: Verb) -> Option<Fault> {
+        let mut script = self.state();
         *script.calls.entry(verb).or_default() += 1;
         script
-            .cut
-            .or_else(|| script.next.get_mut(&verb).and_then(VecDeque::pop_front))
+            .partition
+            .or_else(|| script.queued.get_mut(&verb).and_then(VecDeque::pop_front))
             .or_else(|| script.always.get(&verb).copied())
     }
 
-    fn script(&self) -> MutexGuard<'_, Script> {
+    fn state(&self) -> MutexGuard<'_, FaultState> {
         self.0.lock()
     }
 }

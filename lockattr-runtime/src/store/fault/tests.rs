@@ -14,7 +14,7 @@ async fn is_held(store: &FaultStore<MemoryStore>, key: &str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_has_an_effect_and_a_lost_request_has_none() {
+async fn a_lost_response_has_an_effect_and_a_lost_request_has_none() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     store.faults().once(Verb::Acquire, Fault::LoseRequest);
@@ -30,20 +30,20 @@ async fn a_lost_answer_has_an_effect_and_a_lost_request_has_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_request_lands_although_its_caller_has_gone() {
+async fn a_late_request_is_applied_after_its_caller_is_cancelled() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().once(Verb::Acquire, Fault::LateRequest(LONG));
     let lease = lease("a");
     assert!(tokio::time::timeout(LONG / 2, store.acquire(&lease)).await.is_err());
     assert!(!is_held(&store, "a").await);
-    assert_eq!(store.faults().arrived(), 0);
+    assert_eq!(store.faults().late_requests_completed(), 0);
     tokio::time::sleep(LONG).await;
     assert!(is_held(&store, "a").await);
-    assert_eq!(store.faults().arrived(), 1);
+    assert_eq!(store.faults().late_requests_completed(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_answer_follows_an_effect_at_once() {
+async fn a_late_response_does_not_delay_the_effect() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().once(Verb::Acquire, Fault::LateAnswer(LONG));
     let started = tokio::time::Instant::now();
@@ -56,7 +56,7 @@ async fn a_late_answer_follows_an_effect_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeated_release_lands_on_whoever_holds_it_then() {
+async fn a_duplicate_release_does_not_affect_the_next_holder() {
     let store = FaultStore::new(MemoryStore::new());
     let (first, second) = (lease("a"), lease("a"));
     store.acquire(&first).await.unwrap();
@@ -69,7 +69,7 @@ async fn a_repeated_release_lands_on_whoever_holds_it_then() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_goes_before_all_else_and_ends_with_heal() {
+async fn a_partition_overrides_other_faults_until_healed() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().always(Verb::Renew, Fault::Refuse);
     store.faults().cut();
@@ -83,7 +83,7 @@ async fn a_cut_goes_before_all_else_and_ends_with_heal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_hangs_never_lands() {
+async fn a_hanging_request_is_never_applied() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().cut_with(Fault::Hang);
     let lease = lease("a");
@@ -92,7 +92,7 @@ async fn a_request_that_hangs_never_lands() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_atomic_step_each_key_is_a_request() {
+async fn without_atomic_many_each_key_takes_its_own_request() {
     let store = FaultStore::new(MemoryStore::new());
     let leases = [lease("a"), lease("b"), lease("c")];
     store.acquire_many(&leases).await.unwrap();
@@ -111,7 +111,7 @@ async fn without_an_atomic_step_each_key_is_a_request() {
 }
 
 #[test]
-fn what_is_plain_is_passed_on() {
+fn store_properties_are_forwarded_unless_hidden() {
     let store = FaultStore::new(MemoryStore::new());
     assert_eq!((store.name(), store.default_prefix()), ("memory", ""));
     assert_eq!(store.ttl_range(), MemoryStore::new().ttl_range());

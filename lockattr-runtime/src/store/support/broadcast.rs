@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use crate::lease::Turn;
 use crate::rt::fork::ForkGuard;
 use crate::rt::sync::Mutex;
-use crate::store::contract::watch::Direct;
+use crate::store::contract::watch::InlineHandler;
 use crate::store::contract::{Wake, Watch};
 
 const MOST: usize = 1024;
@@ -24,7 +24,7 @@ pub(crate) struct Mailbox {
     number: u64,
     mail: Mutex<Mail>,
     /// Handles messages addressed to this watcher without waking its task.
-    direct: Arc<OnceLock<Box<Direct>>>,
+    direct: Arc<OnceLock<Box<InlineHandler>>>,
 }
 
 impl fmt::Debug for Mailbox {
@@ -173,7 +173,7 @@ impl Broadcast {
         watchers.push(Arc::downgrade(&mailbox));
         drop(watchers);
         let reader = Reader { mailbox, give_back: Box::new(release_grant), process: ForkGuard::new() };
-        Watch::new(move |cx| reader.poll(cx)).numbered(id).with_direct(inline_handler)
+        Watch::new(move |cx| reader.poll(cx)).numbered(id).with_handler_slot(inline_handler)
     }
 
     pub(crate) fn watchers(&self) -> MutexGuard<'_, Vec<Weak<Mailbox>>> {

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use crate::store::contract::waitlist::{GRACE, KeyState, MAX_POLL_INTERVAL, WaitlistStatus};
+use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaitlistStatus};
 use crate::time::Moment;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
@@ -27,8 +27,8 @@ pub(super) fn after_rejections(count: u32, waited: Duration) -> Duration {
 
 /// The time until the next poll, given a `status` that is `elapsed` old.
 pub(super) fn interval(status: &WaitlistStatus, elapsed: Duration) -> Duration {
-    let per_turn = status.per_turn.clamp(MS * 3, MS * 60);
-    match (status.ahead, &status.key) {
+    let per_turn = status.grant_interval.clamp(MS * 3, MS * 60);
+    match (status.waiters_ahead, &status.key_state) {
         (0, KeyState::Held { age, .. }) => ((*age + elapsed) / 16).clamp(MS / 2, MS * 20),
         (0, KeyState::Available { .. }) => (elapsed / 16).clamp(MS / 2, MS * 20),
         (ahead, _) => (per_turn * ahead / 2).min(MS * (200 + 10 * ahead)).min(MAX_POLL_INTERVAL),
@@ -61,7 +61,7 @@ impl Pacing {
     }
 
     pub(super) fn observe(&mut self, key: &str, status: &WaitlistStatus, is_first_read: bool, now: Moment) {
-        let is_contended = status.others > 0 || matches!(status.key, KeyState::Held { .. });
+        let is_contended = status.other_waiters > 0 || matches!(status.key_state, KeyState::Held { .. });
         // A waiter always finds the key available eventually, which predicts nothing about the next call.
         if is_contended || is_first_read {
             self.entry(key).contended_until = if is_contended { now + CONTENTION_TTL } else { now };
@@ -87,14 +87,14 @@ impl Pacing {
     pub(super) fn reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.released?;
         let next = &mut self.next_probe[class];
-        (now < released + GRACE && *next <= now).then(|| {
-            *next = now + GRACE;
+        (now < released + GRACE_PERIOD && *next <= now).then(|| {
+            *next = now + GRACE_PERIOD;
             class
         })
     }
 
     pub(super) fn probed(&mut self, class: usize, sent: Moment, now: Moment) {
-        self.next_probe[class] = sent + (now.since(sent) * PROBE_SHARE).clamp(MS * 10, GRACE);
+        self.next_probe[class] = sent + (now.since(sent) * PROBE_SHARE).clamp(MS * 10, GRACE_PERIOD);
     }
 
     fn get(&self, key: &str) -> Option<&KeyHistory> {

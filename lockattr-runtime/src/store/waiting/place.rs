@@ -13,7 +13,7 @@ use super::{Join, NextPoll, Response, StoreQueue};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until;
 use crate::store::contract::waitlist::{
-    GRACE, KeyState, MAX_POLL_INTERVAL, PlaceId, WaitlistRequest, WaitlistStatus,
+    GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaiterId, WaitlistRequest, WaitlistStatus,
 };
 use crate::time::Moment;
 
@@ -29,7 +29,7 @@ pub(super) struct Place {
     pub(super) index: usize,
     queue: Arc<StoreQueue>,
     permit: Option<OwnedSemaphorePermit>,
-    id: PlaceId,
+    id: WaiterId,
     lease: Lease,
     /// When the caller began to wait.
     started: Moment,
@@ -40,7 +40,7 @@ pub(super) struct Place {
     /// The last response, and when it came.
     status: Option<(WaitlistStatus, Moment)>,
     /// The first waiter, and since when the key may have been available to it.
-    suspect: Option<(PlaceId, Moment)>,
+    suspect: Option<(WaiterId, Moment)>,
     /// How many attempts in a row were rejected although the list had called for them.
     rejections: u32,
 }
@@ -60,7 +60,7 @@ impl Place {
             index,
             queue: Arc::clone(client),
             permit: Some(permit),
-            id: PlaceId::new(owner),
+            id: WaiterId::new(owner),
             lease: leases[index].clone(),
             started: params.started,
             is_contended,
@@ -79,8 +79,10 @@ impl Place {
         params: Join,
         arrival: &mut Option<u64>,
     ) -> Option<Response> {
-        let is_first =
-            self.status.as_ref().is_some_and(|(status, _)| status.ahead == 0 && status.arrival.is_some());
+        let is_first = self
+            .status
+            .as_ref()
+            .is_some_and(|(status, _)| status.waiters_ahead == 0 && status.arrival.is_some());
         // An attempt at several keys may write to the earlier ones.
         let is_cheap = leases.len() == 1;
         if std::mem::take(&mut self.is_unanswered) || is_first && is_cheap && !self.needs_refresh() {
@@ -92,7 +94,7 @@ impl Place {
             return None;
         }
         self.rejections = 0;
-        let (remaining, holder) = match status.key {
+        let (remaining, holder) = match status.key_state {
             KeyState::Held { remaining, holder, .. } => (remaining, holder),
             KeyState::Available { .. } => (Duration::ZERO, None),
         };
@@ -114,7 +116,7 @@ impl Place {
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         let request = WaitlistRequest {
             arrival: *arrival,
-            suspect: self.suspect.map(|(id, since)| (id, sent.since(since))),
+            suspected_waiter: self.suspect.map(|(id, since)| (id, sent.since(since))),
             is_contended: params.is_front && self.is_contended && self.status.is_none(),
             ..WaitlistRequest::new(self.id, remaining)
         };
@@ -137,7 +139,8 @@ impl Place {
     pub(super) async fn reserve(&mut self, leases: &[Lease], params: Join, arrival: &mut Option<u64>) {
         let now = self.queue.env.now();
         if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVE_INTERVAL) {
-            self.read(leases, Join { deadline: params.deadline.min(now + GRACE), ..params }, arrival).await;
+            self.read(leases, Join { deadline: params.deadline.min(now + GRACE_PERIOD), ..params }, arrival)
+                .await;
         }
     }
 
@@ -146,7 +149,7 @@ impl Place {
         let waited = self.queue.env.now().since(self.started);
         // If the list showed the key as available, the attempt has probably lost a race.
         let is_chronic = |status: &WaitlistStatus| {
-            matches!(status.key, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
+            matches!(status.key_state, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
         };
         let after = match &self.status {
             _ if self.is_unanswered => pacing::after_rejections(1, waited),
@@ -169,9 +172,10 @@ impl Place {
     /// Suspects the first waiter if the key is available, or was granted to a caller without an entry. Otherwise such
     /// callers could hide a dead waiter indefinitely.
     fn update_suspect(&mut self, status: &WaitlistStatus, now: Moment) {
-        let first = status.first.map(|(id, _)| id);
-        let before = self.status.as_ref().filter(|(before, _)| before.first.map(|(id, _)| id) == first);
-        let since = match (&status.key, before) {
+        let first = status.first_waiter.map(|(id, _)| id);
+        let before =
+            self.status.as_ref().filter(|(before, _)| before.first_waiter.map(|(id, _)| id) == first);
+        let since = match (&status.key_state, before) {
             (KeyState::Available { idle }, _) if !idle.is_zero() => Some(now - *idle),
             (KeyState::Available { .. }, _) => Some(before.map_or(now, |(_, at)| *at)),
             (KeyState::Held { .. }, Some((before, _))) if before.token != status.token => Some(now),
@@ -188,7 +192,7 @@ impl Place {
         // The interval includes the round trip. Far back in the list it also grows with latency, to relieve a slow
         // store.
         let latency = now.since(sent);
-        let relief = (latency * status.ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
+        let relief = (latency * status.waiters_ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
         let mut after = interval.saturating_sub(latency).max(relief).max(pacing::backoff(waited));
         // Readers all poll as if they were first.
         if self.lease.mode == Mode::Shared {
@@ -198,10 +202,12 @@ impl Place {
         if !remaining.is_zero() && pacing::backoff(waited) < MAX_POLL_INTERVAL {
             after = after.min(remaining);
         }
-        if let (KeyState::Available { idle }, Some((_, expires_in))) = (&status.key, status.first) {
+        if let (KeyState::Available { idle }, Some((_, expires_in))) =
+            (&status.key_state, status.first_waiter)
+        {
             after = after.min(expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
         }
-        NextPoll { after, wakes_on_release: status.ahead <= 1 }
+        NextPoll { after, wakes_on_release: status.waiters_ahead <= 1 }
     }
 }
 

@@ -166,7 +166,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
             hold.renewal_error.lock().get_or_insert_with(timed_out);
             slot.timed_out();
             hold.update(|validity| validity.renewal_failed(now, random));
-            shared.store.reach().silent(now.since(sent));
+            shared.store.health().record_timeout(now.since(sent));
             observe::renewal_failed(hold.name(), shared.store.name(), now, None);
         }
     }

@@ -136,7 +136,7 @@ impl<C: Cells> Store for CellStore<C> {
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Watch => *self.is_watched.get_or_init(|| self.cells().has_watch()),
-            _ => feature.is_of_records(),
+            _ => feature.is_supported_by_rules(),
         }
     }
 

@@ -225,7 +225,7 @@ impl Store for MongoDbStore {
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Watch => self.listener.is_some(),
-            _ => feature.is_of_records(),
+            _ => feature.is_supported_by_rules(),
         }
     }
 

@@ -6,13 +6,17 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use super::{MySqlStore, done, error, queries};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease};
-use crate::store::contract::pin::Pins;
+use crate::store::contract::pin::PinStore;
 use crate::store::dispatch::Priority;
 
-impl Pins for MySqlStore {
+impl PinStore for MySqlStore {
     type Connection = MySqlConnection;
 
-    async fn keep(&self, leases: &[Lease], transaction: &mut MySqlConnection) -> Result<bool, StoreError> {
+    async fn pin_leases(
+        &self,
+        leases: &[Lease],
+        transaction: &mut MySqlConnection,
+    ) -> Result<bool, StoreError> {
         let (count, table) = (leases.len(), &self.0.table);
         let mut locking = sqlx::query(AssertSqlSafe(queries::pin(table, count))).persistent(false);
         let mut checking = sqlx::query(AssertSqlSafe(queries::pinned(table, count))).persistent(false);
@@ -30,7 +34,7 @@ impl Pins for MySqlStore {
             Err(error) => error::of_pin(error, table).map_or(Ok(false), Err),
         }
     }
-    async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
+    async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let table = &self.0.table;
         if done(&Priority::Renewal.scope(self.0.run(queries::owned(table, leases))).await?, "is_owned")? == 0
         {

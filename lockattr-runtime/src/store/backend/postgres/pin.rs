@@ -6,14 +6,14 @@ use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use super::{PostgresStore, error, queries};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease};
-use crate::store::contract::pin::Pins;
+use crate::store::contract::pin::PinStore;
 use crate::store::dispatch::Priority;
 use crate::store::support::sql::Server as _;
 
-impl Pins for PostgresStore {
+impl PinStore for PostgresStore {
     type Connection = PgConnection;
 
-    async fn keep(&self, leases: &[Lease], transaction: &mut PgConnection) -> Result<bool, StoreError> {
+    async fn pin_leases(&self, leases: &[Lease], transaction: &mut PgConnection) -> Result<bool, StoreError> {
         let text = AssertSqlSafe(queries::pin(&self.0.table, leases.len()));
         // A proxy does not change connections within a transaction, so the statement may be prepared.
         let mut query = sqlx::query(text).persistent(false);
@@ -26,7 +26,7 @@ impl Pins for PostgresStore {
         }
     }
 
-    async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
+    async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let rows = Priority::Renewal.scope(self.0.run(queries::is_kept(&self.0.table, leases))).await?;
         rows.first().ok_or_else(Postgres::unexpected)?.try_get("is_kept").map_err(Postgres::unreadable)
     }

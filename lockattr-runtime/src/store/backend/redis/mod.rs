@@ -119,7 +119,7 @@ impl Store for RedisStore {
             Feature::AtomicMany => !self.0.is_sharded(),
             Feature::Queue => locks::has_queue(&self.0),
             Feature::Watch => !self.0.node.is_deaf(),
-            _ => feature.is_of_records(),
+            _ => feature.is_supported_by_rules(),
         }
     }
 

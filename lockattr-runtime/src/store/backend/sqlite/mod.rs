@@ -133,7 +133,7 @@ impl Store for SqliteStore {
         match feature {
             Feature::AtomicMany => true,
             Feature::Watch => cfg!(unix),
-            _ => feature.is_of_records(),
+            _ => feature.is_supported_by_rules(),
         }
     }
 

@@ -15,17 +15,21 @@ use super::connection::path::resolve;
 use super::{SqliteStore, error, records};
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::contract::pin::Pins;
+use crate::store::contract::pin::PinStore;
 use crate::store::dispatch::Priority;
 use std::sync::Arc;
 
 /// How long the file must stay write-locked to count as pinned. Ordinary requests only lock it briefly.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-impl Pins for SqliteStore {
+impl PinStore for SqliteStore {
     type Connection = SqliteConnection;
 
-    async fn keep(&self, leases: &[Lease], transaction: &mut SqliteConnection) -> Result<bool, StoreError> {
+    async fn pin_leases(
+        &self,
+        leases: &[Lease],
+        transaction: &mut SqliteConnection,
+    ) -> Result<bool, StoreError> {
         let keys = leases.iter().map(|lease| &*lease.key);
         let rows = self
             .0
@@ -44,7 +48,7 @@ impl Pins for SqliteStore {
     }
 
     /// Uses a separate connection, because the store's own may be blocked in a renewal that waits for the transaction.
-    async fn is_kept(&self, leases: &[Lease]) -> Result<bool, StoreError> {
+    async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let (connection, leases) = (Arc::clone(&self.0), leases.to_vec());
         // Bypass the dispatcher's slots, which blocked renewals may have used up.
         self.0

@@ -51,7 +51,7 @@ impl Lane {
         if !was_draining {
             tokio::spawn(Arc::clone(self).drain(store.clone(), kind));
         }
-        match dispatch::wait(&mut outcome).await {
+        match dispatch::wait_in_queue(&mut outcome).await {
             Ok(outcome) => return outcome.map_err(|_| interrupted())?,
             Err(error) if self.0.lock().queue.remove(&id).is_some() => return Err(error),
             Err(_) => {}

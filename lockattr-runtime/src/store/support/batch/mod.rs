@@ -154,7 +154,7 @@ pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<Optio
         if let Some(applied) = submit(store, Verb::Release, lease).await? {
             return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));
         }
-        dispatch::wait(store.batcher().skipped_releases.acquire()).await?.ok()
+        dispatch::wait_in_queue(store.batcher().skipped_releases.acquire()).await?.ok()
     } else {
         None
     };

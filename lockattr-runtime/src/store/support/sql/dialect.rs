@@ -66,7 +66,7 @@ pub(crate) trait Dialect: Server {
     fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> impl Future<Output = Response> + Send;
 
     fn supports(_store: &SqlStore<Self>, feature: Feature) -> bool {
-        feature.is_of_records()
+        feature.is_supported_by_rules()
     }
 
     fn watch(_store: &SqlStore<Self>) -> Option<Watch> {

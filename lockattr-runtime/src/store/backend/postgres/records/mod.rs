@@ -135,7 +135,7 @@ impl Dialect for Postgres {
         match feature {
             Feature::AtomicMany => true,
             Feature::Watch => store.state.notifies,
-            _ => feature.is_of_records(),
+            _ => feature.is_supported_by_rules(),
         }
     }
 

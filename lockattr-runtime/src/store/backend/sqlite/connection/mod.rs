@@ -156,7 +156,7 @@ impl Connection {
 
     /// Waits for the earlier requests of this process, with a timeout.
     async fn in_time<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
-        let lock = dispatch::wait(tokio::time::timeout(self.patience.max(LEAST_QUEUE), lock)).await;
+        let lock = dispatch::wait_in_queue(tokio::time::timeout(self.patience.max(LEAST_QUEUE), lock)).await;
         lock?.map_err(|_| {
             StoreError::refused(
                 "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \

@@ -76,7 +76,7 @@ impl<DB: Server> Pool<DB> {
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
     ) -> Result<Vec<DB::Row>, Failed> {
-        let permit = dispatch::wait(self.in_flight.acquire()).await?.ok();
+        let permit = dispatch::wait_in_queue(self.in_flight.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
         let mut request = pin!(self.request(build_sql, &was_sent_promptly));
         if let Ok(response) = timeout(SILENCE, &mut request).await {
