@@ -17,24 +17,24 @@ pub(crate) const STORES: [&str; 7] =
     ["sqlite", "postgres", "mysql", "mongodb", "etcd", "zookeeper", "kubernetes"];
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const STEADY_TASKS: u32 = 32;
-const STEADY: Duration = Duration::from_secs(2);
+const STEADY_DURATION: Duration = Duration::from_secs(2);
 /// How long an overloaded call keeps trying, whatever shorter `wait` it has.
-const WINDOW: Duration = Duration::from_secs(5);
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Kind = (&'static str, fn(&Locker, String) -> LockBuilder);
+type CallKind = (&'static str, fn(&Locker, String) -> LockBuilder);
 
-const KINDS: [Kind; 8] = [
-    ("one key", |locker, key| locker.lock(key).wait(WINDOW)),
-    ("two keys", |locker, key| two(locker, &key).wait(WINDOW)),
-    ("two keys, `wait` of 500 ms", |locker, key| two(locker, &key).wait(WINDOW / 10)),
-    ("two keys, no `wait`", |locker, key| two(locker, &key)),
-    ("reader", |locker, key| locker.lock(key).read(true).wait(WINDOW)),
-    ("permit", |locker, key| locker.lock(key).permits(3).wait(WINDOW)),
-    ("`once_per`", |locker, key| locker.lock(key).once_per(Duration::from_secs(3600)).wait(WINDOW)),
-    ("`min_hold`", |locker, key| locker.lock(key).min_hold(Duration::from_secs(30)).wait(WINDOW)),
+const CALL_KINDS: [CallKind; 8] = [
+    ("one key", |locker, key| locker.lock(key).wait(OVERLOAD_TIMEOUT)),
+    ("two keys", |locker, key| lock_two_keys(locker, &key).wait(OVERLOAD_TIMEOUT)),
+    ("two keys, `wait` of 500 ms", |locker, key| lock_two_keys(locker, &key).wait(OVERLOAD_TIMEOUT / 10)),
+    ("two keys, no `wait`", |locker, key| lock_two_keys(locker, &key)),
+    ("reader", |locker, key| locker.lock(key).read(true).wait(OVERLOAD_TIMEOUT)),
+    ("permit", |locker, key| locker.lock(key).permits(3).wait(OVERLOAD_TIMEOUT)),
+    ("`once_per`", |locker, key| locker.lock(key).once_per(Duration::from_secs(3600)).wait(OVERLOAD_TIMEOUT)),
+    ("`min_hold`", |locker, key| locker.lock(key).min_hold(Duration::from_secs(30)).wait(OVERLOAD_TIMEOUT)),
 ];
 
-fn two(locker: &Locker, key: &str) -> LockBuilder {
+fn lock_two_keys(locker: &Locker, key: &str) -> LockBuilder {
     locker.lock_many([format!("{key}:from"), format!("{key}:to")])
 }
 
@@ -53,7 +53,8 @@ pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
     let url = match &server {
         Some(server) => {
             // On a dedicated thread, so that the burst does not delay the link.
-            let link = crate::thread().spawn(proxy::distant(server.place.address(), ROUND_TRIP));
+            let link =
+                crate::spawn_runtime_thread().spawn(proxy::distant(server.place.address(), ROUND_TRIP));
             server.url_at(link.await??)
         }
         None => format!("sqlite:{}", directory.path().join("locks.db").display()),
@@ -62,22 +63,22 @@ pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
         "\n| {store} | calls | completed | against a steady load | errors without overload | held locks lost |"
     );
     println!("|---|--:|--:|--:|--:|--:|");
-    for (number, kind) in KINDS.into_iter().enumerate() {
+    for (number, kind) in CALL_KINDS.into_iter().enumerate() {
         let locker = Locker::connect(&url).await?.prefix(&format!("{number}:"))?;
-        row(&locker, kind).await?;
+        measure_burst(&locker, kind).await?;
         while !locker.shutdown(Duration::ZERO).await.is_empty() {}
     }
     Ok(())
 }
 
 /// How many calls a steady load completes in `WINDOW`.
-async fn capacity(locker: &Locker, (_, request): Kind) -> Result<u128, LockError> {
+async fn capacity(locker: &Locker, (_, request): CallKind) -> Result<u128, LockError> {
     let (started, mut tasks) = (Instant::now(), JoinSet::new());
     for task in 0..STEADY_TASKS {
         let locker = locker.clone();
         tasks.spawn(async move {
             let mut done = 0;
-            while started.elapsed() < STEADY {
+            while started.elapsed() < STEADY_DURATION {
                 request(&locker, format!("steady:{task}:{done}")).run(async |_| ()).await?;
                 done += 1;
             }
@@ -85,14 +86,14 @@ async fn capacity(locker: &Locker, (_, request): Kind) -> Result<u128, LockError
         });
     }
     let done: Result<u128, LockError> = tasks.join_all().await.into_iter().sum();
-    Ok(done? * WINDOW.as_millis() / started.elapsed().as_millis())
+    Ok(done? * OVERLOAD_TIMEOUT.as_millis() / started.elapsed().as_millis())
 }
 
-async fn row(locker: &Locker, kind: Kind) -> Result<(), Failure> {
+async fn measure_burst(locker: &Locker, kind: CallKind) -> Result<(), Failure> {
     let capacity = capacity(locker, kind).await?;
     let mut held = Vec::new();
     for key in 0..10 {
-        held.push(locker.lock(format!("held:{key}")).expires(WINDOW).acquire().await?);
+        held.push(locker.lock(format!("held:{key}")).expires(OVERLOAD_TIMEOUT).acquire().await?);
     }
     let calls = (0..capacity * 10).map(|call| kind.1(locker, format!("burst:{call}")).run(async |_| ()));
     let results = calls.collect::<JoinSet<_>>().join_all().await;

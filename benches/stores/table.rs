@@ -14,7 +14,12 @@ impl Table {
     }
 
     /// Runs cycles for the length of a round.
-    pub(crate) async fn round(&mut self, variant: usize, length: Duration, mut cycle: impl AsyncFnMut(u32)) {
+    pub(crate) async fn run_round(
+        &mut self,
+        variant: usize,
+        length: Duration,
+        mut cycle: impl AsyncFnMut(u32),
+    ) {
         let (start, mut cycles) = (Instant::now(), 0);
         while start.elapsed() < length {
             cycle(cycles % 16).await;

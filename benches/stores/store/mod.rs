@@ -15,8 +15,8 @@ mod support {
 }
 
 mod rules {
-    pub(super) mod entry {
-        pub(crate) const LARGEST_TOKEN: u64 = (1 << 53) - 1;
+    pub(super) mod record_data {
+        pub(crate) const MAX_TOKEN: u64 = (1 << 53) - 1;
     }
 }
 
@@ -24,49 +24,49 @@ use lockattr::lease::Lease;
 use tokio::runtime::Handle;
 
 /// Sends the two requests of a cycle directly over a driver.
-pub(crate) trait ByHand: Clone + Send + Sync + 'static {
+pub(crate) trait Baseline: Clone + Send + Sync + 'static {
     fn acquire(&self, lease: &Lease) -> impl Future<Output = ()> + Send;
     fn release(&self, lease: &Lease) -> impl Future<Output = ()> + Send;
 
-    fn is_nothing(&self) -> bool {
+    fn is_noop(&self) -> bool {
         false
     }
 }
 
 /// For a store without a driver.
 #[derive(Clone)]
-pub(crate) struct Nothing;
+pub(crate) struct NoopBaseline;
 
-impl ByHand for Nothing {
+impl Baseline for NoopBaseline {
     async fn acquire(&self, _: &Lease) {}
     async fn release(&self, _: &Lease) {}
 
-    fn is_nothing(&self) -> bool {
+    fn is_noop(&self) -> bool {
         true
     }
 }
 
 /// Hands each request to another thread. Some drivers poll a connection on the caller's thread.
 #[derive(Clone)]
-pub(crate) struct Apart<H> {
-    by_hand: H,
+pub(crate) struct OffThread<H> {
+    inner: H,
     thread: Handle,
 }
 
-impl<H> Apart<H> {
+impl<H> OffThread<H> {
     pub(crate) fn new(by_hand: H, thread: Handle) -> Self {
-        Self { by_hand, thread }
+        Self { inner: by_hand, thread }
     }
 }
 
-impl<H: ByHand> ByHand for Apart<H> {
+impl<H: Baseline> Baseline for OffThread<H> {
     async fn acquire(&self, lease: &Lease) {
-        let (by_hand, lease) = (self.by_hand.clone(), lease.clone());
+        let (by_hand, lease) = (self.inner.clone(), lease.clone());
         self.thread.spawn(async move { by_hand.acquire(&lease).await }).await.expect("no panic");
     }
 
     async fn release(&self, lease: &Lease) {
-        let (by_hand, lease) = (self.by_hand.clone(), lease.clone());
+        let (by_hand, lease) = (self.inner.clone(), lease.clone());
         self.thread.spawn(async move { by_hand.release(&lease).await }).await.expect("no panic");
     }
 }

@@ -9,7 +9,7 @@ use lockattr::lease::Lease;
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod pipelines;
 
-use super::ByHand;
+use super::Baseline;
 
 #[derive(Clone)]
 pub(crate) struct MongoDb(Collection<Document>);
@@ -21,7 +21,7 @@ pub(crate) async fn connect(url: &str) -> Result<MongoDb, error::Error> {
     Ok(MongoDb(database.collection_with_options("lockattr_lock", options)))
 }
 
-impl ByHand for MongoDb {
+impl Baseline for MongoDb {
     async fn acquire(&self, lease: &Lease) {
         let step =
             self.0.find_one_and_update(doc! {"_id": &*lease.key}, pipelines::for_one(lease, pipelines::take));

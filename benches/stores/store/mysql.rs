@@ -7,14 +7,14 @@ use sqlx::{ConnectOptions as _, Executor as _, Row as _};
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod statements;
 
-use super::sql::{Sql, Table};
+use super::sql::{SqlBaseline, Table};
 
-pub(crate) async fn connect(url: &str) -> Result<Sql<MySql>, sqlx::Error> {
+pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<MySql>, sqlx::Error> {
     let options: MySqlConnectOptions = url.split("&lockattr").next().unwrap_or_default().parse()?;
     let mut connection = options.disable_statement_logging().connect().await?;
     connection.execute(statements::GREETING).await?;
     let is_granted = |rows: &[MySqlRow]| rows.last().is_some_and(|row| row.get::<i64, _>("granted") > 0);
-    Ok(Sql {
+    Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
         acquire: |lease| statements::take(&Table::default('`'), lease),
         release: |lease| statements::give_back(&Table::default('`'), lease),

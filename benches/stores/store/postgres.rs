@@ -7,13 +7,13 @@ use sqlx::postgres::{PgConnectOptions, PgRow, Postgres};
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod statements;
 
-use super::sql::{Sql, Table};
+use super::sql::{SqlBaseline, Table};
 
-pub(crate) async fn connect(url: &str) -> Result<Sql<Postgres>, sqlx::Error> {
+pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<Postgres>, sqlx::Error> {
     let options: PgConnectOptions = url.split("&lockattr").next().unwrap_or_default().parse()?;
     let connection = options.disable_statement_logging().connect().await?;
     let is_granted = |rows: &[PgRow]| !rows.is_empty();
-    Ok(Sql {
+    Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
         acquire: |lease| statements::take(&Table::default('"'), lease, false),
         release: |lease| statements::give_back(&Table::default('"'), lease, false),

@@ -4,12 +4,12 @@ use ::redis::aio::MultiplexedConnection;
 use ::redis::{Client, IntoConnectionInfo as _, ProtocolVersion, Script, Value};
 use lockattr::lease::Lease;
 
-use super::ByHand;
+use super::Baseline;
 
 const TTL: u64 = 60_000;
 const RETENTION: u64 = 7 * 24 * 60 * 60 * 1000;
 const CHANNEL: &str = "lockattr:freed:0";
-const DELETE: &str =
+const COMPARE_AND_DELETE: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
 
 /// A script of the store, put together from its parts.
@@ -37,18 +37,21 @@ pub(crate) async fn connect(url: &str, is_plain: bool) -> Redis {
         .expect("the settings are valid");
     let mut connection = client.get_multiplexed_async_connection().await.expect("the server runs");
     if is_plain {
-        let release = load(&mut connection, DELETE).await;
+        let release = load_script(&mut connection, COMPARE_AND_DELETE).await;
         return Redis { connection, acquire: None, release };
     }
-    let acquire = Some(load(&mut connection, script!("now" "quick_acquire" "keep" "free" "acquire")).await);
-    let release =
-        load(&mut connection, script!("quick_release" "now" "put" "keep" "free" "cut" "hand" "release"))
-            .await;
+    let acquire =
+        Some(load_script(&mut connection, script!("now" "quick_acquire" "keep" "free" "acquire")).await);
+    let release = load_script(
+        &mut connection,
+        script!("quick_release" "now" "put" "keep" "free" "cut" "hand" "release"),
+    )
+    .await;
     Redis { connection, acquire, release }
 }
 
 /// Loads a script, and returns the hash to call it by.
-async fn load(connection: &mut MultiplexedConnection, text: &str) -> &'static str {
+async fn load_script(connection: &mut MultiplexedConnection, text: &str) -> &'static str {
     let hash = Script::new(text).prepare_invoke().load_async(connection).await.expect("the script is valid");
     Box::leak(hash.into_boxed_str())
 }
@@ -62,7 +65,7 @@ fn plain_key(lease: &Lease) -> String {
     format!("plain:{}", lease.key)
 }
 
-impl ByHand for Redis {
+impl Baseline for Redis {
     async fn acquire(&self, lease: &Lease) {
         let mut connection = self.connection.clone();
         let Some(script) = self.acquire else {

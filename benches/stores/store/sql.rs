@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 mod table;
 pub(in crate::store) use table::Table;
 
-use super::ByHand;
+use super::Baseline;
 use crate::lease::Lease;
 
 pub(in crate::store) fn micros(span: Duration) -> i64 {
@@ -27,39 +27,39 @@ pub(in crate::store) fn hexadecimal(bytes: &[u8]) -> String {
 }
 
 /// One connection, and the statements to send over it.
-pub(crate) struct Sql<DB: Database> {
+pub(crate) struct SqlBaseline<DB: Database> {
     pub(in crate::store) connection: Arc<Mutex<DB::Connection>>,
     pub(in crate::store) acquire: fn(&Lease) -> String,
     pub(in crate::store) release: fn(&Lease) -> String,
     pub(in crate::store) is_granted: fn(&[DB::Row]) -> bool,
 }
 
-impl<DB: Database> Clone for Sql<DB> {
+impl<DB: Database> Clone for SqlBaseline<DB> {
     fn clone(&self) -> Self {
         Self { connection: Arc::clone(&self.connection), ..*self }
     }
 }
 
-impl<DB: Database> Sql<DB>
+impl<DB: Database> SqlBaseline<DB>
 where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
 {
-    async fn ask(&self, text: String) -> Vec<DB::Row> {
+    async fn query(&self, text: String) -> Vec<DB::Row> {
         let mut connection = self.connection.lock().await;
         connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(text))).await.expect("the server answers")
     }
 }
 
-impl<DB: Database> ByHand for Sql<DB>
+impl<DB: Database> Baseline for SqlBaseline<DB>
 where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
 {
     async fn acquire(&self, lease: &Lease) {
-        let rows = self.ask((self.acquire)(lease)).await;
+        let rows = self.query((self.acquire)(lease)).await;
         assert!((self.is_granted)(&rows), "the key is free");
     }
 
     async fn release(&self, lease: &Lease) {
-        assert!(!self.ask((self.release)(lease)).await.is_empty(), "the lock was held");
+        assert!(!self.query((self.release)(lease)).await.is_empty(), "the lock was held");
     }
 }

@@ -8,7 +8,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Executor as _};
 use tokio::sync::Mutex;
 
-use super::ByHand;
+use super::Baseline;
 
 const BEGIN: &str = "begin immediate; select * from lockattr_lock where lock_key = ?";
 const SAVE: &str = "replace into lockattr_lock values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?); commit";
@@ -24,7 +24,7 @@ pub(crate) async fn connect(file: &Path) -> Result<Sqlite, sqlx::Error> {
 }
 
 impl Sqlite {
-    async fn step(&self, lease: &Lease, is_held: bool) {
+    async fn read_and_write(&self, lease: &Lease, is_held: bool) {
         let mut connection = self.0.lock().await;
         let key = lease.key.as_bytes();
         connection.fetch_all(sqlx::query(BEGIN).bind(key)).await.expect("nobody else uses the file");
@@ -38,12 +38,12 @@ impl Sqlite {
     }
 }
 
-impl ByHand for Sqlite {
+impl Baseline for Sqlite {
     async fn acquire(&self, lease: &Lease) {
-        self.step(lease, true).await;
+        self.read_and_write(lease, true).await;
     }
 
     async fn release(&self, lease: &Lease) {
-        self.step(lease, false).await;
+        self.read_and_write(lease, false).await;
     }
 }

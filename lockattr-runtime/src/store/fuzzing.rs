@@ -12,17 +12,18 @@ use super::adapter::waitlist;
 use super::backend::mongodb::codec::Found;
 use super::backend::redis::{codec, records};
 use super::connect::scheme;
-use super::rules::clock::Reading;
-use super::rules::entry::Entry;
-use super::rules::group::{aging, text};
-use super::rules::ops::{Acquire, Force, Release, Renew, Reopen, step};
+use super::rules::clock::ClockReading;
+use super::rules::group::{aging, encoding};
+use super::rules::ops::{Acquire, ForceRelease, Release, Renew, Reopen, step};
+use super::rules::record_data::RecordData;
 use super::support::url::Address;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
 use crate::time::Moment;
 
 const TTL: Duration = Duration::from_secs(10);
 /// The seeds have live leases at this time.
-const AT: Reading = Reading { now: Moment::from_nanos(5_000), wall: Duration::from_secs(1_700_000_000) };
+const AT: ClockReading =
+    ClockReading { now: Moment::from_nanos(5_000), wall: Duration::from_secs(1_700_000_000) };
 /// The owner of a record in the seeds.
 const OWNER: Owner = Owner::from_uuid(Uuid::from_u128(1));
 /// A member of a group in the seeds.
@@ -48,7 +49,7 @@ pub fn cells_record(bytes: &[u8]) {
     assert_eq!(format::write(&reread), canonical);
     // Writing replaces control characters in the host.
     assert!(reread == stored || stored.record.holder.host.contains(char::is_control));
-    for record in successors(&reread.record, Reading { now: stored.at, ..AT }) {
+    for record in successors(&reread.record, ClockReading { now: stored.at, ..AT }) {
         stored.record = record;
         format::read(&format::write(&stored)).expect("a changed record is readable");
     }
@@ -58,18 +59,23 @@ pub fn cells_record(bytes: &[u8]) {
 pub fn group_label(label: &str) {
     let entries = waitlist::decode(label);
     assert_eq!(waitlist::decode(&waitlist::encode(&entries)), entries);
-    let Some(group) = text::read(label) else { return };
-    let canonical = text::write(&group);
-    let reread = text::read(&canonical).expect("a written label is readable");
-    assert_eq!(text::write(&reread), canonical);
+    let Some(group) = encoding::decode(label) else { return };
+    let canonical = encoding::encode(&group);
+    let reread = encoding::decode(&canonical).expect("a written label is readable");
+    assert_eq!(encoding::encode(&reread), canonical);
     // Writing replaces control characters in hosts and labels.
     let controls = |text: &str| text.matches(char::is_control).count();
     assert!(reread == group || controls(&canonical) < controls(label));
     let holder = Arc::new(Holder::new("", 0, label));
-    let record =
-        Entry { owner: Some(OWNER), expires: Some(AT.now + TTL), ttl: TTL, holder, ..Entry::default() };
-    for Entry { holder, .. } in successors(&record, AT) {
-        assert!(holder.label.is_empty() || text::read(&holder.label).is_some(), "{holder:?}");
+    let record = RecordData {
+        owner: Some(OWNER),
+        expires: Some(AT.now + TTL),
+        ttl: TTL,
+        holder,
+        ..RecordData::default()
+    };
+    for RecordData { holder, .. } in successors(&record, AT) {
+        assert!(holder.label.is_empty() || encoding::decode(&holder.label).is_some(), "{holder:?}");
     }
 }
 
@@ -93,9 +99,9 @@ pub fn mongodb_record(document: &mongodb::bson::Document) {
 }
 
 /// The record after each kind of request. None may lower its token.
-fn successors(record: &Entry, at: Reading) -> Vec<Entry> {
+fn successors(record: &RecordData, at: ClockReading) -> Vec<RecordData> {
     let mut all = Vec::new();
-    let mut apply = |request: &dyn Fn(&mut Entry)| {
+    let mut apply = |request: &dyn Fn(&mut RecordData)| {
         let mut next = record.clone();
         request(&mut next);
         assert!(next.token >= record.token);
@@ -114,10 +120,10 @@ fn successors(record: &Entry, at: Reading) -> Vec<Entry> {
         apply(&|next| drop(step(next, Release(&lease, Some(TTL)), at)));
     }
     let token = FencingToken::new(record.token);
-    apply(&|next| drop(step(next, Force(&"k".into(), token), at)));
+    apply(&|next| drop(step(next, ForceRelease(&"k".into(), token), at)));
     apply(&|next| drop(step(next, Reopen(token), at)));
-    apply(&|next| _ = aging::end_holds(next, at));
-    apply(&|next| aging::advance(next, at.now, Reading { now: at.now + TTL, ..at }, at.now));
+    apply(&|next| _ = aging::prune_min_holds(next, at));
+    apply(&|next| aging::advance(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now));
     record.state(at.now);
     all
 }

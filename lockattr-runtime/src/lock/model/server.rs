@@ -11,9 +11,9 @@ use super::client::{OwnerId, QueueGrant};
 use super::network::Response;
 use super::variants::Rules;
 use crate::lease::{Acquired, Lease, Released, Renewed, Waiting};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{Acquire, Join, News, step};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::ops::{Acquire, Event, Join, step};
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// Longer than any run of the model, so queue entries never expire.
@@ -143,7 +143,7 @@ impl Server {
         {
             last.end = GrantEnd::Released;
         }
-        let Some(News::Granted(_, turn)) = event else { return (response, None) };
+        let Some(Event::Granted(_, turn)) = event else { return (response, None) };
         let (owner, token) = (OwnerId::from_owner(turn.owner), turn.token.get());
         self.record_grant(owner, token, now, now + lease.ttl);
         (response, Some(QueueGrant { owner, token, grant_number: self.grant_count, sent: turn.asked }))
@@ -181,19 +181,19 @@ impl Server {
     }
 }
 
-fn clock_reading(rules: Rules, now: Moment) -> Reading {
-    Reading { now, wall: rules.wall_clock(now) }
+fn clock_reading(rules: Rules, now: Moment) -> ClockReading {
+    ClockReading { now, wall: rules.wall_clock(now) }
 }
 
 /// The record of the one key. Two records are equal if they differ only in fields that no step of this model
 /// reads.
 #[derive(Clone, Debug, Default)]
-struct Record(Entry);
+struct Record(RecordData);
 
 impl Record {
     /// The fields that the steps of this model read.
     fn relevant_fields(&self) -> impl Hash + PartialEq {
-        let Entry { owner, last_owner, token, expires, ttl, queue, .. } = &self.0;
+        let RecordData { owner, last_owner, token, expires, ttl, queue, .. } = &self.0;
         (*owner, *last_owner, *token, *expires, *ttl, queue.owners().collect::<Vec<_>>())
     }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::network::Response;
 use super::system::{TICK, moment};
 use crate::lease::{Lease, Released, Renewed};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{News, Release, Renew, step};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::ops::{Event, Release, Renew, step};
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Rules {
         }
     }
 
-    pub(super) fn renew(self, record: &mut Entry, lease: &Lease, at: Reading) -> Renewed {
+    pub(super) fn renew(self, record: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
         let (renewed, _) = step(record, Renew(lease), at).expect("a renewal does not fail");
         if self == Self::RenewalShortens && matches!(renewed, Renewed::Renewed { .. }) {
             (record.expires, record.ttl) = (Some(at.now + lease.ttl), lease.ttl);
@@ -57,7 +57,12 @@ impl Rules {
         renewed
     }
 
-    pub(super) fn release(self, record: &mut Entry, lease: &Lease, at: Reading) -> (Released, Option<News>) {
+    pub(super) fn release(
+        self,
+        record: &mut RecordData,
+        lease: &Lease,
+        at: ClockReading,
+    ) -> (Released, Option<Event>) {
         let owner = record.owner.filter(|_| self == Self::ReleaseByAnyone).unwrap_or(lease.owner);
         step(record, Release(&Lease { owner, ..lease.clone() }, None), at).expect("a release does not fail")
     }

@@ -18,12 +18,12 @@ use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
 use crate::store::dispatch;
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{
-    self, Acquire, News, Release, Relies, Renew, Request, WaitBeside, WaitForTurn,
+    self, Acquire, DependsOn, Event, Release, Renew, ReserveEarlierKey, ReserveForWriter, Rule,
 };
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// The maximum number of tries per step. Each conflict means that another request has succeeded.
@@ -74,11 +74,11 @@ impl Lines {
 /// A record as it was read.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen<V> {
-    pub(crate) record: Entry,
+    pub(crate) record: RecordData,
     /// Lets the store detect whether the record has changed since.
     pub(crate) version: V,
     /// The store's time after the read.
-    pub(crate) at: Reading,
+    pub(crate) at: ClockReading,
 }
 
 /// The result of a single-request acquisition: the grant, or else the record that prevented it, if known.
@@ -114,13 +114,13 @@ pub(crate) trait Records: Sync {
         &self,
         key: &str,
         snapshot: &Seen<Self::Version>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> impl Future<Output = Result<Replaced, StoreError>> + Send;
 
     /// Whether an unchanged record must be written anyway, because the store cannot otherwise confirm what the response
     /// depends on.
-    fn must_write(&self, _key: &str, _snapshot: &Seen<Self::Version>, _depends_on: Relies) -> bool {
+    fn must_write(&self, _key: &str, _snapshot: &Seen<Self::Version>, _depends_on: DependsOn) -> bool {
         false
     }
 
@@ -141,13 +141,13 @@ pub(crate) trait Records: Sync {
 }
 
 /// Applies `request`, retrying on conflicts. The first try uses the snapshot `first`, if given, instead of a read.
-async fn run<S: Records, R: Request>(
+async fn run<S: Records, R: Rule>(
     backend: &S,
     max_tries: usize,
     key: &str,
     request: R,
     mut first: Option<Seen<S::Version>>,
-) -> Result<R::Answer, StoreError> {
+) -> Result<R::Response, StoreError> {
     for _ in 0..max_tries {
         let snapshot = match first.take() {
             Some(snapshot) => snapshot,
@@ -155,7 +155,7 @@ async fn run<S: Records, R: Request>(
         };
         let mut after = snapshot.record.clone();
         let (response, event) = ops::step(&mut after, request, snapshot.at)?;
-        if after == snapshot.record && !backend.must_write(key, &snapshot, R::relies(&response)) {
+        if after == snapshot.record && !backend.must_write(key, &snapshot, R::depends_on(&response)) {
             return Ok(response);
         }
         match backend.replace(key, &snapshot, &after, event.as_ref()).await? {
@@ -172,11 +172,11 @@ pub(crate) fn overtaken() -> StoreError {
 }
 
 /// Reads the record, applies `request` and writes the result, retrying on conflicts.
-pub(crate) async fn step<R: Request>(
+pub(crate) async fn step<R: Rule>(
     backend: &impl Records,
     key: &str,
     request: R,
-) -> Result<R::Answer, StoreError> {
+) -> Result<R::Response, StoreError> {
     run(backend, ROUNDS, key, request, None).await
 }
 
@@ -241,11 +241,11 @@ pub(crate) async fn wait_for_turns(backend: &impl Records, leases: &[Lease], blo
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return;
     }
-    if !matches!(run(backend, MARK_ROUNDS, &lease.key, WaitForTurn(lease), None).await, Ok(true)) {
+    if !matches!(run(backend, MARK_ROUNDS, &lease.key, ReserveForWriter(lease), None).await, Ok(true)) {
         return;
     }
     for index in group::reserved(leases, blocked) {
-        run(backend, MARK_ROUNDS, &leases[index].key, WaitBeside(lease.waits), None).await.ok();
+        run(backend, MARK_ROUNDS, &leases[index].key, ReserveEarlierKey(lease.waits), None).await.ok();
     }
 }
 

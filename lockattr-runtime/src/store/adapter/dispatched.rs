@@ -9,7 +9,7 @@ use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, R
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
 use crate::store::dispatch::{Dispatcher, Priority};
-use crate::store::rules::ops::{Force, Reopen};
+use crate::store::rules::ops::{ForceRelease, Reopen};
 
 pub(crate) trait Dispatched: Store + Clone {
     fn records(&self) -> &impl Records;
@@ -89,11 +89,9 @@ pub(crate) async fn force_release(
     token: FencingToken,
 ) -> Result<Forced, StoreError> {
     let key: Arc<str> = key.into();
-    run(
-        store,
-        Priority::Other,
-        |store| async move { cas::step(store.records(), &key, Force(&key, token)).await },
-    )
+    run(store, Priority::Other, |store| async move {
+        cas::step(store.records(), &key, ForceRelease(&key, token)).await
+    })
     .await
 }
 

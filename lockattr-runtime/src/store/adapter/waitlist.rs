@@ -16,10 +16,10 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
 use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, WaiterId, WaitlistRequest, WaitlistStatus};
 use crate::store::dispatch::Priority;
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
+use crate::store::rules::record_data::RecordData;
 
 /// Further waiters get an entry once there is room, still in arrival order.
 pub(crate) const MAX_PLACES: usize = 128;
@@ -63,11 +63,11 @@ pub(crate) fn encode(entries: &[Place]) -> String {
 
 /// Applies `request` to the waitlist `list` of the key whose record is `lock`. Most polls leave it unchanged.
 pub(crate) fn step(
-    lock: &Entry,
-    list: &mut Entry,
+    lock: &RecordData,
+    list: &mut RecordData,
     lease: &Lease,
     request: WaitlistRequest,
-    at: Reading,
+    at: ClockReading,
 ) -> WaitlistStatus {
     let after = |span| u64::try_from(at.wall.saturating_add(span).as_micros()).unwrap_or(u64::MAX);
     let now = after(Duration::ZERO);
@@ -152,7 +152,7 @@ fn count(entries: usize) -> u32 {
 }
 
 /// How many of the earlier readers and permit waiters `lease` need not wait for.
-fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
+fn passable_sharers(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
     match lease.mode {
         // After a group, a writer goes next, because its reservation blocks new readers and permit holders.
         Mode::Exclusive if !group::is_group(&lock.holder) => 0,
@@ -166,7 +166,7 @@ fn passable_sharers(lock: &Entry, lease: &Lease, at: Reading) -> usize {
 
 /// What an attempt would find, and whether one is needed regardless of the waitlist: to block new readers, to shorten a
 /// lease after the clock went back, to report a conflicting mode, or to learn of a grant whose response was lost.
-fn dry_run(lock: &Entry, lease: &Lease, at: Reading) -> (KeyState, bool) {
+fn dry_run(lock: &RecordData, lease: &Lease, at: ClockReading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
     let conflicts = matches!(outcome, Ok(Acquired::OtherMode { .. }));
@@ -225,8 +225,8 @@ mod tests {
     #[test]
     fn a_waiter_that_already_has_the_lease_attempts_although_others_are_ahead() {
         for mode in [Mode::Exclusive, Mode::Permits(1.try_into().unwrap())] {
-            let (mut lock, mut list) = (Entry::default(), Entry::default());
-            let at = Reading { now: Moment::default(), wall: Duration::from_secs(1_000) };
+            let (mut lock, mut list) = (RecordData::default(), RecordData::default());
+            let at = ClockReading { now: Moment::default(), wall: Duration::from_secs(1_000) };
             let [own, other] =
                 [(); 2].map(|()| Lease { mode, ..Lease::new("k", Owner::random(), PLACE_TTL) });
             assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
@@ -241,16 +241,20 @@ mod tests {
     }
 
     /// Polls a held key at this second of the wall clock, and returns the number of waiters ahead.
-    fn poll(list: &mut Entry, waiter: u64, second: u64) -> u32 {
-        let lock = Entry { expires: Some(Moment::default() + PLACE_TTL), ttl: PLACE_TTL, ..Entry::default() };
-        let at = Reading { now: Moment::default(), wall: Duration::from_secs(second) };
+    fn poll(list: &mut RecordData, waiter: u64, second: u64) -> u32 {
+        let lock = RecordData {
+            expires: Some(Moment::default() + PLACE_TTL),
+            ttl: PLACE_TTL,
+            ..RecordData::default()
+        };
+        let at = ClockReading { now: Moment::default(), wall: Duration::from_secs(second) };
         let lease = Lease::new("k", Owner::random(), PLACE_TTL);
         step(&lock, list, &lease, WaitlistRequest::new(WaiterId(waiter), Duration::MAX), at).waiters_ahead
     }
 
     #[test]
     fn places_are_bounded_and_expire_unless_refreshed() {
-        let mut list = Entry::default();
+        let mut list = RecordData::default();
         for waiter in 0..200_u32 {
             assert_eq!(poll(&mut list, waiter.into(), 1_000), waiter.min(128));
         }

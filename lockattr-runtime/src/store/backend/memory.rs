@@ -19,16 +19,16 @@ use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Finding, Level, Store, WaitlistRequest, WaitlistStatus, Wake, Watch,
 };
-use crate::store::rules::clock::{Clock, Reading};
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::ops::{
-    self, Acquire, Force, Join, News, Open, Release, Renew, Reopen, Request, step,
+    self, Acquire, Event, ForceRelease, Join, Release, Renew, Reopen, Rule, SuspendQueue, step,
 };
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::broadcast::Broadcast;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
-type Records = BTreeMap<Arc<str>, Entry>;
+type Records = BTreeMap<Arc<str>, RecordData>;
 
 /// An in-memory store for tests and single-process programs. It is also the reference implementation of
 /// [`Store`].
@@ -59,7 +59,7 @@ impl MemoryStore {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn with_clock(clock: impl Fn() -> (Moment, Duration) + Send + Sync + 'static) -> Self {
-        Self { clock: Clock::Given(Arc::new(clock)), ..Self::default() }
+        Self { clock: Clock::Custom(Arc::new(clock)), ..Self::default() }
     }
 
     /// Deletes all records, simulating the restart of a server without persistence.
@@ -73,7 +73,7 @@ impl MemoryStore {
         self.records.lock()
     }
 
-    fn step<R: Request>(&self, key: &Arc<str>, request: R) -> Result<R::Answer, StoreError> {
+    fn step<R: Rule>(&self, key: &Arc<str>, request: R) -> Result<R::Response, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
         let (response, event) = change(&mut records, key, request, at)?;
         self.tell(&mut records, event, at);
@@ -84,14 +84,14 @@ impl MemoryStore {
     fn step_many<T>(
         &self,
         leases: &[Lease],
-        step: impl FnOnce(&mut [Entry], Reading) -> Result<(T, Vec<News>), StoreError>,
+        step: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError>,
     ) -> Result<T, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
         let known = |lease: &Lease| records.get(&lease.key).cloned().unwrap_or_default();
         let mut changed: Vec<_> = leases.iter().map(known).collect();
         let (response, events) = step(&mut changed, at)?;
         for (lease, record) in leases.iter().zip(changed) {
-            if record != Entry::default() {
+            if record != RecordData::default() {
                 records.insert(Arc::clone(&lease.key), record);
             }
         }
@@ -101,12 +101,12 @@ impl MemoryStore {
         Ok(response)
     }
 
-    fn tell(&self, records: &mut Records, mut event: Option<News>, at: Reading) {
+    fn tell(&self, records: &mut Records, mut event: Option<Event>, at: ClockReading) {
         while let Some(current) = event.take() {
             match current {
-                News::Freed(key) => self.hints.send(&key),
-                News::Wanted(key, watch) => self.hints.tell_others(watch, &Wake::Wanted(key)),
-                News::Granted(watch, turn) => {
+                Event::Freed(key) => self.hints.send(&key),
+                Event::Wanted(key, watch) => self.hints.tell_others(watch, &Wake::Wanted(key)),
+                Event::Granted(watch, turn) => {
                     // If the watch is closed, release its lease, which passes to the next waiter.
                     if let Err(Wake::Granted(turn)) = self.hints.tell(watch, Wake::Granted(turn)) {
                         let lease = turn.into_lease();
@@ -121,18 +121,18 @@ impl MemoryStore {
 }
 
 /// Runs a step on the record of `key`. A record that was never used is not kept.
-fn change<R: Request>(
+fn change<R: Rule>(
     records: &mut Records,
     key: &Arc<str>,
     request: R,
-    at: Reading,
-) -> Result<(R::Answer, Option<News>), StoreError> {
+    at: ClockReading,
+) -> Result<(R::Response, Option<Event>), StoreError> {
     if let Some(record) = records.get_mut(key) {
         return step(record, request, at);
     }
-    let mut record = Entry::default();
+    let mut record = RecordData::default();
     let done = step(&mut record, request, at)?;
-    if record != Entry::default() {
+    if record != RecordData::default() {
         records.insert(Arc::clone(key), record);
     }
     Ok(done)
@@ -194,7 +194,7 @@ impl Store for MemoryStore {
         if let AcquiredMany::Taken { index, .. } = response
             && !leases[index].waits.is_zero()
         {
-            self.step(&leases[index].key, Open(&leases[index].key))?;
+            self.step(&leases[index].key, SuspendQueue(&leases[index].key))?;
         }
         Ok(response)
     }
@@ -209,7 +209,7 @@ impl Store for MemoryStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let (records, at) = (self.records(), self.clock.read());
-        Ok(records.get_key_value(key).map(|(key, record)| record.shown(Arc::clone(key), at)))
+        Ok(records.get_key_value(key).map(|(key, record)| record.to_record(Arc::clone(key), at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -221,7 +221,7 @@ impl Store for MemoryStore {
         Ok(records
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
-            .map(|(key, record)| record.shown(Arc::clone(key), at))
+            .map(|(key, record)| record.to_record(Arc::clone(key), at))
             .filter(|record| record.state != RecordState::Free)
             .take(limit)
             .collect())
@@ -229,7 +229,7 @@ impl Store for MemoryStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
-        self.step(&key, Force(&key, token))
+        self.step(&key, ForceRelease(&key, token))
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {

@@ -10,20 +10,20 @@ use crate::time::Moment;
 
 /// The monotonic and wall-clock times at one instant.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Reading {
+pub(crate) struct ClockReading {
     pub(crate) now: Moment,
     /// The time since the Unix epoch.
     pub(crate) wall: Duration,
 }
 
 #[cfg(feature = "testing")]
-type Read = std::sync::Arc<dyn Fn() -> (Moment, Duration) + Send + Sync>;
+type ClockFn = std::sync::Arc<dyn Fn() -> (Moment, Duration) + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub(crate) enum Clock {
     /// The boot-time clock. Only on Linux do other processes read the same time from it.
     #[default]
-    Machine,
+    BootTime,
     /// Uses the wall clock for expiry too, on platforms where processes share no monotonic clock.
     #[cfg(feature = "sqlite-system")]
     Wall,
@@ -31,25 +31,25 @@ pub(crate) enum Clock {
     #[cfg(feature = "kubernetes-core")]
     Server(std::sync::Arc<ServerClock>),
     #[cfg(feature = "testing")]
-    Given(Read),
+    Custom(ClockFn),
 }
 
 impl Clock {
-    pub(crate) fn read(&self) -> Reading {
+    pub(crate) fn read(&self) -> ClockReading {
         let wall = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         match self {
-            Self::Machine => Reading { now: Moment::now(), wall: wall() },
+            Self::BootTime => ClockReading { now: Moment::now(), wall: wall() },
             #[cfg(feature = "sqlite-system")]
             Self::Wall => {
                 let wall = wall();
-                Reading { now: Moment::default() + wall, wall }
+                ClockReading { now: Moment::default() + wall, wall }
             }
             #[cfg(feature = "kubernetes-core")]
-            Self::Server(server) => Reading { now: Moment::now(), wall: server.now() },
+            Self::Server(server) => ClockReading { now: Moment::now(), wall: server.now() },
             #[cfg(feature = "testing")]
-            Self::Given(read) => {
+            Self::Custom(read) => {
                 let (now, wall) = read();
-                Reading { now, wall }
+                ClockReading { now, wall }
             }
         }
     }

@@ -8,38 +8,38 @@ use std::time::Duration;
 use crate::lease::{Lease, Owner, Waiting};
 use crate::time::Moment;
 
-const MOST: usize = 1024;
+const MAX_ENTRIES: usize = 1024;
 /// A waiter that cannot be queued polls every second. For this long after each poll, a released key is left free
 /// instead of granted to the queue. Otherwise that waiter would starve.
-const OPEN: Duration = Duration::from_millis(1_500);
+const QUEUE_SUSPENSION: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Queue {
-    places: VecDeque<Place>,
+pub(crate) struct GrantQueue {
+    entries: VecDeque<QueueEntry>,
     /// The queue grants nothing before this time, so that unqueued waiters get a chance.
-    open_until: Moment,
+    suspended_until: Moment,
 }
 
 /// A waiting owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct QueueEntry {
     pub(crate) lease: Lease,
     pub(crate) waiting: Waiting,
-    until: Moment,
+    expires: Moment,
 }
 
-impl Queue {
+impl GrantQueue {
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.entries.is_empty()
     }
 
     /// Appends the owner of `lease`, or refreshes its existing entry. Returns `false` if the queue is full.
     pub(crate) fn join(&mut self, lease: &Lease, waiting: Waiting, now: Moment) -> bool {
-        let entry = Place { lease: lease.clone(), waiting, until: now + waiting.stays };
-        if let Some(existing) = self.places.iter_mut().find(|entry| entry.lease.owner == lease.owner) {
+        let entry = QueueEntry { lease: lease.clone(), waiting, expires: now + waiting.stays };
+        if let Some(existing) = self.entries.iter_mut().find(|entry| entry.lease.owner == lease.owner) {
             *existing = entry;
-        } else if self.places.len() < MOST {
-            self.places.push_back(entry);
+        } else if self.entries.len() < MAX_ENTRIES {
+            self.entries.push_back(entry);
         } else {
             return false;
         }
@@ -48,25 +48,25 @@ impl Queue {
 
     /// Removes the owner's entry. Returns whether it had one.
     pub(crate) fn leave(&mut self, owner: Owner) -> bool {
-        let before = self.places.len();
-        self.places.retain(|entry| entry.lease.owner != owner);
-        self.places.len() < before
+        let before = self.entries.len();
+        self.entries.retain(|entry| entry.lease.owner != owner);
+        self.entries.len() < before
     }
 
     /// Suspends grants, because a waiter that cannot be queued has requested the key.
-    pub(crate) fn open(&mut self, now: Moment) {
-        self.open_until = now + OPEN;
+    pub(crate) fn suspend(&mut self, now: Moment) {
+        self.suspended_until = now + QUEUE_SUSPENSION;
     }
 
     /// Pops the first unexpired entry, unless grants are suspended.
-    pub(crate) fn next(&mut self, now: Moment) -> Option<Place> {
-        let suspended_for = now.until(self.open_until);
+    pub(crate) fn pop_next(&mut self, now: Moment) -> Option<QueueEntry> {
+        let suspended_for = now.until(self.suspended_until);
         // A longer suspension was set before the clock went back, and is ignored.
-        if !suspended_for.is_zero() && suspended_for <= OPEN {
+        if !suspended_for.is_zero() && suspended_for <= QUEUE_SUSPENSION {
             return None;
         }
-        while let Some(entry) = self.places.pop_front() {
-            if now < entry.until {
+        while let Some(entry) = self.entries.pop_front() {
+            if now < entry.expires {
                 return Some(entry);
             }
         }
@@ -76,6 +76,6 @@ impl Queue {
     /// The owners that wait, each with the time of its last request.
     #[cfg(test)]
     pub(crate) fn owners(&self) -> impl Iterator<Item = (Owner, Moment)> {
-        self.places.iter().map(|entry| (entry.lease.owner, entry.waiting.asked))
+        self.entries.iter().map(|entry| (entry.lease.owner, entry.waiting.asked))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
-const SECOND: i64 = 1_000_000;
+const MICROS_PER_SECOND: i64 = 1_000_000;
 
 /// The local wall clock, shifted as little as the server's responses allow.
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub(crate) struct ServerClock {
 impl ServerClock {
     /// The server's clock was within the second `date` at some instant between `sent` and `received`.
     pub(crate) fn observe(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
-        let (min, max) = (micros(date) - micros(received), micros(date) + SECOND - micros(sent));
+        let (min, max) = (micros(date) - micros(received), micros(date) + MICROS_PER_SECOND - micros(sent));
         // Not `clamp`, which panics if the local clock was set back meanwhile.
         let adjust = |offset: i64| Some(offset.min(max).max(min));
         let _ = self.offset_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, adjust);

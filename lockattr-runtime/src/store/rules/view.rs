@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::clock::Reading;
-use super::entry::Entry;
+use super::clock::ClockReading;
 use super::group;
+use super::record_data::RecordData;
 use crate::lease::{FencingToken, Record, RecordState};
 use crate::time::Moment;
 
-impl Entry {
+impl RecordData {
     pub(crate) fn state(&self, now: Moment) -> RecordState {
         let remaining = self.remaining(now);
         if remaining.is_zero() {
@@ -23,7 +23,7 @@ impl Entry {
     }
 
     /// Converts to the public [`Record`].
-    pub(crate) fn shown(&self, key: Arc<str>, at: Reading) -> Record {
+    pub(crate) fn to_record(&self, key: Arc<str>, at: ClockReading) -> Record {
         let mut record = Record::new(key, FencingToken::new(self.token), self.state(at.now));
         // Reopening clears the time of the grant, but not `window_end`.
         if record.state == RecordState::Free && !self.granted_wall.is_zero() {

@@ -17,9 +17,9 @@ use uuid::Uuid;
 
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
-use crate::store::rules::entry::Entry;
 use crate::store::rules::group;
-use crate::store::rules::queue::Queue;
+use crate::store::rules::queue::GrantQueue;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 const NAME: &str = "lockattr";
@@ -35,7 +35,7 @@ pub(crate) struct Written {
     pub(super) stamp: Uuid,
     /// The record's own time at that write.
     pub(crate) at: Moment,
-    pub(crate) record: Entry,
+    pub(crate) record: RecordData,
 }
 
 pub(crate) fn write(stored: &Written) -> Vec<u8> {
@@ -63,7 +63,7 @@ pub(crate) fn write(stored: &Written) -> Vec<u8> {
 /// Empty bytes decode as the record of a key that was never used.
 pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
     if bytes.is_empty() {
-        return Ok(Written { stamp: Uuid::nil(), at: Moment::default(), record: Entry::default() });
+        return Ok(Written { stamp: Uuid::nil(), at: Moment::default(), record: RecordData::default() });
     }
     let text = std::str::from_utf8(bytes).unwrap_or_default();
     let mut fields = text.split(' ');
@@ -91,7 +91,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
 pub(crate) fn lease_span(bytes: &[u8]) -> Option<Duration> {
     let Written { at, record, .. } = read(bytes).ok()?;
     let span = match record.owner {
-        Some(_) if !group::is_kept(&record) => record.remaining(at),
+        Some(_) if !group::has_only_min_holds(&record) => record.remaining(at),
         None if record.token == 0 => record.ttl,
         _ => Duration::ZERO,
     };
@@ -112,7 +112,7 @@ fn words_of(text: &str) -> Option<Written> {
     };
     let moment = |word: &str| word.parse().ok().map(Moment::from_nanos);
     let span = |word: &str| word.parse().ok().map(Duration::from_nanos);
-    let record = Entry {
+    let record = RecordData {
         owner: id(owner)?,
         last_owner: id(last)?,
         token: token.parse().ok()?,
@@ -123,7 +123,7 @@ fn words_of(text: &str) -> Option<Written> {
         window_end: span(window)?,
         idle_since: span(idle)?,
         holder: Arc::new(Holder::new(host, pid.parse().ok()?, label)),
-        queue: Queue::default(),
+        queue: GrantQueue::default(),
     };
     Some(Written { stamp: Uuid::try_parse(stamp).ok()?, at: moment(at)?, record })
 }

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::format::Written;
 use crate::rt::sync::Mutex;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// After this many new keys, those that were not used meanwhile are evicted.
@@ -58,7 +58,7 @@ struct Known<V> {
     /// Writes whose outcome is unknown.
     tries: Vec<Try>,
     /// What this process wrote last, and its version.
-    last: Option<(Entry, V)>,
+    last: Option<(RecordData, V)>,
     /// Whether, at the last read, another process had written the key after this one.
     is_contended: bool,
     timer_checked: Option<Moment>,
@@ -158,7 +158,7 @@ impl<V: Clone> Memory<V> {
         self.with(key, |entry| entry.tries.push(write));
     }
 
-    pub(super) fn done(&self, key: &str, write: Try, record: Entry, version: V) {
+    pub(super) fn done(&self, key: &str, write: Try, record: RecordData, version: V) {
         self.with(key, |entry| {
             entry.tries.retain(|pending| pending.replaces == write.stamp);
             entry.sight =
@@ -181,7 +181,7 @@ impl<V: Clone> Memory<V> {
     }
 
     /// What this process wrote last, if it is probably unchanged.
-    pub(super) fn recall(&self, key: &str) -> Option<(Entry, V, Sight)> {
+    pub(super) fn recall(&self, key: &str) -> Option<(RecordData, V, Sight)> {
         self.with(key, |entry| {
             let (record, version) = entry.last.as_ref()?;
             // Other processes do not write a held key, but may have acquired a free one.

@@ -15,10 +15,10 @@ use super::{Cell, Cells, Change, OPERATOR_TARGET, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
-use crate::store::rules::clock::{self, Reading};
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::{self, ClockReading};
 use crate::store::rules::group::{self, aging};
-use crate::store::rules::ops::{self, Acquire, MOST_AHEAD, News, Release, Relies, Renew, Request};
+use crate::store::rules::ops::{self, Acquire, DependsOn, Event, MAX_CLOCK_SKEW, Release, Renew, Rule};
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// How long a marker may outlast a minimum hold by the wall clock. With less clock skew than this, the server ends the hold.
@@ -98,8 +98,8 @@ impl<C: Cells> Shared<C> {
         if now > watched {
             self.memory.is_later(key, stamp, Clock { at: now, since: read.now });
         }
-        let at = Reading { now, wall: wall(read.wall, &record) };
-        let has_pruned_holds = aging::end_holds(&mut record, Reading { now, ..read });
+        let at = ClockReading { now, wall: wall(read.wall, &record) };
+        let has_pruned_holds = aging::prune_min_holds(&mut record, ClockReading { now, ..read });
         let version = Version {
             of: version,
             stamp,
@@ -111,7 +111,7 @@ impl<C: Cells> Shared<C> {
         Ok(Seen { record, version, at })
     }
 
-    fn warn_of_future_grant(&self, record: &Entry, wall: Duration) {
+    fn warn_of_future_grant(&self, record: &RecordData, wall: Duration) {
         let ahead = record.granted_wall.saturating_sub(wall);
         if ahead > MAX_SKEW && record.window_end > record.granted_wall {
             tracing::warn!(
@@ -143,14 +143,14 @@ impl<C: Cells> Shared<C> {
             is_timed: false,
             is_shorter: false,
         };
-        Ok(Seen { at: Reading { now: at, wall: wall(read.wall, &record) }, record, version })
+        Ok(Seen { at: ClockReading { now: at, wall: wall(read.wall, &record) }, record, version })
     }
 
     /// The record as this process last wrote it, if it is probably unchanged.
     fn recall(&self, key: &str) -> Option<Seen<Version<C::Version>>> {
         let (record, cell_version, observation) = self.memory.recall(key)?;
         let read = self.clock.read();
-        let at = Reading { now: observation.clock.read(read.now), wall: wall(read.wall, &record) };
+        let at = ClockReading { now: observation.clock.read(read.now), wall: wall(read.wall, &record) };
         let version = Version {
             of: cell_version,
             stamp: observation.stamp(),
@@ -163,7 +163,7 @@ impl<C: Cells> Shared<C> {
     }
 
     /// Applies `request` to the cached record, skipping the read. `None` if it had no effect.
-    async fn at_once<R: Request>(&self, key: &str, request: R) -> Result<Option<R::Answer>, StoreError> {
+    async fn at_once<R: Rule>(&self, key: &str, request: R) -> Result<Option<R::Response>, StoreError> {
         let Some(snapshot) = self.recall(key) else { return Ok(None) };
         let mut after = snapshot.record.clone();
         let (response, event) = ops::step(&mut after, request, snapshot.at)?;
@@ -209,15 +209,15 @@ fn ended(
 }
 
 /// Whether the record has no holder, so that only minimum holds can reserve the key.
-fn is_kept(record: &Entry) -> bool {
-    record.owner.is_none() || group::is_kept(record)
+fn is_kept(record: &RecordData) -> bool {
+    record.owner.is_none() || group::has_only_min_holds(record)
 }
 
 /// The wall-clock time for tokens, windows and retention. It is not earlier than the last grant, so that a window has
 /// only one grant even if this machine's clock is slightly slow.
-fn wall(local: Duration, record: &Entry) -> Duration {
+fn wall(local: Duration, record: &RecordData) -> Duration {
     let granted = record.granted_wall;
-    if granted.saturating_sub(local) < MOST_AHEAD { local.max(granted) } else { local }
+    if granted.saturating_sub(local) < MAX_CLOCK_SKEW { local.max(granted) } else { local }
 }
 
 impl<C: Cells> Records for Shared<C> {
@@ -236,11 +236,11 @@ impl<C: Cells> Records for Shared<C> {
         &self,
         key: &str,
         snapshot: &Seen<Self::Version>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> Result<Replaced, StoreError> {
         let mut record = after.clone();
-        if record == Entry::default() {
+        if record == RecordData::default() {
             // The key was never granted. Write a record anyway, so that a late request hits a version conflict.
             record.idle_since = snapshot.at.wall;
         }
@@ -250,7 +250,7 @@ impl<C: Cells> Records for Shared<C> {
         let stored = Written { stamp, at: clock.at, record };
         let bytes = format::write(&stored);
         let mark = after.expires.map(|end| snapshot.at.now.until(end)).filter(|left| !left.is_zero());
-        let change = Change::new(&bytes, mark, matches!(event, Some(News::Freed(_))));
+        let change = Change::new(&bytes, mark, matches!(event, Some(Event::Freed(_))));
         self.memory.begin(key, write);
         match self.cells.replace(key, &snapshot.version.of, change).await {
             Ok(Some(version)) => {
@@ -270,17 +270,17 @@ impl<C: Cells> Records for Shared<C> {
         }
     }
 
-    fn must_write(&self, key: &str, snapshot: &Seen<Self::Version>, depends_on: Relies) -> bool {
+    fn must_write(&self, key: &str, snapshot: &Seen<Self::Version>, depends_on: DependsOn) -> bool {
         match depends_on {
             // The write shortens the marker, so that a crashed holder's key is freed on time. A live holder is
             // unaffected.
             _ if snapshot.version.is_shorter => true,
-            Relies::Record => false,
+            DependsOn::Record => false,
             // A group's timer may have counted more time than its record shows.
-            Relies::Time => {
-                !snapshot.version.is_timed || aging::holders(&snapshot.record, snapshot.at.now).is_some()
+            DependsOn::Clock => {
+                !snapshot.version.is_timed || aging::holder_times(&snapshot.record, snapshot.at.now).is_some()
             }
-            Relies::Silence => self.memory.may_change(key, snapshot.version.stamp),
+            DependsOn::NoPendingWrite => self.memory.may_change(key, snapshot.version.stamp),
         }
     }
 

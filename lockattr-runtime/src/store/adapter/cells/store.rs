@@ -175,7 +175,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let snapshot = self.shared.peek(key).await?;
         // A key that was requested but never granted has no token.
-        Ok((snapshot.record.token > 0).then(|| snapshot.record.shown(key.into(), snapshot.at)))
+        Ok((snapshot.record.token > 0).then(|| snapshot.record.to_record(key.into(), snapshot.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -186,7 +186,7 @@ impl<C: Cells> Store for CellStore<C> {
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 match self.shared.found(&key, cell) {
-                    Ok(snapshot) => found.push(snapshot.record.shown(key.into(), snapshot.at)),
+                    Ok(snapshot) => found.push(snapshot.record.to_record(key.into(), snapshot.at)),
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);
                         tracing::warn!(store = self.name(), why, "skipping a key with an unreadable record");

@@ -23,10 +23,10 @@ use crate::error::StoreError;
 use crate::key::truncate;
 use crate::lease::Holder;
 use crate::store::adapter::cas::{Records as _, Replaced, Seen};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::group::aging::{self, Holders};
-use crate::store::rules::ops::News;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::group::aging::{self, HolderTimes};
+use crate::store::rules::ops::Event;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// How much of the key its timer's name starts with, so that permissions on a prefix cover both.
@@ -46,9 +46,9 @@ fn next_in_series(stamp: Uuid) -> Uuid {
 }
 
 /// The stamp and the record's time for the write that replaces `snapshot` with `after`.
-pub(super) fn stamp<V>(snapshot: &Seen<Version<V>>, after: &Entry) -> (Uuid, Moment) {
+pub(super) fn stamp<V>(snapshot: &Seen<Version<V>>, after: &RecordData) -> (Uuid, Moment) {
     let now = snapshot.at.now;
-    if aging::holders(after, now).is_none() {
+    if aging::holder_times(after, now).is_none() {
         return (Uuid::new_v4(), now);
     }
     // A write that leaves the group as it is may confirm a lease without showing whose.
@@ -76,10 +76,10 @@ struct Timer<V> {
 
 impl<V> Timer<V> {
     /// The record's holders, if one of them has not renewed since this timer started.
-    fn covers(&self, snapshot: &Seen<Version<V>>) -> Option<Holders> {
+    fn covers(&self, snapshot: &Seen<Version<V>>) -> Option<HolderTimes> {
         let is_valid =
             series(self.stamp) == series(snapshot.version.stamp) && self.start <= snapshot.version.written_at;
-        aging::holders(&snapshot.record, snapshot.at.now)
+        aging::holder_times(&snapshot.record, snapshot.at.now)
             .filter(|holders| is_valid && holders.oldest_renewal < self.start)
     }
 }
@@ -89,7 +89,7 @@ impl<C: Cells> Shared<C> {
     pub(super) async fn catch_up(&self, key: &str, mut snapshot: Snapshot<C>) -> Snapshot<C> {
         // No time is lost between two writes by this process.
         let is_due = !snapshot.version.is_timed
-            && aging::holders(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
+            && aging::holder_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
                 self.memory.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
             });
         // A failure only delays an expiry, so it must not fail a renewal or a release.
@@ -146,13 +146,13 @@ impl<C: Cells> Shared<C> {
                 return Ok(true);
             }
             let later = Seen {
-                at: Reading { now, ..snapshot.at },
+                at: ClockReading { now, ..snapshot.at },
                 version: snapshot.version.read_at(self.clock.read().now),
                 record: snapshot.record.clone(),
             };
             let mut after = snapshot.record.clone();
             aging::advance(&mut after, snapshot.at.now, later.at, timer.start);
-            let replaced = self.replace(key, &later, &after, Some(&News::Freed(key.into()))).await?;
+            let replaced = self.replace(key, &later, &after, Some(&Event::Freed(key.into()))).await?;
             *snapshot = self.peek(key).await?;
             if matches!(replaced, Replaced::Done) {
                 return Ok(true);
@@ -168,12 +168,16 @@ impl<C: Cells> Shared<C> {
         snapshot: &Snapshot<C>,
     ) -> Result<(), StoreError> {
         let at = snapshot.version.written_at;
-        let holders =
-            aging::holders(&snapshot.record, snapshot.at.now).filter(|holders| holders.oldest_renewal < at);
-        let Some(Holders { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
+        let holders = aging::holder_times(&snapshot.record, snapshot.at.now)
+            .filter(|holders| holders.oldest_renewal < at);
+        let Some(HolderTimes { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
         let holder = Arc::new(Holder::new("", 0, "timer of a shared key"));
-        let record =
-            Entry { ttl, idle_since: snapshot.at.wall.saturating_add(ttl), holder, ..Entry::default() };
+        let record = RecordData {
+            ttl,
+            idle_since: snapshot.at.wall.saturating_add(ttl),
+            holder,
+            ..RecordData::default()
+        };
         let bytes = format::write(&Written { stamp: next_in_series(snapshot.version.stamp), at, record });
         // If another process was first, its timer serves as well.
         self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)

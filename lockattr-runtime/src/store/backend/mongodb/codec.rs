@@ -9,17 +9,17 @@ use uuid::Uuid;
 use super::queries::LATE;
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::queue::Queue;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::queue::GrantQueue;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// A decoded lock record, with the server's time.
 #[derive(Debug)]
 pub(crate) struct Found {
-    pub(crate) entry: Entry,
+    pub(crate) entry: RecordData,
     /// When the server read the document. If the response lacks that time, the time of the last change.
-    pub(crate) at: Reading,
+    pub(crate) at: ClockReading,
 }
 
 impl Found {
@@ -63,7 +63,7 @@ fn found(document: &Document) -> Option<Found> {
     let granted = time(document.get("granted_at")?)??;
     let holder = document.get_document("holder").ok()?;
     let text = |name| holder.get_str(name).ok().map(str::to_owned);
-    let entry = Entry {
+    let entry = RecordData {
         owner: owner(document.get("owner")?)?,
         last_owner: owner(document.get("last_owner")?)?,
         token: number(document.get("token")?)?,
@@ -78,9 +78,9 @@ fn found(document: &Document) -> Option<Found> {
             u32::try_from(number(holder.get("pid")?)?).ok()?,
             text("label")?,
         )),
-        queue: Queue::default(),
+        queue: GrantQueue::default(),
     };
-    Some(Found { entry, at: Reading { now: moment(now), wall: now } })
+    Some(Found { entry, at: ClockReading { now: moment(now), wall: now } })
 }
 
 /// Decodes a date as the time since 1970. The inner `None` represents null.

@@ -274,7 +274,7 @@ impl Store for MongoDbStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let found = self.look(key, ReadConcern::local()).await?;
-        Ok(found.map(|found| found.entry.shown(key.into(), found.at)))
+        Ok(found.map(|found| found.entry.to_record(key.into(), found.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -296,7 +296,7 @@ impl Store for MongoDbStore {
         let records = found.iter().filter_map(|document| {
             let key = document.get_str("_id").ok()?;
             let found = Found::read(key, document).ok()?;
-            Some(found.entry.shown(key.into(), found.at))
+            Some(found.entry.to_record(key.into(), found.at))
         });
         Ok(records.filter(|record| record.state != RecordState::Free).collect())
     }

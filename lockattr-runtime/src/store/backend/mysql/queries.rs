@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::lease::{Lease, Owner};
-use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::sql::{Table, hexadecimal, micros};
 
 /// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
@@ -108,10 +108,8 @@ fn after(micros: i64) -> String {
 /// `last_insert_id` survives a rollback, as when Galera retries the `update`, so it counts only if the row changed.
 pub(super) fn take(table: &Table, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid(lease.owner));
-    let is_free = format!(
-        "expires_at is null and not (last_owner <=> {owner}) and token <= {}",
-        LARGEST_TOKEN - tokens
-    );
+    let is_free =
+        format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);
     format!(
         "set @lockattr_free = nullif(last_insert_id(0), 0); \
          select {columns} from {table} where lock_key = {key}; \

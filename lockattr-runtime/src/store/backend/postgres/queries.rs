@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::lease::{FencingToken, Lease, Owner};
-use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::sql::{Table, hexadecimal, micros};
 
 pub(super) const ALONE: &str =
@@ -119,7 +119,7 @@ pub(super) fn take(table: &Table, lease: &Lease, returns_record: bool) -> String
     let (table, key, owner, end) = (table.quoted(), text(&lease.key), uuid(lease.owner), after(ttl));
     let is_free = format!(
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
-        LARGEST_TOKEN - tokens
+        MAX_TOKEN - tokens
     );
     // Without this check, a rejected attempt would lock the row.
     let blocking_row = if returns_record {

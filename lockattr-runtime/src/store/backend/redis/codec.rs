@@ -130,7 +130,7 @@ pub(super) fn acquired(response: &Value, leases: &[Lease]) -> Result<AcquiredMan
 /// Decodes the holder at index `at`, if there is one.
 fn known(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
     let text = text(items, at)?;
-    Ok(if text.is_empty() { None } else { group::holder(&read(&text)) })
+    Ok(if text.is_empty() { None } else { group::reported_holder(&read(&text)) })
 }
 
 /// Whether the rejected owner is now in the key's queue.

@@ -34,9 +34,9 @@ use crate::store::adapter::dispatched::owner;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::{Limits, Priority};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{self, Acquire, Force, News, Release, Renew, Reopen, step};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::ops::{self, Acquire, Event, ForceRelease, Release, Renew, Reopen, step};
+use crate::store::rules::record_data::RecordData;
 
 /// Operations share one connection, so these limits keep a renewal from waiting behind more than a few others.
 const LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
@@ -108,12 +108,12 @@ impl SqliteStore {
     }
 
     /// Runs `rule` on the records of `keys` in one transaction, after the requests before it.
-    async fn step<T: Send + 'static, N: IntoIterator<Item = News>>(
+    async fn step<T: Send + 'static, N: IntoIterator<Item = Event>>(
         &self,
         priority: Priority,
         keys: Vec<Arc<str>>,
         durable: bool,
-        rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send + 'static,
+        rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         self.on_keeper(priority, |connection| async move { connection.step(&keys, durable, rule).await })
             .await
@@ -180,7 +180,7 @@ impl Store for SqliteStore {
             if list == before {
                 return Ok(status);
             }
-            let update = |lists: &mut [Entry], at| {
+            let update = |lists: &mut [RecordData], at| {
                 Ok((waitlist::step(&lock, &mut lists[0], &lease, request, at), None))
             };
             connection.step(&keys[1..], false, update).await
@@ -240,7 +240,7 @@ impl Store for SqliteStore {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
         self.on_keeper(Priority::Other, |connection| async move {
-            Ok(connection.read(&key).await?.map(|entry| entry.shown(key, connection.clock.read())))
+            Ok(connection.read(&key).await?.map(|entry| entry.to_record(key, connection.clock.read())))
         })
         .await
     }
@@ -260,7 +260,7 @@ impl Store for SqliteStore {
                 records.extend(
                     entries
                         .into_iter()
-                        .map(|(key, entry)| entry.shown(key, clock.at))
+                        .map(|(key, entry)| entry.to_record(key, clock.at))
                         .filter(|record| record.state != RecordState::Free),
                 );
                 if was_last {
@@ -276,7 +276,7 @@ impl Store for SqliteStore {
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = Arc::from(key);
         self.step(Priority::Other, vec![Arc::clone(&key)], false, move |records, at| {
-            step(&mut records[0], Force(&key, token), at)
+            step(&mut records[0], ForceRelease(&key, token), at)
         })
         .await
     }

@@ -52,7 +52,7 @@ impl Default for SqliteOptions {
         Self {
             busy_timeout: Duration::from_secs(5),
             allow_network_file_system: false,
-            clock: if cfg!(target_os = "linux") { Clock::Machine } else { Clock::Wall },
+            clock: if cfg!(target_os = "linux") { Clock::BootTime } else { Clock::Wall },
             boot: None,
         }
     }
@@ -85,7 +85,7 @@ impl SqliteOptions {
     /// Sets a custom clock, which returns the monotonic time and the wall-clock time since the Unix epoch.
     #[cfg(feature = "testing")]
     pub fn clock(mut self, clock: impl Fn() -> (Moment, Duration) + Send + Sync + 'static) -> Self {
-        self.clock = Clock::Given(Arc::new(clock));
+        self.clock = Clock::Custom(Arc::new(clock));
         self
     }
 

@@ -13,10 +13,10 @@ use uuid::Uuid;
 use super::error::{nothing_done, perhaps_done};
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
-use crate::store::rules::queue::Queue;
+use crate::store::rules::queue::GrantQueue;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 pub(super) const TABLE: &str = "\
@@ -46,7 +46,7 @@ where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or e
 
 /// The current time and boot ID, with which a row is read or written.
 pub(super) struct Here<'a> {
-    pub(super) at: Reading,
+    pub(super) at: ClockReading,
     pub(super) boot: &'a str,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Here<'a> {
 pub(super) struct Rows(Vec<SqliteRow>);
 
 impl Rows {
-    pub(super) fn into_entries(self, clock: &Here<'_>) -> Result<BTreeMap<Arc<str>, Entry>, StoreError> {
+    pub(super) fn into_entries(self, clock: &Here<'_>) -> Result<BTreeMap<Arc<str>, RecordData>, StoreError> {
         self.0
             .iter()
             .map(|row| entry(row, clock))
@@ -84,7 +84,7 @@ pub(super) async fn rollback(sqlite: &mut SqliteConnection) -> Result<(), StoreE
 /// Writes records and commits.
 pub(super) async fn save(
     sqlite: &mut SqliteConnection,
-    changes: &[(&Arc<str>, &Entry)],
+    changes: &[(&Arc<str>, &RecordData)],
     clock: &Here<'_>,
 ) -> Result<(), StoreError> {
     let mut remaining = changes.len();
@@ -194,10 +194,10 @@ pub(super) async fn collect(
     Ok(usize::try_from(done.rows_affected()).unwrap_or(usize::MAX))
 }
 
-fn entry(row: &SqliteRow, clock: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::Error> {
+fn entry(row: &SqliteRow, clock: &Here<'_>) -> Result<(Arc<str>, RecordData), sqlx::Error> {
     let key: &[u8] = row.try_get("lock_key")?;
     let key = std::str::from_utf8(key).map_err(|error| sqlx::Error::Decode(error.into()))?;
-    let mut entry = Entry {
+    let mut entry = RecordData {
         owner: owner(row, "owner")?,
         last_owner: owner(row, "last_owner")?,
         token: number(row, "token")?,
@@ -212,7 +212,7 @@ fn entry(row: &SqliteRow, clock: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::E
             pid: u32::try_from(row.try_get::<i64, _>("pid")?).unwrap_or_default(),
             label: row.try_get("label")?,
         }),
-        queue: Queue::default(),
+        queue: GrantQueue::default(),
     };
     if row.try_get::<&str, _>("boot")? != clock.boot {
         translate(&mut entry, duration(row, "written")?, clock.at);
@@ -225,14 +225,15 @@ fn entry(row: &SqliteRow, clock: &Here<'_>) -> Result<(Arc<str>, Entry), sqlx::E
 /// Locks that were held when the machine went down are free. But if the record was written after this boot began,
 /// another kernel is using the file too. The lock then stays held until its lease expires, for at most one TTL: the
 /// remaining time is capped later, in case the wall clock was set back.
-fn translate(entry: &mut Entry, written: Duration, at: Reading) {
+fn translate(entry: &mut RecordData, written: Duration, at: ClockReading) {
     // A group's members expire at different times. If only minimum holds remain, `idle_since` is the end of the last
     // one.
-    let end = if group::is_kept(entry) { entry.idle_since } else { written.saturating_add(entry.ttl) };
+    let end =
+        if group::has_only_min_holds(entry) { entry.idle_since } else { written.saturating_add(entry.ttl) };
     let remaining = end.saturating_sub(at.wall);
     entry.expires = match entry.expires {
         // Minimum holds survive a reboot, unless the key also had an active holder.
-        Some(_) if entry.owner.is_some() && !group::is_kept(entry) && written < booted(at) => {
+        Some(_) if entry.owner.is_some() && !group::has_only_min_holds(entry) && written < booted(at) => {
             Some(Moment::default())
         }
         Some(_) => Some(at.now + remaining),
@@ -242,7 +243,7 @@ fn translate(entry: &mut Entry, written: Duration, at: Reading) {
 }
 
 /// When this machine was booted, by the wall clock.
-fn booted(at: Reading) -> Duration {
+fn booted(at: ClockReading) -> Duration {
     at.wall.saturating_sub(at.now.since(Moment::default()))
 }
 

@@ -5,45 +5,45 @@
 use std::time::Duration;
 
 use super::{Group, Member};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 impl Member {
     /// When its expiry was last set.
-    fn renewed(&self) -> Moment {
+    fn last_renewed(&self) -> Moment {
         self.expires - self.ttl
     }
 
     /// When its minimum hold ends by the wall clock. A token is at least the wall time of its grant in microseconds.
-    fn hold_end(&self) -> Duration {
+    fn min_hold_end(&self) -> Duration {
         Duration::from_micros(self.token).saturating_add(self.expires.since(self.granted))
     }
 }
 
 /// The members that have not released the key, including those whose lease has expired.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Holders {
+pub(crate) struct HolderTimes {
     pub(crate) shortest_ttl: Duration,
     pub(crate) oldest_renewal: Moment,
 }
 
 /// `None` unless the record belongs to a group with at least one holder.
-pub(crate) fn holders(entry: &Entry, now: Moment) -> Option<Holders> {
-    let group = Group::of(entry, now)?;
+pub(crate) fn holder_times(entry: &RecordData, now: Moment) -> Option<HolderTimes> {
+    let group = Group::from_record(entry, now)?;
     let shortest_ttl = group.holders().map(|member| member.ttl).min()?;
-    let oldest_renewal = group.holders().map(Member::renewed).min()?;
-    Some(Holders { shortest_ttl, oldest_renewal })
+    let oldest_renewal = group.holders().map(Member::last_renewed).min()?;
+    Some(HolderTimes { shortest_ttl, oldest_renewal })
 }
 
 /// Removes the minimum holds that are over by the wall clock. Returns whether holders remain and the record now expires
 /// earlier.
-pub(crate) fn end_holds(entry: &mut Entry, at: Reading) -> bool {
-    let Some(mut group) = Group::of(entry, at.now) else { return false };
+pub(crate) fn prune_min_holds(entry: &mut RecordData, at: ClockReading) -> bool {
+    let Some(mut group) = Group::from_record(entry, at.now) else { return false };
     let is_overdue = |member: &Member| {
         member.owner.is_none()
             && member.expires > at.now
-            && member.hold_end().min(entry.idle_since) <= at.wall
+            && member.min_hold_end().min(entry.idle_since) <= at.wall
     };
     if !group.members.iter().any(is_overdue) {
         return false;
@@ -56,12 +56,12 @@ pub(crate) fn end_holds(entry: &mut Entry, at: Reading) -> bool {
 
 /// Moves the record's time from `now` to `to`. Only members last renewed before `cutoff` age; the others keep the time that
 /// they have left.
-pub(crate) fn advance(entry: &mut Entry, now: Moment, to: Reading, cutoff: Moment) {
-    let Some(mut group) = Group::of(entry, now) else { return };
+pub(crate) fn advance(entry: &mut RecordData, now: Moment, to: ClockReading, cutoff: Moment) {
+    let Some(mut group) = Group::from_record(entry, now) else { return };
     let lag = now.until(to.now);
-    for member in group.members.iter_mut().filter(|member| member.renewed() >= cutoff) {
+    for member in group.members.iter_mut().filter(|member| member.last_renewed() >= cutoff) {
         (member.expires, member.granted) = (member.expires + lag, member.granted + lag);
     }
-    group.turn = group.turn + lag;
+    group.reserved_until = group.reserved_until + lag;
     group.save(entry, to);
 }

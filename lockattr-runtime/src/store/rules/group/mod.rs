@@ -7,33 +7,33 @@
 //! Invariant: as in `rules::ops`, a step depends only on the record, the request and one reading of the clocks.
 
 pub(crate) mod aging;
-pub(crate) mod text;
+pub(crate) mod encoding;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::clock::Reading;
-use super::entry::Entry;
+use super::clock::ClockReading;
+use super::record_data::RecordData;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Released, Renewed};
 use crate::time::Moment;
 
 /// A waiting writer blocks new members for this long after each of its requests, or until its wait ends if that is
 /// sooner. It retries within a second. If it gives up, other callers are delayed by at most this long.
-const TURN: Duration = Duration::from_millis(2_500);
+const WRITER_RESERVATION: Duration = Duration::from_millis(2_500);
 /// How many former members are remembered, so that their late requests are rejected.
-const MOST_GONE: usize = 16;
+const MAX_FORMER_MEMBERS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
     owner: Owner,
     mode: Mode,
     /// No new member is admitted before this time, because a writer is waiting.
-    turn: Moment,
+    reserved_until: Moment,
     /// The members that have not left. The leases of some may have expired.
     members: Vec<Member>,
-    gone: Vec<Owner>,
+    former_members: Vec<Owner>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ struct Member {
 
 impl Member {
     /// How much longer this member can block `lease`, including the lock delay.
-    fn keeps_out(&self, lease: &Lease, now: Moment) -> Duration {
+    fn blocks_for(&self, lease: &Lease, now: Moment) -> Duration {
         let delay = if self.owner.is_some() { lease.lock_delay } else { Duration::ZERO };
         now.until(self.expires + delay)
     }
@@ -61,12 +61,18 @@ impl Group {
     pub(super) fn new(lease: &Lease) -> Self {
         // As random as the first member's owner, and no caller knows it.
         let owner = Owner::from_uuid(Uuid::from_u128(!lease.owner.as_uuid().as_u128()));
-        Self { owner, mode: lease.mode, turn: Moment::default(), members: Vec::new(), gone: Vec::new() }
+        Self {
+            owner,
+            mode: lease.mode,
+            reserved_until: Moment::default(),
+            members: Vec::new(),
+            former_members: Vec::new(),
+        }
     }
 
     /// The group that holds the record, or that was the last to hold it.
-    pub(super) fn of(entry: &Entry, now: Moment) -> Option<Self> {
-        let mut group = text::read(&entry.holder.label)?;
+    pub(super) fn from_record(entry: &RecordData, now: Moment) -> Option<Self> {
+        let mut group = encoding::decode(&entry.holder.label)?;
         if entry.owner.or(entry.last_owner) != Some(group.owner) {
             // A caller gave its own lease a label that looks like a group's.
             return None;
@@ -79,22 +85,22 @@ impl Group {
         } else {
             // The group's lease may have been force-released.
             let members = std::mem::take(&mut group.members);
-            members.iter().filter_map(|member| member.owner).for_each(|owner| group.forget(owner));
+            members.iter().filter_map(|member| member.owner).for_each(|owner| group.add_former_member(owner));
         }
         Some(group)
     }
 
-    fn forget(&mut self, owner: Owner) {
-        self.gone.push(owner);
-        let surplus = self.gone.len().saturating_sub(MOST_GONE);
-        self.gone.drain(..surplus);
+    fn add_former_member(&mut self, owner: Owner) {
+        self.former_members.push(owner);
+        let surplus = self.former_members.len().saturating_sub(MAX_FORMER_MEMBERS);
+        self.former_members.drain(..surplus);
     }
 
     fn holders(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.owner.is_some())
     }
 
-    fn first(&self) -> Option<Arc<Holder>> {
+    fn first_holder(&self) -> Option<Arc<Holder>> {
         self.holders().next().map(|member| Arc::clone(&member.holder))
     }
 
@@ -103,7 +109,7 @@ impl Group {
     }
 
     /// The response to `lease` if it gets no new grant: a rejection, or its existing grant.
-    pub(super) fn refusal(&self, lease: &Lease, now: Moment) -> Option<Acquired> {
+    pub(super) fn response_without_grant(&self, lease: &Lease, now: Moment) -> Option<Acquired> {
         if let Some(at) = self.position(lease.owner) {
             let Member { token, expires, .. } = self.members[at];
             let remaining = now.until(expires);
@@ -111,18 +117,18 @@ impl Group {
             let is_expired = remaining.is_zero();
             return Some(if is_expired { Acquired::Spent } else { Acquired::Granted { token, remaining } });
         }
-        if self.gone.contains(&lease.owner) {
+        if self.former_members.contains(&lease.owner) {
             return Some(Acquired::Spent);
         }
-        let blocked_for = self.members.iter().map(|member| member.keeps_out(lease, now));
+        let blocked_for = self.members.iter().map(|member| member.blocks_for(lease, now));
         let in_use: Vec<_> = blocked_for.filter(|left| !left.is_zero()).collect();
-        let holder = self.first();
+        let holder = self.first_holder();
         if !in_use.is_empty() && self.mode != lease.mode {
             return Some(Acquired::OtherMode { mode: self.mode, holder });
         }
-        let reservation = now.until(self.turn);
+        let reservation = now.until(self.reserved_until);
         // A longer reservation was made before the clock went back, and is ignored.
-        if !reservation.is_zero() && reservation <= TURN {
+        if !reservation.is_zero() && reservation <= WRITER_RESERVATION {
             return Some(Acquired::Taken { remaining: reservation, holder, queued: false });
         }
         let Mode::Permits(permits) = lease.mode else { return None };
@@ -134,13 +140,13 @@ impl Group {
     }
 
     /// Adds a member, and removes the expired members that no longer block it.
-    pub(super) fn let_in(&mut self, lease: &Lease, token: u64, now: Moment) {
+    pub(super) fn admit(&mut self, lease: &Lease, token: u64, now: Moment) {
         self.mode = lease.mode;
-        let is_expired = |member: &Member| member.keeps_out(lease, now).is_zero();
+        let is_expired = |member: &Member| member.blocks_for(lease, now).is_zero();
         let (expired, staying) =
             std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
         self.members = staying;
-        expired.iter().filter_map(|member| member.owner).for_each(|owner| self.forget(owner));
+        expired.iter().filter_map(|member| member.owner).for_each(|owner| self.add_former_member(owner));
         self.members.push(Member {
             owner: Some(lease.owner),
             token,
@@ -152,17 +158,17 @@ impl Group {
     }
 
     /// Temporarily blocks new members on behalf of a writer that will wait for `waits`.
-    fn let_nobody_in(mut self, entry: &mut Entry, waits: Duration, at: Reading) {
-        let reservation = waits.min(TURN);
+    fn block_new_members(mut self, entry: &mut RecordData, waits: Duration, at: ClockReading) {
+        let reservation = waits.min(WRITER_RESERVATION);
         // Do not extend the reservation on every attempt: each write delays the members' renewals.
-        if !(reservation / 2..=TURN).contains(&at.now.until(self.turn)) {
-            self.turn = at.now + reservation;
+        if !(reservation / 2..=WRITER_RESERVATION).contains(&at.now.until(self.reserved_until)) {
+            self.reserved_until = at.now + reservation;
             self.save(entry, at);
         }
     }
 
     /// Writes the group into the record, as the single holder that others see.
-    pub(super) fn save(self, entry: &mut Entry, at: Reading) {
+    pub(super) fn save(self, entry: &mut RecordData, at: ClockReading) {
         if let Some(end) = self.members.iter().map(|member| member.expires).max() {
             if entry.owner != Some(self.owner) {
                 entry.last_owner = entry.owner.or(entry.last_owner);
@@ -174,14 +180,14 @@ impl Group {
         } else {
             entry.free(at);
         }
-        let first = self.first().unwrap_or_default();
-        entry.holder = Arc::new(Holder::new(first.host.clone(), first.pid, text::write(&self)));
+        let first = self.first_holder().unwrap_or_default();
+        entry.holder = Arc::new(Holder::new(first.host.clone(), first.pid, encoding::encode(&self)));
     }
 }
 
 /// Renews a member's lease. Call `clamp_expiry` on `entry` first.
-pub(crate) fn renew(entry: &mut Entry, lease: &Lease, at: Reading) -> Renewed {
-    let Some(mut group) = Group::of(entry, at.now) else { return Renewed::Lost };
+pub(crate) fn renew(entry: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
+    let Some(mut group) = Group::from_record(entry, at.now) else { return Renewed::Lost };
     let Some(index) = group.position(lease.owner) else { return Renewed::Lost };
     let member = &mut group.members[index];
     if member.expires <= at.now {
@@ -197,14 +203,19 @@ pub(crate) fn renew(entry: &mut Entry, lease: &Lease, at: Reading) -> Renewed {
 }
 
 /// Releases a member's lease. Call `clamp_expiry` on `entry` first.
-pub(crate) fn release(entry: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -> Released {
-    let Some(mut group) = Group::of(entry, at.now) else { return Released::NotHeld };
+pub(crate) fn release(
+    entry: &mut RecordData,
+    lease: &Lease,
+    keep: Option<Duration>,
+    at: ClockReading,
+) -> Released {
+    let Some(mut group) = Group::from_record(entry, at.now) else { return Released::NotHeld };
     let Some(index) = group.position(lease.owner) else {
-        let has_left = group.gone.contains(&lease.owner);
+        let has_left = group.former_members.contains(&lease.owner);
         return if has_left { Released::AlreadyReleased } else { Released::NotHeld };
     };
     let mut member = group.members.remove(index);
-    group.forget(lease.owner);
+    group.add_former_member(lease.owner);
     if let Some(keep) = keep.filter(|_| member.expires > at.now) {
         let min_hold_left = at.now.until(member.granted + keep).min(keep);
         if !min_hold_left.is_zero() {
@@ -217,88 +228,93 @@ pub(crate) fn release(entry: &mut Entry, lease: &Lease, keep: Option<Duration>, 
 }
 
 pub(crate) fn is_group(holder: &Holder) -> bool {
-    text::is_group(&holder.label)
+    encoding::is_group(&holder.label)
 }
 
-pub(crate) fn is_member(entry: &Entry, owner: Owner, now: Moment) -> bool {
-    Group::of(entry, now).is_some_and(|group| group.position(owner).is_some())
+pub(crate) fn is_member(entry: &RecordData, owner: Owner, now: Moment) -> bool {
+    Group::from_record(entry, now).is_some_and(|group| group.position(owner).is_some())
 }
 
 /// How many permits are unavailable to `lease`.
-pub(crate) fn permits_in_use(entry: &Entry, lease: &Lease, now: Moment) -> usize {
-    let members = Group::of(entry, now).map(|group| group.members).unwrap_or_default();
-    members.iter().filter(|member| !member.keeps_out(lease, now).is_zero()).count()
+pub(crate) fn permits_in_use(entry: &RecordData, lease: &Lease, now: Moment) -> usize {
+    let members = Group::from_record(entry, now).map(|group| group.members).unwrap_or_default();
+    members.iter().filter(|member| !member.blocks_for(lease, now).is_zero()).count()
 }
 
 /// Whether the record belongs to a group whose members are all in a minimum hold.
-pub(crate) fn is_kept(entry: &Entry) -> bool {
-    text::read(&entry.holder.label)
+pub(crate) fn has_only_min_holds(entry: &RecordData) -> bool {
+    encoding::decode(&entry.holder.label)
         .is_some_and(|group| entry.owner == Some(group.owner) && group.holders().next().is_none())
 }
 
 /// Whether any member is in an unexpired minimum hold.
 #[cfg(any(test, feature = "redis"))]
-pub(crate) fn keeps_a_place(entry: &Entry, now: Moment) -> bool {
+pub(crate) fn has_min_hold(entry: &RecordData, now: Moment) -> bool {
     let is_min_hold = |member: &Member| member.owner.is_none() && member.expires > now;
-    Group::of(entry, now).is_some_and(|group| group.members.iter().any(is_min_hold))
+    Group::from_record(entry, now).is_some_and(|group| group.members.iter().any(is_min_hold))
 }
 
 /// Whether a permit was released between `before` and `after`.
-pub(crate) fn frees_a_place(before: &Holder, after: &Holder) -> bool {
-    left(before, after).is_some_and(|group| matches!(group.mode, Mode::Permits(_)))
+pub(crate) fn permit_was_released(before: &Holder, after: &Holder) -> bool {
+    group_after_leave(before, after).is_some_and(|group| matches!(group.mode, Mode::Permits(_)))
 }
 
 /// Whether a member left the group between `before` and `after`.
 #[cfg(any(test, feature = "redis"))]
-pub(crate) fn leaves(before: &Holder, after: &Holder) -> bool {
-    left(before, after).is_some()
+pub(crate) fn member_has_left(before: &Holder, after: &Holder) -> bool {
+    group_after_leave(before, after).is_some()
 }
 
 /// The group in `after`, if it has fewer members than the one in `before`.
-fn left(before: &Holder, after: &Holder) -> Option<Group> {
-    let (before, after) = text::read(&before.label).zip(text::read(&after.label))?;
+fn group_after_leave(before: &Holder, after: &Holder) -> Option<Group> {
+    let (before, after) = encoding::decode(&before.label).zip(encoding::decode(&after.label))?;
     (before.members.len() > after.members.len()).then_some(after)
 }
 
 /// Whether a permit can be granted now.
 #[cfg(any(test, feature = "sqlite-system"))]
-pub(crate) fn has_place(entry: &Entry, now: Moment) -> bool {
-    Group::of(entry, now).is_some_and(|group| {
+pub(crate) fn has_free_permit(entry: &RecordData, now: Moment) -> bool {
+    Group::from_record(entry, now).is_some_and(|group| {
         let in_use = group.members.iter().filter(|member| member.expires > now).count();
         let Mode::Permits(permits) = group.mode else { return false };
-        now >= group.turn && in_use < usize::try_from(permits.get()).unwrap_or(usize::MAX)
+        now >= group.reserved_until && in_use < usize::try_from(permits.get()).unwrap_or(usize::MAX)
     })
 }
 
 /// If `lease` is an exclusive request that will retry and the group blocks it, temporarily blocks new members and
 /// returns `true`.
-pub(crate) fn wait_for_turn(entry: &mut Entry, lease: &Lease, at: Reading) -> bool {
+pub(crate) fn reserve_for_writer(entry: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return false;
     }
-    let Some(group) = Group::of(entry, at.now) else { return false };
+    let Some(group) = Group::from_record(entry, at.now) else { return false };
     // It may be blocked only by its `once_per` window, and not by a member.
-    let is_blocked = group.members.iter().any(|member| !member.keeps_out(lease, at.now).is_zero());
+    let is_blocked = group.members.iter().any(|member| !member.blocks_for(lease, at.now).is_zero());
     if is_blocked {
-        group.let_nobody_in(entry, lease.waits, at);
+        group.block_new_members(entry, lease.waits, at);
     }
     is_blocked
 }
 
 /// Blocks new members on an earlier key of a multi-key request that is blocked by a group. If readers kept coming and
 /// going on each key, the keys would rarely all be free at once.
-pub(crate) fn wait_beside(entry: &mut Entry, waits: Duration, at: Reading) {
-    if let Some(group) = Group::of(entry, at.now) {
-        group.let_nobody_in(entry, waits, at);
+pub(crate) fn reserve_earlier_key(entry: &mut RecordData, waits: Duration, at: ClockReading) {
+    if let Some(group) = Group::from_record(entry, at.now) {
+        group.block_new_members(entry, waits, at);
     }
 }
 
 /// Applies both rules to `leases`, which were rejected because of the one at `blocked`. Each has its record.
-pub(crate) fn wait_for_turns(records: &mut [Entry], leases: &[Lease], blocked: usize, at: Reading) {
+pub(crate) fn reserve_keys_for_writer(
+    records: &mut [RecordData],
+    leases: &[Lease],
+    blocked: usize,
+    at: ClockReading,
+) {
     let waits = leases[blocked].waits;
-    if wait_for_turn(&mut records[blocked], &leases[blocked], at) {
+    if reserve_for_writer(&mut records[blocked], &leases[blocked], at) {
         for index in reserved(leases, blocked) {
-            wait_beside(&mut records[index], waits, at);
+            reserve_earlier_key(&mut records[index], waits, at);
         }
     }
 }
@@ -310,8 +326,8 @@ pub(crate) fn reserved(leases: &[Lease], blocked: usize) -> impl Iterator<Item =
 }
 
 /// The state that people see of a group's record; `None` if no group holds it.
-pub(crate) fn state(entry: &Entry, now: Moment) -> Option<RecordState> {
-    let group = Group::of(entry, now)?;
+pub(crate) fn state(entry: &RecordData, now: Moment) -> Option<RecordState> {
+    let group = Group::from_record(entry, now)?;
     let live = |member: &&Member| member.expires > now;
     let holders: Vec<_> = group.holders().filter(live).map(|member| Arc::clone(&member.holder)).collect();
     let remaining = group.members.iter().map(|member| now.until(member.expires)).max()?;
@@ -323,6 +339,6 @@ pub(crate) fn state(entry: &Entry, now: Moment) -> Option<RecordState> {
 }
 
 /// The holder to report in a response. For a group this is one of its members, because the group's label is internal.
-pub(crate) fn holder(holder: &Arc<Holder>) -> Option<Arc<Holder>> {
-    text::read(&holder.label).map_or_else(|| Some(Arc::clone(holder)), |group| group.first())
+pub(crate) fn reported_holder(holder: &Arc<Holder>) -> Option<Arc<Holder>> {
+    encoding::decode(&holder.label).map_or_else(|| Some(Arc::clone(holder)), |group| group.first_holder())
 }

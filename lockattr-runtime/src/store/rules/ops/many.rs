@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use super::{Acquire, News, Release, step};
+use super::{Acquire, Event, Release, step};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
+use crate::store::rules::record_data::RecordData;
 
 /// Acquires all keys or none. `records[i]` is the record of `leases[i]`.
 pub(crate) fn acquire_many(
-    records: &mut [Entry],
+    records: &mut [RecordData],
     leases: &[Lease],
-    at: Reading,
-) -> Result<(AcquiredMany, Vec<News>), StoreError> {
+    at: ClockReading,
+) -> Result<(AcquiredMany, Vec<Event>), StoreError> {
     // If the clock went back, store the clamped expiry even when the key is held. Otherwise every attempt would restart
     // the TTL.
     for record in &mut *records {
-        record.settle(at.now);
+        record.clamp_expiry(at.now);
     }
     let mut trial = records.to_vec();
     let (mut tokens, mut shortest) = (Vec::with_capacity(leases.len()), Duration::MAX);
@@ -41,7 +41,7 @@ pub(crate) fn acquire_many(
             }
         }
         if let AcquiredMany::Taken { .. } = rejection {
-            group::wait_for_turns(records, leases, index, at);
+            group::reserve_keys_for_writer(records, leases, index, at);
         }
         return Ok((rejection, events));
     }
@@ -51,11 +51,11 @@ pub(crate) fn acquire_many(
 
 /// Releases all keys. `records[i]` is the record of `leases[i]`.
 pub(crate) fn release_many(
-    records: &mut [Entry],
+    records: &mut [RecordData],
     leases: &[Lease],
     keep: Option<Duration>,
-    at: Reading,
-) -> Result<(Vec<Released>, Vec<News>), StoreError> {
+    at: ClockReading,
+) -> Result<(Vec<Released>, Vec<Event>), StoreError> {
     let (mut responses, mut events) = (Vec::with_capacity(leases.len()), Vec::new());
     for (lease, record) in leases.iter().zip(records) {
         let (response, event) = step(record, Release(lease, keep), at)?;

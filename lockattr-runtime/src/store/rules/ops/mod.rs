@@ -4,27 +4,27 @@
 //! Invariant: a step depends only on the record, the request and one reading of the store's clocks. It does no I/O, and
 //! instead returns the event that the store must publish. A step that fails leaves the record logically unchanged.
 
+mod group_ops;
 mod many;
 mod reopen;
-mod shared;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::group_ops::{ReserveEarlierKey, ReserveForWriter};
 pub(crate) use self::many::{acquire_many, release_many};
 pub(crate) use self::reopen::Reopen;
-pub(crate) use self::shared::{WaitBeside, WaitForTurn};
-use super::clock::Reading;
-use super::entry::{Entry, LARGEST_TOKEN};
+use super::clock::ClockReading;
 use super::group;
+use super::record_data::{MAX_TOKEN, RecordData};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Remark, Renewed, Turn, Waiting};
 
 /// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum Event {
     /// Sent to all watches: the key or one of its permits is free, or will be free earlier than previously reported.
     Freed(Arc<str>),
     /// Sent to all watches except the one with this ID: others have started waiting for the key.
@@ -35,65 +35,73 @@ pub(crate) enum News {
 
 /// What a response assumes when it is returned without a write to the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Relies {
+pub(crate) enum DependsOn {
     Record,
     /// The store's clock is accurate, because the response states how long a lease lasts.
-    Time,
+    Clock,
     /// No earlier write by this owner is still in flight.
-    Silence,
+    NoPendingWrite,
 }
 
 /// A request on one key, and the state transition that it causes.
-pub(crate) trait Request: Copy + Send + Sync {
-    type Answer: Send;
+pub(crate) trait Rule: Copy + Send + Sync {
+    type Response: Send;
 
     /// Updates `record`, and returns the response and any event to publish.
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Self::Answer, Option<News>), StoreError>;
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Self::Response, Option<Event>), StoreError>;
 
-    fn relies(_response: &Self::Answer) -> Relies {
-        Relies::Record
+    fn depends_on(_response: &Self::Response) -> DependsOn {
+        DependsOn::Record
     }
 
     /// The response while an application transaction pins the record. `None` if the request must be retried.
-    fn while_pinned(self, _record: &Entry) -> Option<Self::Answer> {
+    fn while_pinned(self, _record: &RecordData) -> Option<Self::Response> {
         None
     }
 }
 
 /// Applies `request` to `record` at the time `at`.
-pub(crate) fn step<R: Request>(
-    record: &mut Entry,
+pub(crate) fn step<R: Rule>(
+    record: &mut RecordData,
     request: R,
-    at: Reading,
-) -> Result<(R::Answer, Option<News>), StoreError> {
-    record.settle(at.now);
-    request.decide(record, at)
+    at: ClockReading,
+) -> Result<(R::Response, Option<Event>), StoreError> {
+    record.clamp_expiry(at.now);
+    request.apply(record, at)
 }
 
 /// Acquires the key if it is free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acquire<'a>(pub(crate) &'a Lease);
 
-impl Request for Acquire<'_> {
-    type Answer = Acquired;
+impl Rule for Acquire<'_> {
+    type Response = Acquired;
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Acquired, Option<News>), StoreError> {
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Acquired, Option<Event>), StoreError> {
         let Self(lease) = self;
         if !record.is_live_for(lease.owner, at.now) {
             // This may be a retry after a write conflict, so discard the remark of the previous try.
             let _ = lease.take_remark();
         }
         if lease.mode != Mode::Exclusive {
-            return Ok((shared::acquire(record, lease, at)?, None));
+            return Ok((group_ops::acquire(record, lease, at)?, None));
         }
-        if let Some(response) = refusal(record, lease, at) {
+        if let Some(response) = response_without_grant(record, lease, at) {
             if let Acquired::Taken { .. } = response {
-                group::wait_for_turn(record, lease, at);
+                group::reserve_for_writer(record, lease, at);
             }
             return Ok((response, None));
         }
-        let (first, last) = tokens(record, lease, at)?;
-        if let Some(before) = record.owner.and_then(|_| group::holder(&record.holder)) {
+        let (first, last) = next_token_block(record, lease, at)?;
+        if let Some(before) = record.owner.and_then(|_| group::reported_holder(&record.holder)) {
             lease.remark(Remark::TakenOver(before));
         }
         record.last_owner = record.owner.or(record.last_owner);
@@ -101,7 +109,7 @@ impl Request for Acquire<'_> {
         record.token = last;
         (record.expires, record.ttl) = (Some(at.now + lease.ttl), lease.ttl);
         (record.granted, record.granted_wall) = (at.now, at.wall);
-        if let Some(left) = window_left(lease, at.wall, at.wall) {
+        if let Some(left) = window_remaining(lease, at.wall, at.wall) {
             record.window_end = record.window_end.max(at.wall.saturating_add(left));
         }
         record.idle_since = at.wall.saturating_add(lease.ttl);
@@ -109,20 +117,24 @@ impl Request for Acquire<'_> {
         Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, None))
     }
 
-    fn relies(response: &Acquired) -> Relies {
-        if matches!(response, Acquired::Granted { .. }) { Relies::Time } else { Relies::Record }
+    fn depends_on(response: &Acquired) -> DependsOn {
+        if matches!(response, Acquired::Granted { .. }) { DependsOn::Clock } else { DependsOn::Record }
     }
 
     /// The holder keeps the key until its transaction ends, even if its lease has expired.
-    fn while_pinned(self, record: &Entry) -> Option<Acquired> {
+    fn while_pinned(self, record: &RecordData) -> Option<Acquired> {
         record.owner.filter(|owner| *owner != self.0.owner)?;
-        let (remaining, holder) = (Duration::ZERO, group::holder(&record.holder));
+        let (remaining, holder) = (Duration::ZERO, group::reported_holder(&record.holder));
         Some(Acquired::Taken { remaining, holder, queued: false })
     }
 }
 
 /// The response to `lease` if it gets no new grant: a rejection, or its existing grant.
-pub(crate) fn refusal(record: &Entry, lease: &Lease, at: Reading) -> Option<Acquired> {
+pub(crate) fn response_without_grant(
+    record: &RecordData,
+    lease: &Lease,
+    at: ClockReading,
+) -> Option<Acquired> {
     if record.is_live_for(lease.owner, at.now) {
         let first = record.token.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
         let remaining = record.remaining(at.now);
@@ -132,8 +144,8 @@ pub(crate) fn refusal(record: &Entry, lease: &Lease, at: Reading) -> Option<Acqu
         return Some(Acquired::Spent);
     }
     let (blocked, holder) = match (record.owner, record.expires) {
-        (Some(_), Some(expires)) if !group::is_kept(record) => {
-            (at.now.until(expires + lease.lock_delay), group::holder(&record.holder))
+        (Some(_), Some(expires)) if !group::has_only_min_holds(record) => {
+            (at.now.until(expires + lease.lock_delay), group::reported_holder(&record.holder))
         }
         _ => (record.remaining(at.now), None),
     };
@@ -145,23 +157,23 @@ pub(crate) fn refusal(record: &Entry, lease: &Lease, at: Reading) -> Option<Acqu
         return None;
     }
     // A key that was never granted has not used its window.
-    let remaining = window_left(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
-    lease.remark(Remark::WindowUsed(group::holder(&record.holder)));
+    let remaining = window_remaining(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
+    lease.remark(Remark::WindowUsed(group::reported_holder(&record.holder)));
     Some(Acquired::Taken { remaining, holder: None, queued: false })
 }
 
 /// An upper bound on clock skew between machines, and on clock adjustments. A timestamp further in the future is
 /// treated as an error, and not waited for.
-pub(crate) const MOST_AHEAD: Duration = Duration::from_secs(60 * 60);
+pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 /// The time left in the `once_per` window that contains `wall`. `None` if `granted` is in another window, or `lease`
 /// has no `once_per`.
-fn window_left(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
+fn window_remaining(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
     let length = lease.once_per?;
     let window = length.as_nanos().max(1);
     // A clock that was set back must not open a used window again.
     let ahead = granted.saturating_sub(wall);
-    let ahead = if ahead < length.min(MOST_AHEAD) { ahead } else { Duration::ZERO };
+    let ahead = if ahead < length.min(MAX_CLOCK_SKEW) { ahead } else { Duration::ZERO };
     let wall = wall + ahead;
     let offset = lease.window_offset.as_nanos() % window;
     // Add one window to avoid underflow.
@@ -174,11 +186,15 @@ fn window_left(lease: &Lease, granted: Duration, wall: Duration) -> Option<Durat
 }
 
 /// The first and the last token of the block for a new grant.
-pub(crate) fn tokens(record: &Entry, lease: &Lease, at: Reading) -> Result<(u64, u64), StoreError> {
+pub(crate) fn next_token_block(
+    record: &RecordData,
+    lease: &Lease,
+    at: ClockReading,
+) -> Result<(u64, u64), StoreError> {
     let micros = u64::try_from(at.wall.as_micros()).unwrap_or(u64::MAX);
     let first = record.token.saturating_add(1).max(micros).max(lease.token_floor.unwrap_or_default());
-    let last = last_of(first, lease);
-    if last > LARGEST_TOKEN {
+    let last = last_token_of_block(first, lease);
+    if last > MAX_TOKEN {
         return Err(StoreError::refused(
             "the fencing token would reach the limit of 2^53; check the store's clock",
         )
@@ -188,7 +204,7 @@ pub(crate) fn tokens(record: &Entry, lease: &Lease, at: Reading) -> Result<(u64,
 }
 
 /// The last token of the block that begins with `first`.
-fn last_of(first: u64, lease: &Lease) -> u64 {
+fn last_token_of_block(first: u64, lease: &Lease) -> u64 {
     first.saturating_add(u64::from(lease.tokens.max(1)) - 1)
 }
 
@@ -196,12 +212,16 @@ fn last_of(first: u64, lease: &Lease) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Join<'a>(pub(crate) &'a Lease, pub(crate) Waiting);
 
-impl Request for Join<'_> {
-    type Answer = Acquired;
+impl Rule for Join<'_> {
+    type Response = Acquired;
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Acquired, Option<News>), StoreError> {
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Acquired, Option<Event>), StoreError> {
         let Self(lease, waiting) = self;
-        let (response, _) = Acquire(lease).decide(record, at)?;
+        let (response, _) = Acquire(lease).apply(record, at)?;
         let Acquired::Taken { remaining, holder, .. } = response else {
             record.queue.leave(lease.owner);
             return Ok((response, None));
@@ -215,24 +235,24 @@ impl Request for Join<'_> {
         let can_be_queued = waiting.watch != 0 && lease.mode == Mode::Exclusive && lease.once_per.is_none();
         let queued = can_be_queued && record.queue.join(lease, waiting, at.now);
         if !queued {
-            record.queue.open(at.now);
+            record.queue.suspend(at.now);
         }
         // A waiter that cannot be queued needs the holder to release the key, so notify its own process too.
         let except_watch = if can_be_queued { waiting.watch } else { 0 };
-        Ok((held(queued), Some(News::Wanted(Arc::clone(&lease.key), except_watch))))
+        Ok((held(queued), Some(Event::Wanted(Arc::clone(&lease.key), except_watch))))
     }
 }
 
 /// Suspends queue grants, because a caller that cannot be queued is waiting for this key.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Open<'a>(pub(crate) &'a Arc<str>);
+pub(crate) struct SuspendQueue<'a>(pub(crate) &'a Arc<str>);
 
-impl Request for Open<'_> {
-    type Answer = ();
+impl Rule for SuspendQueue<'_> {
+    type Response = ();
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<((), Option<News>), StoreError> {
-        record.queue.open(at.now);
-        Ok(((), Some(News::Wanted(Arc::clone(self.0), 0))))
+    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<((), Option<Event>), StoreError> {
+        record.queue.suspend(at.now);
+        Ok(((), Some(Event::Wanted(Arc::clone(self.0), 0))))
     }
 }
 
@@ -240,10 +260,14 @@ impl Request for Open<'_> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renew<'a>(pub(crate) &'a Lease);
 
-impl Request for Renew<'_> {
-    type Answer = Renewed;
+impl Rule for Renew<'_> {
+    type Response = Renewed;
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Renewed, Option<News>), StoreError> {
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Renewed, Option<Event>), StoreError> {
         let Self(lease) = self;
         if lease.mode != Mode::Exclusive {
             return Ok((group::renew(record, lease, at), None));
@@ -258,13 +282,13 @@ impl Request for Renew<'_> {
             record.idle_since = at.wall.saturating_add(lease.ttl);
         }
         if let Some(floor) = lease.token_floor {
-            record.token = record.token.max(last_of(floor, lease).min(LARGEST_TOKEN));
+            record.token = record.token.max(last_token_of_block(floor, lease).min(MAX_TOKEN));
         }
         Ok((Renewed::Renewed { remaining: record.remaining(at.now) }, None))
     }
 
-    fn relies(response: &Renewed) -> Relies {
-        if *response == Renewed::Lost { Relies::Record } else { Relies::Time }
+    fn depends_on(response: &Renewed) -> DependsOn {
+        if *response == Renewed::Lost { DependsOn::Record } else { DependsOn::Clock }
     }
 }
 
@@ -273,14 +297,18 @@ impl Request for Renew<'_> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Release<'a>(pub(crate) &'a Lease, pub(crate) Option<Duration>);
 
-impl Request for Release<'_> {
-    type Answer = Released;
+impl Rule for Release<'_> {
+    type Response = Released;
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Released, Option<News>), StoreError> {
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Released, Option<Event>), StoreError> {
         let Self(lease, keep) = self;
         let before = Arc::clone(&record.holder);
         let response = if lease.mode == Mode::Exclusive {
-            end(record, lease, keep, at)
+            release_exclusive(record, lease, keep, at)
         } else {
             group::release(record, lease, keep, at)
         };
@@ -289,23 +317,29 @@ impl Request for Release<'_> {
             return Ok((if was_queued { Released::Released } else { response }, None));
         }
         let event = if record.expires.is_none() {
-            hand_on(record, at).or_else(|| Some(News::Freed(Arc::clone(&lease.key))))
+            grant_to_next(record, at).or_else(|| Some(Event::Freed(Arc::clone(&lease.key))))
         } else {
             // The remaining members may all have crashed.
             let is_over = record.remaining(at.now).is_zero();
-            let notifies =
-                lease.mode == Mode::Exclusive || is_over || group::frees_a_place(&before, &record.holder);
-            notifies.then(|| News::Freed(Arc::clone(&lease.key)))
+            let notifies = lease.mode == Mode::Exclusive
+                || is_over
+                || group::permit_was_released(&before, &record.holder);
+            notifies.then(|| Event::Freed(Arc::clone(&lease.key)))
         };
         Ok((response, event))
     }
 
-    fn relies(response: &Released) -> Relies {
-        if *response == Released::Released { Relies::Record } else { Relies::Silence }
+    fn depends_on(response: &Released) -> DependsOn {
+        if *response == Released::Released { DependsOn::Record } else { DependsOn::NoPendingWrite }
     }
 }
 
-fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -> Released {
+fn release_exclusive(
+    record: &mut RecordData,
+    lease: &Lease,
+    keep: Option<Duration>,
+    at: ClockReading,
+) -> Released {
     if record.owner != Some(lease.owner) {
         // Once another owner holds the key, the record no longer shows how the previous lease ended.
         let was_last_owner = record.owner.is_none() && record.last_owner == Some(lease.owner);
@@ -319,7 +353,7 @@ fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -
     };
     record.free(at);
     if lease.is_unused {
-        reopen::undo_grant(record, lease);
+        reopen::reopen_window(record, lease);
     }
     if !min_hold_left.is_zero() {
         (record.expires, record.ttl) = (Some(at.now + min_hold_left), min_hold_left);
@@ -329,13 +363,13 @@ fn end(record: &mut Entry, lease: &Lease, keep: Option<Duration>, at: Reading) -
 }
 
 /// Grants a free key to the first waiter in its queue, as if that waiter had just requested it.
-fn hand_on(record: &mut Entry, at: Reading) -> Option<News> {
-    while let Some(waiter) = record.queue.next(at.now) {
-        if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).decide(record, at) {
+fn grant_to_next(record: &mut RecordData, at: ClockReading) -> Option<Event> {
+    while let Some(waiter) = record.queue.pop_next(at.now) {
+        if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).apply(record, at) {
             let mut queue_grant =
                 Turn::new(waiter.lease.key, waiter.lease.owner, token, waiter.waiting.asked);
             queue_grant.others_wait = !record.queue.is_empty();
-            return Some(News::Granted(waiter.waiting.watch, queue_grant));
+            return Some(Event::Granted(waiter.waiting.watch, queue_grant));
         }
     }
     None
@@ -343,18 +377,18 @@ fn hand_on(record: &mut Entry, at: Reading) -> Option<News> {
 
 /// Ends the lease or minimum hold that has this token, regardless of its owner.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Force<'a>(pub(crate) &'a Arc<str>, pub(crate) FencingToken);
+pub(crate) struct ForceRelease<'a>(pub(crate) &'a Arc<str>, pub(crate) FencingToken);
 
-impl Request for Force<'_> {
-    type Answer = Forced;
+impl Rule for ForceRelease<'_> {
+    type Response = Forced;
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Forced, Option<News>), StoreError> {
+    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<(Forced, Option<Event>), StoreError> {
         let Self(key, token) = self;
         if record.token != token.get() || record.expires.is_none() {
             return Ok((Forced::Changed, None));
         }
         record.free(at);
         record.token = record.token.saturating_add(1);
-        Ok((Forced::Released, Some(News::Freed(Arc::clone(key)))))
+        Ok((Forced::Released, Some(Event::Freed(Arc::clone(key)))))
     }
 }

@@ -3,27 +3,27 @@
 
 use std::time::Duration;
 
-use super::{News, Request, window_left};
+use super::{Event, Rule, window_remaining};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease, Reopened};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::record_data::RecordData;
 
 /// The coarsest resolution at which a store keeps times.
-const TICK: Duration = Duration::from_millis(1);
+const CLOCK_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Reopens the window that was used by the grant of `lease`, which must be the record's last grant.
 ///
 /// The time of the previous grant has been overwritten, so this assumes the latest possible one. An earlier time would
 /// reopen that grant's window for a machine with a slow clock, or for a caller with a longer window.
-pub(super) fn undo_grant(record: &mut Entry, lease: &Lease) {
+pub(super) fn reopen_window(record: &mut RecordData, lease: &Lease) {
     let granted = record.granted_wall;
-    if let Some((length, left)) = lease.once_per.zip(window_left(lease, granted, granted)) {
-        backdate(record, length.saturating_sub(left).saturating_add(TICK));
+    if let Some((length, left)) = lease.once_per.zip(window_remaining(lease, granted, granted)) {
+        backdate(record, length.saturating_sub(left).saturating_add(CLOCK_RESOLUTION));
     }
 }
 
-fn backdate(record: &mut Entry, by: Duration) {
+fn backdate(record: &mut RecordData, by: Duration) {
     record.granted = record.granted - by;
     record.granted_wall = record.granted_wall.saturating_sub(by);
 }
@@ -32,10 +32,14 @@ fn backdate(record: &mut Entry, by: Duration) {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reopen(pub(crate) FencingToken);
 
-impl Request for Reopen {
-    type Answer = Reopened;
+impl Rule for Reopen {
+    type Response = Reopened;
 
-    fn decide(self, record: &mut Entry, at: Reading) -> Result<(Reopened, Option<News>), StoreError> {
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Reopened, Option<Event>), StoreError> {
         if record.granted_wall.is_zero() {
             return Ok((Reopened::NotUsed, None));
         }
@@ -48,7 +52,7 @@ impl Request for Reopen {
         Ok((Reopened::Reopened, None))
     }
 
-    fn while_pinned(self, _: &Entry) -> Option<Reopened> {
+    fn while_pinned(self, _: &RecordData) -> Option<Reopened> {
         Some(Reopened::Taken)
     }
 }

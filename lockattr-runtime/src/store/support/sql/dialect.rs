@@ -9,8 +9,8 @@ use crate::lease::{AcquiredMany, Lease, Released};
 use crate::store::adapter::cas::{Seen, Taken};
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::News;
+use crate::store::rules::ops::Event;
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Batch, Response};
 
 /// `None` if the key has no row. Otherwise the value that a conditional write compares besides the row's fields.
@@ -54,8 +54,8 @@ pub(crate) trait Dialect: Server {
         store: &SqlStore<Self>,
         key: &str,
         snapshot: &Seen<Version>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> impl Future<Output = Result<bool, Failed>> + Send;
     fn acquire_alone(
         store: &SqlStore<Self>,

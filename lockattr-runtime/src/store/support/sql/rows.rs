@@ -8,17 +8,17 @@ use uuid::Uuid;
 
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner, Record};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::queue::Queue;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::queue::GrantQueue;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// One record, and the time when it was read.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) key: Arc<str>,
-    pub(crate) entry: Entry,
-    pub(crate) at: Reading,
+    pub(crate) entry: RecordData,
+    pub(crate) at: ClockReading,
 }
 
 impl Row {
@@ -57,7 +57,7 @@ impl Row {
                 return Err(damaged(format_args!("`{column}` is null or negative")));
             }
         }
-        let entry = Entry {
+        let entry = RecordData {
             owner: owner("owner")?,
             last_owner: owner("last_owner")?,
             token: unsigned(number("token")?.unwrap_or_default()),
@@ -72,10 +72,10 @@ impl Row {
                 pid: u32::try_from(number("pid")?.unwrap_or_default()).unwrap_or_default(),
                 label: text("label")?,
             }),
-            queue: Queue::default(),
+            queue: GrantQueue::default(),
         };
         let at = number("at_us")?.unwrap_or_default();
-        Ok(Self { key: key.into(), entry, at: Reading { now: moment(at), wall: duration(at) } })
+        Ok(Self { key: key.into(), entry, at: ClockReading { now: moment(at), wall: duration(at) } })
     }
 
     /// Whether there is a record. If there is none, some statements still return a row with the time.
@@ -84,7 +84,7 @@ impl Row {
     }
 
     pub(crate) fn into_record(self) -> Record {
-        self.entry.shown(self.key, self.at)
+        self.entry.to_record(self.key, self.at)
     }
 }
 

@@ -17,8 +17,8 @@ use crate::store::adapter::dispatched::{self, Dispatched};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Dispatcher;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{News, Relies};
+use crate::store::rules::ops::{DependsOn, Event};
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{self, Backend, Batch, Batcher, Response, Route, Verb};
 
 pub(crate) struct SqlStore<D: Server>(Arc<Shared<D>>);
@@ -141,8 +141,8 @@ impl<D: Dialect> Records for SqlStore<D> {
 
     /// A repeated grant is written again: the first write may not have reached the synchronous replicas, and the second
     /// waits until both have.
-    fn must_write(&self, _key: &str, _snapshot: &Seen<Version>, depends_on: Relies) -> bool {
-        depends_on == Relies::Time
+    fn must_write(&self, _key: &str, _snapshot: &Seen<Version>, depends_on: DependsOn) -> bool {
+        depends_on == DependsOn::Clock
     }
 
     async fn read(&self, key: &str) -> Reply<Seen<Version>> {
@@ -153,8 +153,8 @@ impl<D: Dialect> Records for SqlStore<D> {
         &self,
         key: &str,
         snapshot: &Seen<Version>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> Reply<Replaced> {
         self.replaced(D::replace(self, key, snapshot, after, event).await).await
     }
@@ -257,7 +257,7 @@ impl<D: Dialect> Store for SqlStore<D> {
 
     async fn inspect(&self, key: &str) -> Reply<Option<Record>> {
         let snapshot = self.read(key).await?;
-        Ok(snapshot.version.is_some().then(|| snapshot.record.shown(key.into(), snapshot.at)))
+        Ok(snapshot.version.is_some().then(|| snapshot.record.to_record(key.into(), snapshot.at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Reply<Vec<Record>> {

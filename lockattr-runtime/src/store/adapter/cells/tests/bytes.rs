@@ -9,13 +9,13 @@ use uuid::Uuid;
 use crate::lease::{Holder, Owner};
 use crate::store::Change;
 use crate::store::adapter::cells::format::{Written, read, write};
-use crate::store::rules::entry::Entry;
-use crate::store::rules::queue::Queue;
+use crate::store::rules::queue::GrantQueue;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 fn written() -> Written {
     let span = Duration::from_nanos;
-    let record = Entry {
+    let record = RecordData {
         owner: None,
         last_owner: Some(Owner::from_uuid(Uuid::from_u128(7))),
         token: (1 << 53) - 1,
@@ -26,7 +26,7 @@ fn written() -> Written {
         window_end: span(5),
         idle_since: span(6),
         holder: Arc::new(Holder::new("web 1", 8, "account:{id} – ü\nof two \n")),
-        queue: Queue::default(),
+        queue: GrantQueue::default(),
     };
     Written { stamp: Uuid::from_u128(1), at: Moment::from_nanos(10), record }
 }
@@ -43,7 +43,7 @@ fn the_first_format_stays_as_it_is() {
     let mut free = written();
     (free.record.expires, free.record.holder) = (None, Arc::default());
     assert_eq!(read(&write(&free)).unwrap(), free);
-    assert_eq!(read(b"").unwrap().record, Entry::default());
+    assert_eq!(read(b"").unwrap().record, RecordData::default());
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Time {
                 Duration::from_secs(1_700_000_000 + wall + passed),
             )
         };
-        CellStore::with_clock(cells.clone(), Clock::Given(Arc::new(read)))
+        CellStore::with_clock(cells.clone(), Clock::Custom(Arc::new(read)))
     }
 }
 

@@ -14,9 +14,9 @@ use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
 use crate::store::dispatch::Priority;
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::News;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::ops::Event;
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Applied, Route, Verb, release};
 use crate::time::Moment;
 
@@ -50,15 +50,15 @@ impl Records for MongoDbStore {
         &self,
         key: &str,
         snapshot: &Seen<()>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> Result<Replaced, StoreError> {
         // Without a document the read had no server time, and a lease based on it would have expired in 1970.
         if snapshot.at.wall.is_zero() {
             return Ok(Replaced::Overtaken);
         }
         let (filter, mut update) = (still(key, &snapshot.record), replace(after, snapshot.at));
-        if after.expires.is_some() && matches!(event, Some(News::Freed(_))) {
+        if after.expires.is_some() && matches!(event, Some(Event::Freed(_))) {
             update.insert(LEFT_AT, stored(Some(snapshot.at.now)));
         }
         let update = doc! {"$set": update};
@@ -128,14 +128,14 @@ fn make() -> Vec<Document> {
 }
 
 /// Matches the record of `key` if it still equals `record`.
-fn still(key: &str, record: &Entry) -> Document {
+fn still(key: &str, record: &RecordData) -> Document {
     doc! {
         "_id": key, "owner": optional(record.owner), "token": integer(record.token),
         "expires_at": stored(record.expires), "holder.label": &record.holder.label,
     }
 }
 
-fn replace(record: &Entry, at: Reading) -> Document {
+fn replace(record: &RecordData, at: ClockReading) -> Document {
     doc! {
         "owner": optional(record.owner), "last_owner": optional(record.last_owner), "token": integer(record.token),
         "expires_at": stored(record.expires), "ttl": millis_up(record.ttl), "granted_at": stored(Some(record.granted)),

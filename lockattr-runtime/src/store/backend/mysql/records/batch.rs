@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes, since_1970, uuid};
 use crate::store::backend::mysql::{done, error};
-use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{Applied, Batch, Response, Verb};
 use crate::store::support::sql::{Server as _, SqlStore, Table, micros};
 
@@ -91,7 +91,7 @@ fn statements(table: &Table, kind: Verb, leases: &[Lease]) -> String {
             let tokens = number(|lease| lease.tokens.max(1).to_string());
             (
                 format!(
-                    "expires_at is null and not (last_owner <=> {owner}) and token <= {LARGEST_TOKEN} - {tokens}"
+                    "expires_at is null and not (last_owner <=> {owner}) and token <= {MAX_TOKEN} - {tokens}"
                 ),
                 format!(
                     "token = greatest(token, {now} - 1) + {tokens}, ttl_us = {ttl}, granted_at = {CLOCK}, \

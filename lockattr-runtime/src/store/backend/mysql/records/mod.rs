@@ -14,8 +14,8 @@ use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::store::adapter::cas::{Seen, Taken};
 use crate::store::contract::Audit;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::News;
+use crate::store::rules::ops::Event;
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Applied, Batch, Response};
 use crate::store::support::sql::{
     Dialect, Failed, Reply, Row, Server as _, SqlStore, Table, Version, clock_us, micros,
@@ -83,8 +83,8 @@ impl Dialect for MySql {
         store: &SqlStore<Self>,
         key: &str,
         snapshot: &Seen<Version>,
-        after: &Entry,
-        _: Option<&News>,
+        after: &RecordData,
+        _: Option<&Event>,
     ) -> Result<bool, Failed> {
         let table = &store.table;
         // The previous owner's lease has expired, but a long transaction may still pin it, so fail rather than wait.
@@ -135,7 +135,7 @@ fn read(table: &Table, key: &str) -> String {
 
 /// Replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has changed in the
 /// meantime. If there was no record, a free one is created first, as for an acquisition.
-fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &Entry) -> String {
+fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &RecordData) -> String {
     let before = &snapshot.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");

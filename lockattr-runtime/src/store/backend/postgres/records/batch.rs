@@ -12,7 +12,7 @@ use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::postgres::error;
 use crate::store::backend::postgres::queries::{self, CLOCK, LONGEST_WAIT_TO_RENEW};
-use crate::store::rules::entry::LARGEST_TOKEN;
+use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{Applied, Batch, Response, Verb};
 use crate::store::support::sql::{Server as _, SqlStore, Table, hexadecimal, micros};
 
@@ -78,7 +78,7 @@ fn statement(table: &Table, kind: Verb, leases: &[Lease], notifies: bool) -> Str
             (
                 format!(
                     "l.expires_at is null and l.last_owner is distinct from a.owner \
-                     and l.token <= {LARGEST_TOKEN} - a.tokens"
+                     and l.token <= {MAX_TOKEN} - a.tokens"
                 ),
                 format!(
                     "owner = a.owner, token = greatest(l.token + a.tokens, {token}), ttl_us = a.ttl, \

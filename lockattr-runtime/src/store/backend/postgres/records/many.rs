@@ -9,9 +9,9 @@ use super::{patient, replace};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
 use crate::store::adapter::cas::{ROUNDS, Replaced, Seen, overtaken};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{self, Acquire, News, Request as _};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::ops::{self, Acquire, Event, Rule as _};
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::sql::{SqlStore, Version};
 
 impl SqlStore<Postgres> {
@@ -19,7 +19,7 @@ impl SqlStore<Postgres> {
     pub(super) async fn step_all<T: Send>(
         &self,
         leases: &[Lease],
-        rule: impl Fn(&mut [Entry], Reading) -> Result<(T, Vec<News>), StoreError> + Sync,
+        rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError> + Sync,
         is_grant: impl Fn(&T) -> bool + Sync,
         while_pinned: impl Fn(&[Seen<Version>]) -> Option<T> + Sync,
     ) -> Result<T, StoreError> {
@@ -37,7 +37,7 @@ impl SqlStore<Postgres> {
                 .zip(&records)
                 .filter(|((_, snapshot), after)| writes_all || snapshot.record != **after);
             let statements = changes.map(|((lease, snapshot), after)| {
-                let notifies = self.state.notifies && events.contains(&News::Freed(Arc::clone(&lease.key)));
+                let notifies = self.state.notifies && events.contains(&Event::Freed(Arc::clone(&lease.key)));
                 // If another caller has changed one of the records, the invalid cast rolls back the other writes.
                 let text = format!(
                     "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
@@ -74,7 +74,7 @@ impl SqlStore<Postgres> {
                 _ => None,
             })
         };
-        let rule = |records: &mut [Entry], at| ops::acquire_many(records, leases, at);
+        let rule = |records: &mut [RecordData], at| ops::acquire_many(records, leases, at);
         let is_grant = |response: &AcquiredMany| matches!(response, AcquiredMany::Granted { .. });
         self.step_all(leases, rule, is_grant, pinned).await
     }

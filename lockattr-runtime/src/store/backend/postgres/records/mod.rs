@@ -21,8 +21,8 @@ use crate::store::adapter::cas::{Seen, Taken};
 use crate::store::adapter::dispatched::{self, owner};
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
-use crate::store::rules::entry::Entry;
-use crate::store::rules::ops::{self, News};
+use crate::store::rules::ops::{self, Event};
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Applied, Batch, Response};
 use crate::store::support::sql::{
     Dialect, Failed, Reply, Row, Server as _, SqlStore, Table, Version, clock_us, micros,
@@ -91,10 +91,10 @@ impl Dialect for Postgres {
         store: &SqlStore<Self>,
         key: &str,
         snapshot: &Seen<Version>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> Result<bool, Failed> {
-        let notifies = store.state.notifies && matches!(event, Some(News::Freed(_)));
+        let notifies = store.state.notifies && matches!(event, Some(Event::Freed(_)));
         Ok(!store.ask(patient() + &replace(&store.table, key, snapshot, after, notifies)).await?.is_empty())
     }
 
@@ -159,7 +159,7 @@ impl Dialect for Postgres {
     ) -> Reply<Vec<Released>> {
         let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
         let release = |store: SqlStore<Self>| async move {
-            let rule = |records: &mut [Entry], at| ops::release_many(records, &leases, keep, at);
+            let rule = |records: &mut [RecordData], at| ops::release_many(records, &leases, keep, at);
             store.step_all(&leases, rule, |_| false, |_| None).await
         };
         dispatched::run(store, priority, release).await
@@ -187,7 +187,7 @@ fn read(table: &Table, keys: &[&str]) -> String {
 }
 
 /// Replaces the record in `snapshot` with `after`. Returns a row unless the record has changed in the meantime.
-fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &Entry, notifies: bool) -> String {
+fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &RecordData, notifies: bool) -> String {
     let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid);
     let time = |since: i64| format!("to_timestamp(0) + {since} * interval '1 microsecond'");
     let window = (!after.window_end.is_zero()).then(|| time(micros(after.window_end)));

@@ -11,9 +11,9 @@ use uuid::Uuid;
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Renewed};
 use crate::store::backend::quorum::votes;
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{Acquire, Release, Renew, step};
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 pub(super) const NODES: usize = 3;
@@ -88,7 +88,7 @@ fn now() -> Moment {
 /// A node, and the requests and responses in flight to and from it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
-    record: Entry,
+    record: RecordData,
     /// The clients' attempts that got the key on this node, in this order.
     pub(super) had: Vec<Name>,
     /// The successful attempts that counted this node towards their majority.
@@ -119,7 +119,7 @@ pub(super) enum Heard {
 
 impl Node {
     pub(super) fn acquire(&mut self, variant: Rules, attempt: Name, after_restart: bool) -> Heard {
-        let at = Reading { now: now(), wall: variant.wall(after_restart) };
+        let at = ClockReading { now: now(), wall: variant.wall(after_restart) };
         let response = step(&mut self.record, Acquire(&attempt.lease()), at);
         match response.expect("a token below the largest").0 {
             Acquired::Granted { token, .. } => {
@@ -137,13 +137,13 @@ impl Node {
             self.record.token = self.record.token.max(token);
             return true;
         }
-        let at = Reading { now: now(), wall: Duration::ZERO };
+        let at = ClockReading { now: now(), wall: Duration::ZERO };
         let raised = Lease { ttl: TTL / 2, token_floor: Some(token), ..attempt.lease() };
         matches!(step(&mut self.record, Renew(&raised), at), Ok((Renewed::Renewed { .. }, _)))
     }
 
     pub(super) fn release(&mut self, attempt: Name) {
-        let at = Reading { now: now(), wall: Duration::ZERO };
+        let at = ClockReading { now: now(), wall: Duration::ZERO };
         step(&mut self.record, Release(&attempt.lease(), None), at).expect("a release does not fail");
     }
 
@@ -161,12 +161,12 @@ impl Node {
     }
 
     pub(super) fn forget(&mut self) {
-        self.record = Entry::default();
+        self.record = RecordData::default();
     }
 
     /// The parts of a node that make two states of the model different.
     fn seen(&self) -> impl Ord + Hash {
-        let Entry { owner, last_owner, token, expires, .. } = self.record;
+        let RecordData { owner, last_owner, token, expires, .. } = self.record;
         let record = (owner, last_owner, token, expires);
         (record, &self.had, &self.counted, &self.requests, &self.heard)
     }

@@ -182,7 +182,7 @@ async fn look_at(
                     // Boxed, like all rare paths, so that the futures of common requests stay small.
                     Box::pin(cas::wait_for_turns(connection, leases, *index)).await;
                 }
-                *holder = group::holder(&found);
+                *holder = group::reported_holder(&found);
             }
         }
         _ => {}

@@ -16,11 +16,11 @@ use super::queries::{GRANT, LOOK, REPLACE};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
 use crate::store::adapter::cas::{Lines, Records, Replaced, Seen};
-use crate::store::rules::clock::Reading;
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
-use crate::store::rules::ops::{News, Relies};
-use crate::store::rules::queue::Queue;
+use crate::store::rules::ops::{DependsOn, Event};
+use crate::store::rules::queue::GrantQueue;
+use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// The records that exist among `keys`.
@@ -30,19 +30,19 @@ pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Res
         let fill = |command: &mut Cmd, _: &Node| put_keys(command, keys.iter().map(|key| &**key));
         let (entries, at) = looked(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
         let entries = keys.iter().zip(entries);
-        records.extend(entries.filter_map(|(key, entry)| Some(entry?.shown(Arc::clone(key), at))));
+        records.extend(entries.filter_map(|(key, entry)| Some(entry?.to_record(Arc::clone(key), at))));
     }
     Ok(records)
 }
 
 /// Decodes the record of each key, and the server's time.
-fn looked(response: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading), StoreError> {
+fn looked(response: &Value, keys: usize) -> Result<(Vec<Option<RecordData>>, ClockReading), StoreError> {
     let Some((at, records)) = array(response)?.split_last().filter(|(_, records)| records.len() == keys)
     else {
         return Err(unexpected());
     };
     let at = number(at)?;
-    let now = Reading { now: moment(at), wall: Duration::from_micros(at) };
+    let now = ClockReading { now: moment(at), wall: Duration::from_micros(at) };
     let entries = records.iter().map(|record| match record {
         Value::Nil => Ok(None),
         record => entry(array(record)?).map(Some),
@@ -50,7 +50,7 @@ fn looked(response: &Value, keys: usize) -> Result<(Vec<Option<Entry>>, Reading)
     Ok((entries.collect::<Result<_, _>>()?, now))
 }
 
-pub(crate) fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
+pub(crate) fn entry(fields: &[Value]) -> Result<RecordData, StoreError> {
     let [token, owner, previous, expires, ttl, granted, window, holder] = fields else {
         return Err(unexpected());
     };
@@ -62,7 +62,7 @@ pub(crate) fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
     // Without a holder, a minimum hold keeps the key, and nobody owns it.
     let (owner, last_owner) =
         if is_free || *holder == Value::Nil { (None, owner) } else { (owner, as_owner(previous)?) };
-    Ok(Entry {
+    Ok(RecordData {
         owner,
         last_owner,
         token: number(token)?,
@@ -77,7 +77,7 @@ pub(crate) fn entry(fields: &[Value]) -> Result<Entry, StoreError> {
         },
         idle_since: Duration::from_micros(end),
         holder: if *holder == Value::Nil { Arc::default() } else { codec::read(text(holder)?) },
-        queue: Queue::default(),
+        queue: GrantQueue::default(),
     })
 }
 
@@ -129,12 +129,12 @@ impl Records for Arc<Connection> {
 
     /// A retry may find a write that never reached the replicas: a grant, or the minimum hold of a member that has
     /// left. Writing it again waits for them.
-    fn must_write(&self, _: &str, seen: &Seen<Self::Version>, depends_on: Relies) -> bool {
+    fn must_write(&self, _: &str, seen: &Seen<Self::Version>, depends_on: DependsOn) -> bool {
         self.node.replicas() > 0
             && match depends_on {
-                Relies::Time => true,
-                Relies::Silence => group::keeps_a_place(&seen.record, seen.at.now),
-                Relies::Record => false,
+                DependsOn::Clock => true,
+                DependsOn::NoPendingWrite => group::has_min_hold(&seen.record, seen.at.now),
+                DependsOn::Record => false,
             }
     }
 
@@ -153,8 +153,8 @@ impl Records for Arc<Connection> {
         &self,
         key: &str,
         seen: &Seen<Self::Version>,
-        after: &Entry,
-        event: Option<&News>,
+        after: &RecordData,
+        event: Option<&Event>,
     ) -> Result<Replaced, StoreError> {
         let fill = |command: &mut Cmd, node: &Node| {
             put_keys(command, [key]);
@@ -176,10 +176,10 @@ impl Records for Arc<Connection> {
             // Processes on the first lockattr release do not record that they wait for permits of several keys.
             let may_be_free = || {
                 after.expires.is_some_and(|end| end <= seen.at.now)
-                    || group::frees_a_place(&seen.record.holder, &after.holder)
+                    || group::permit_was_released(&seen.record.holder, &after.holder)
             };
             let should_notify =
-                matches!(event, Some(News::Freed(_))) && (self.node.is_cluster() || may_be_free());
+                matches!(event, Some(Event::Freed(_))) && (self.node.is_cluster() || may_be_free());
             command.arg(u8::from(should_notify));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
@@ -188,8 +188,8 @@ impl Records for Arc<Connection> {
             Value::Int(1) => {
                 // A release that is lost in a failover does no harm.
                 let before = &seen.record;
-                let is_release = matches!(event, Some(News::Freed(_)))
-                    || after.token == before.token && group::leaves(&before.holder, &after.holder);
+                let is_release = matches!(event, Some(Event::Freed(_)))
+                    || after.token == before.token && group::member_has_left(&before.holder, &after.holder);
                 if !is_release {
                     response.copied(after.ttl).await?;
                 }

@@ -21,10 +21,10 @@ use super::records::{self, Here};
 use super::watch::{Refused, notifier};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher};
-use crate::store::rules::clock::{Clock, Reading};
-use crate::store::rules::entry::Entry;
+use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::group;
-use crate::store::rules::ops::News;
+use crate::store::rules::ops::Event;
+use crate::store::rules::record_data::RecordData;
 use crate::store::support::listener::Listener;
 
 /// The minimum time that a request may wait for this process's earlier requests, which use the connection one at a
@@ -61,11 +61,11 @@ impl Drop for Connection {
 
 impl Connection {
     /// Runs `rule` on the records of `keys` in one transaction. If `durable`, the commit is synced to disk.
-    pub(super) async fn step<T, N: IntoIterator<Item = News>>(
+    pub(super) async fn step<T, N: IntoIterator<Item = Event>>(
         &self,
         keys: &[Arc<str>],
         durable: bool,
-        rule: impl FnOnce(&mut [Entry], Reading) -> Result<(T, N), StoreError> + Send,
+        rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
         let (mut slot, mut handle) = self.handle().await?;
         handle.set_syncs(durable).await.map_err(error::nothing_done)?;
@@ -85,10 +85,10 @@ impl Connection {
         // Cap the expiry and store it, even if the rule changes nothing else. A lease that was only capped in memory,
         // on every read, would never expire.
         for entry in &mut after {
-            entry.settle(clock.at.now);
+            entry.clamp_expiry(clock.at.now);
         }
         let result = rule(&mut after, clock.at).map(|(response, events)| {
-            (response, events.into_iter().any(|event| matches!(event, News::Freed(_))))
+            (response, events.into_iter().any(|event| matches!(event, Event::Freed(_))))
         });
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
         let changes: Vec<_> = changes.map(|(change, _)| change).collect();
@@ -105,7 +105,7 @@ impl Connection {
     }
 
     /// Reads a record without taking the write lock.
-    pub(super) async fn read(&self, key: &str) -> Result<Option<Entry>, StoreError> {
+    pub(super) async fn read(&self, key: &str) -> Result<Option<RecordData>, StoreError> {
         let (mut slot, mut handle) = self.handle().await?;
         let entries = records::look(&mut handle.sqlite, key).await?.into_entries(&self.here())?;
         self.put_back(&mut slot, handle)?;
@@ -127,7 +127,7 @@ impl Connection {
                 let row = records::look(&mut handle.sqlite, &key).await?;
                 let clock = self.here();
                 let entries = row.into_entries(&clock)?;
-                is_free = entries.values().any(|entry| group::has_place(entry, clock.at.now));
+                is_free = entries.values().any(|entry| group::has_free_permit(entry, clock.at.now));
             }
             if is_free {
                 free.push(key);

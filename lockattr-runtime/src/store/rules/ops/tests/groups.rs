@@ -17,10 +17,10 @@ fn writer() -> Lease {
 }
 
 /// The members acquire the key one second apart, starting at 0.
-fn held_by(members: &[&Lease]) -> Entry {
-    let mut record = Entry::default();
+fn held_by(members: &[&Lease]) -> RecordData {
+    let mut record = RecordData::default();
     for (seconds, member) in (0..).zip(members) {
-        take(&mut record, member, at(seconds));
+        expect_grant(&mut record, member, at(seconds));
     }
     record
 }
@@ -30,12 +30,12 @@ fn each_member_has_its_own_lease() {
     let (first, second) = (reader(), reader());
     let mut record = held_by(&[&first, &second]);
     let token = FencingToken::new(record.token);
-    assert_eq!(ask(&mut record, Acquire(&second), at(2)), Acquired::granted(token, SECOND * 9));
-    assert_eq!(ask(&mut record, Renew(&second), at(5)), Renewed::renewed(TTL));
+    assert_eq!(apply(&mut record, Acquire(&second), at(2)), Acquired::granted(token, SECOND * 9));
+    assert_eq!(apply(&mut record, Renew(&second), at(5)), Renewed::renewed(TTL));
     let brief = Lease { ttl: SECOND, ..second.clone() };
-    assert_eq!(ask(&mut record, Renew(&brief), at(6)), Renewed::renewed(SECOND * 9));
-    assert_eq!(ask(&mut record, Renew(&first), at(10)), Renewed::Lost);
-    assert_eq!(ask(&mut record, Acquire(&first), at(10)), Acquired::Spent);
+    assert_eq!(apply(&mut record, Renew(&brief), at(6)), Renewed::renewed(SECOND * 9));
+    assert_eq!(apply(&mut record, Renew(&first), at(10)), Renewed::Lost);
+    assert_eq!(apply(&mut record, Acquire(&first), at(10)), Acquired::Spent);
     let holders = vec![second.holder];
     assert_eq!(
         record.state(at(10).now),
@@ -47,10 +47,10 @@ fn each_member_has_its_own_lease() {
 fn a_member_that_has_left_is_remembered() {
     let member = reader();
     let mut record = held_by(&[&member]);
-    assert_eq!(ask(&mut record, Release(&member, None), at(1)), Released::Released);
-    assert_eq!(ask(&mut record, Release(&member, None), at(1)), Released::AlreadyReleased);
-    assert_eq!(ask(&mut record, Release(&reader(), None), at(1)), Released::NotHeld);
-    assert_eq!(ask(&mut record, Acquire(&member), at(1)), Acquired::Spent);
+    assert_eq!(apply(&mut record, Release(&member, None), at(1)), Released::Released);
+    assert_eq!(apply(&mut record, Release(&member, None), at(1)), Released::AlreadyReleased);
+    assert_eq!(apply(&mut record, Release(&reader(), None), at(1)), Released::NotHeld);
+    assert_eq!(apply(&mut record, Acquire(&member), at(1)), Acquired::Spent);
 }
 
 #[test]
@@ -58,24 +58,24 @@ fn a_member_cannot_release_the_whole_group() {
     let member = reader();
     let mut record = held_by(&[&member]);
     let exclusive = Lease { mode: Mode::Exclusive, ..member };
-    assert_eq!(ask(&mut record, Release(&exclusive, None), at(1)), Released::NotHeld);
+    assert_eq!(apply(&mut record, Release(&exclusive, None), at(1)), Released::NotHeld);
 }
 
 #[test]
-fn other_modes_are_refused_in_the_name_of_a_member_until_it_expires() {
+fn other_modes_are_rejected_and_name_a_member_until_it_expires() {
     let mut record = held_by(&[&reader()]);
     let holder = Some(reader().holder);
-    assert_eq!(ask(&mut record, Acquire(&lease()), at(9)), Acquired::taken(SECOND, holder.clone()));
-    assert_eq!(ask(&mut record, Acquire(&permit()), at(9)), Acquired::other_mode(Mode::Shared, holder));
-    take(&mut record, &permit(), at(10));
+    assert_eq!(apply(&mut record, Acquire(&lease()), at(9)), Acquired::taken(SECOND, holder.clone()));
+    assert_eq!(apply(&mut record, Acquire(&permit()), at(9)), Acquired::other_mode(Mode::Shared, holder));
+    expect_grant(&mut record, &permit(), at(10));
 }
 
 #[test]
 fn an_expired_permit_is_available_after_the_lock_delay() {
     let mut record = held_by(&[&permit(), &permit()]);
     let with_delay = Lease { lock_delay: SECOND * 3, ..permit() };
-    assert_eq!(is_taken_for(&mut record, &with_delay, at(10)), SECOND * 3);
-    take(&mut record, &with_delay, at(13));
+    assert_eq!(expect_held(&mut record, &with_delay, at(10)), SECOND * 3);
+    expect_grant(&mut record, &with_delay, at(13));
 }
 
 #[test]
@@ -84,48 +84,52 @@ fn a_released_permit_wakes_waiters_unless_a_minimum_hold_keeps_it() {
     for (keep, is_freed) in [(None, true), (Some(SECOND * 2), true), (Some(SECOND * 3), false)] {
         let mut record = held_by(&[&member, &permit()]);
         let (_, event) = step(&mut record, Release(&member, keep), at(2)).unwrap();
-        assert_eq!(event, is_freed.then(|| News::Freed("k".into())), "{keep:?}");
+        assert_eq!(event, is_freed.then(|| Event::Freed("k".into())), "{keep:?}");
     }
 }
 
 #[test]
 fn a_waiting_writer_blocks_new_readers_for_a_bounded_time() {
     let mut record = held_by(&[&reader()]);
-    is_taken_for(&mut record, &writer(), at(3));
-    assert_eq!(is_taken_for(&mut record, &reader(), at(3)), SECOND * 2);
+    expect_held(&mut record, &writer(), at(3));
+    assert_eq!(expect_held(&mut record, &reader(), at(3)), SECOND * 2);
     // While half of the writer's reservation remains, a retry does not extend it.
-    is_taken_for(&mut record, &writer(), at(4));
-    assert_eq!(is_taken_for(&mut record, &reader(), at(4)), SECOND);
-    take(&mut record.clone(), &reader(), at(5));
+    expect_held(&mut record, &writer(), at(4));
+    assert_eq!(expect_held(&mut record, &reader(), at(4)), SECOND);
+    expect_grant(&mut record.clone(), &reader(), at(5));
     // The clock went back.
-    take(&mut record, &reader(), at(2));
+    expect_grant(&mut record, &reader(), at(2));
 }
 
 #[test]
-fn only_a_waiting_writer_that_a_member_blocks_gets_a_turn() {
+fn only_a_blocked_waiting_writer_reserves_the_key() {
     let waiting_reader = Lease { waits: TTL, ..reader() };
     for (lease, seconds, waits) in
         [(writer(), 9, true), (writer(), 10, false), (lease(), 9, false), (waiting_reader, 9, false)]
     {
-        assert_eq!(ask(&mut held_by(&[&reader()]), WaitForTurn(&lease), at(seconds)), waits, "{lease:?}");
+        assert_eq!(
+            apply(&mut held_by(&[&reader()]), ReserveForWriter(&lease), at(seconds)),
+            waits,
+            "{lease:?}"
+        );
     }
 }
 
 #[test]
-fn a_writer_of_several_keys_blocks_readers_up_to_the_refused_key() {
+fn a_multi_key_writer_blocks_readers_up_to_the_held_key() {
     let expired = held_by(&[&Lease { ttl: SECOND, ..reader() }]);
     let mut records = [expired.clone(), held_by(&[&reader()]), expired];
     acquire_many(&mut records, &[writer(), writer(), writer()], at(1)).unwrap();
     let [before, blocked, after] = &mut records;
-    assert_eq!(is_taken_for(before, &reader(), at(1)), SECOND * 2);
-    assert_eq!(is_taken_for(blocked, &reader(), at(1)), SECOND * 2);
-    take(after, &reader(), at(1));
-    ask(after, WaitBeside(SECOND), at(1));
-    assert_eq!(is_taken_for(after, &reader(), at(1)), SECOND);
+    assert_eq!(expect_held(before, &reader(), at(1)), SECOND * 2);
+    assert_eq!(expect_held(blocked, &reader(), at(1)), SECOND * 2);
+    expect_grant(after, &reader(), at(1));
+    apply(after, ReserveEarlierKey(SECOND), at(1));
+    assert_eq!(expect_held(after, &reader(), at(1)), SECOND);
 }
 
 #[test]
-fn a_refused_request_for_several_keys_releases_its_earlier_membership() {
+fn a_rejected_multi_key_request_releases_its_earlier_membership() {
     let mine = [reader(), reader()];
     let mut records = [held_by(&[&mine[0]]), held_by(&[&lease()])];
     acquire_many(&mut records, &mine, at(1)).unwrap();
@@ -135,47 +139,47 @@ fn a_refused_request_for_several_keys_releases_its_earlier_membership() {
 #[test]
 fn a_permit_is_available_unless_all_are_held_or_a_writer_waits() {
     let mut record = held_by(&[&permit(), &permit()]);
-    assert!(!group::has_place(&record, at(9).now) && group::has_place(&record, at(10).now));
-    is_taken_for(&mut record, &writer(), at(10));
-    assert!(!group::has_place(&record, at(11).now) && group::has_place(&record, at(12).now));
+    assert!(!group::has_free_permit(&record, at(9).now) && group::has_free_permit(&record, at(10).now));
+    expect_held(&mut record, &writer(), at(10));
+    assert!(!group::has_free_permit(&record, at(11).now) && group::has_free_permit(&record, at(12).now));
 }
 
 #[test]
-fn a_minimum_hold_keeps_a_place_until_it_ends() {
+fn a_released_member_stays_in_the_group_until_its_minimum_hold_ends() {
     let member = reader();
     let mut record = held_by(&[&member, &reader()]);
-    ask(&mut record, Release(&member, Some(SECOND * 5)), at(2));
-    assert!(group::keeps_a_place(&record, at(4).now) && !group::keeps_a_place(&record, at(5).now));
+    apply(&mut record, Release(&member, Some(SECOND * 5)), at(2));
+    assert!(group::has_min_hold(&record, at(4).now) && !group::has_min_hold(&record, at(5).now));
 }
 
 #[test]
-fn labels_show_a_group_and_that_a_member_has_left() {
+fn groups_and_departures_are_detected_from_holder_labels() {
     let member = reader();
     let mut record = held_by(&[&member, &reader()]);
     let before = Arc::clone(&record.holder);
-    ask(&mut record, Release(&member, None), at(2));
+    apply(&mut record, Release(&member, None), at(2));
     assert!(group::is_group(&before) && !group::is_group(&member.holder));
-    assert!(group::leaves(&before, &record.holder) && !group::leaves(&before, &before));
+    assert!(group::member_has_left(&before, &record.holder) && !group::member_has_left(&before, &before));
 }
 
 #[test]
 fn aging_considers_the_shortest_ttl_and_the_oldest_renewal() {
     let record = held_by(&[&reader(), &Lease { ttl: SECOND, ..reader() }]);
-    let holders = aging::holders(&record, at(1).now).unwrap();
+    let holders = aging::holder_times(&record, at(1).now).unwrap();
     assert_eq!((holders.shortest_ttl, holders.oldest_renewal), (SECOND, at(0).now));
 }
 
 #[test]
-fn the_wall_clock_ends_minimum_holds_and_no_lease() {
+fn the_wall_clock_ends_minimum_holds_but_never_leases() {
     for (hold, now, wall, is_removed, expires_earlier) in
         [(20, 2, 19, false, false), (20, 2, 20, true, true), (5, 2, 5, true, false), (5, 5, 5, false, false)]
     {
         let member = reader();
         let mut record = held_by(&[&member, &reader()]);
-        ask(&mut record, Release(&member, Some(SECOND * hold)), at(2));
-        let reading = Reading { now: at(now).now, wall: at(wall).wall };
-        assert_eq!(aging::end_holds(&mut record, reading), expires_earlier, "{hold} {reading:?}");
-        assert_eq!(group::keeps_a_place(&record, at(2).now), !is_removed, "{hold} {reading:?}");
+        apply(&mut record, Release(&member, Some(SECOND * hold)), at(2));
+        let reading = ClockReading { now: at(now).now, wall: at(wall).wall };
+        assert_eq!(aging::prune_min_holds(&mut record, reading), expires_earlier, "{hold} {reading:?}");
+        assert_eq!(group::has_min_hold(&record, at(2).now), !is_removed, "{hold} {reading:?}");
         assert!(matches!(record.state(at(10).now), RecordState::Shared { .. }));
     }
 }
@@ -184,12 +188,12 @@ fn the_wall_clock_ends_minimum_holds_and_no_lease() {
 fn advancing_the_record_ages_only_members_renewed_before_the_cutoff() {
     let (stale, recent) = (reader(), reader());
     let mut record = held_by(&[&stale, &recent]);
-    is_taken_for(&mut record, &writer(), at(1));
+    expect_held(&mut record, &writer(), at(1));
     aging::advance(&mut record, at(1).now, at(10), at(1).now);
-    assert_eq!(ask(&mut record, Renew(&stale), at(10)), Renewed::Lost);
+    assert_eq!(apply(&mut record, Renew(&stale), at(10)), Renewed::Lost);
     assert_eq!(record.remaining(at(10).now), TTL);
-    assert_eq!(is_taken_for(&mut record, &reader(), at(10)), SECOND * 2);
-    ask(&mut record, Release(&recent, Some(SECOND * 5)), at(10));
+    assert_eq!(expect_held(&mut record, &reader(), at(10)), SECOND * 2);
+    apply(&mut record, Release(&recent, Some(SECOND * 5)), at(10));
     assert_eq!(record.state(at(10).now), RecordState::Kept { remaining: SECOND * 5 });
 }
 

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::Reading;
-use super::queue::Queue;
+use super::clock::ClockReading;
+use super::queue::GrantQueue;
 use crate::lease::{Holder, Owner};
 use crate::time::Moment;
 
 /// The largest integer up to which an `f64` is exact.
-pub(crate) const LARGEST_TOKEN: u64 = (1 << 53) - 1;
+pub(crate) const MAX_TOKEN: u64 = (1 << 53) - 1;
 
 /// A key's record. It is free if it has no expiry, and in a minimum hold if it has an expiry but no owner. A missing
 /// record is equivalent to the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct RecordData {
     pub(crate) owner: Option<Owner>,
     pub(crate) last_owner: Option<Owner>,
     /// The last fencing token issued.
@@ -30,22 +30,22 @@ pub(crate) struct Entry {
     pub(crate) idle_since: Duration,
     pub(crate) holder: Arc<Holder>,
     /// Empty in stores without [`Feature::Queue`](crate::store::Feature::Queue).
-    pub(crate) queue: Queue,
+    pub(crate) queue: GrantQueue,
 }
 
-impl Entry {
+impl RecordData {
     /// The time until another owner may acquire the key. At most one TTL, in case the clock went back.
     pub(crate) fn remaining(&self, now: Moment) -> Duration {
         self.expires.map_or(Duration::ZERO, |expires| now.until(expires).min(self.ttl))
     }
 
     /// Clamps the expiry to one TTL from now. Otherwise a clock that went back would extend the lease.
-    pub(crate) fn settle(&mut self, now: Moment) {
+    pub(crate) fn clamp_expiry(&mut self, now: Moment) {
         self.expires = self.expires.map(|expires| expires.min(now + self.ttl));
     }
 
     /// Whether `collect` may remove it.
-    pub(crate) fn is_idle(&self, retention: Duration, at: Reading) -> bool {
+    pub(crate) fn is_idle(&self, retention: Duration, at: ClockReading) -> bool {
         self.remaining(at.now).is_zero()
             && self.idle_since.saturating_add(retention) <= at.wall
             && self.window_end <= at.wall
@@ -55,7 +55,7 @@ impl Entry {
         self.owner == Some(owner) && !self.remaining(now).is_zero()
     }
 
-    pub(crate) fn free(&mut self, at: Reading) {
+    pub(crate) fn free(&mut self, at: ClockReading) {
         self.last_owner = self.owner.take().or(self.last_owner);
         self.expires = None;
         self.idle_since = at.wall;

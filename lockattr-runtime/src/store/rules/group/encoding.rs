@@ -13,74 +13,75 @@ use super::{Group, Member};
 use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
 
-const BEGINNING: &str = "lockattr group ";
+const LABEL_PREFIX: &str = "lockattr group ";
 /// Written as the owner of a member that has released the key and is in a minimum hold.
-const NOBODY: &str = "-";
+const NO_OWNER: &str = "-";
 
 pub(super) fn is_group(label: &str) -> bool {
-    label.starts_with(BEGINNING)
+    label.starts_with(LABEL_PREFIX)
 }
 
-pub(crate) fn write(group: &Group) -> String {
+pub(crate) fn encode(group: &Group) -> String {
     let permits = match group.mode {
         Mode::Permits(max) => max.get(),
         Mode::Exclusive | Mode::Shared => 0,
     };
-    let mut text = format!("{BEGINNING}{} {permits} {}", shown(group.owner), group.turn.as_nanos());
+    let mut text =
+        format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.reserved_until.as_nanos());
     // Writing to a string cannot fail.
-    for former in &group.gone {
-        let _ = write!(text, " {}", shown(*former));
+    for former in &group.former_members {
+        let _ = write!(text, " {}", encode_owner(*former));
     }
     for Member { owner, token, expires, ttl, granted, holder } in &group.members {
-        let owner = owner.map_or_else(|| NOBODY.to_owned(), shown);
+        let owner = owner.map_or_else(|| NO_OWNER.to_owned(), encode_owner);
         let (expires, ttl, granted) = (expires.as_nanos(), ttl.as_nanos(), granted.as_nanos());
         let Holder { host, pid, label } = &**holder;
-        let (host, label) = (plain(host), plain(label));
+        let (host, label) = (sanitize(host), sanitize(label));
         let _ = write!(text, "\n{owner} {token} {expires} {ttl} {granted} {pid} {host}\t{label}");
     }
     text
 }
 
-pub(crate) fn read(text: &str) -> Option<Group> {
-    let mut lines = text.strip_prefix(BEGINNING)?.split('\n');
+pub(crate) fn decode(text: &str) -> Option<Group> {
+    let mut lines = text.strip_prefix(LABEL_PREFIX)?.split('\n');
     let mut words = lines.next()?.split(' ');
-    let owner = as_owner(words.next()?)?;
+    let owner = parse_owner(words.next()?)?;
     let mode = NonZeroU32::new(words.next()?.parse().ok()?).map_or(Mode::Shared, Mode::Permits);
-    let reserved_until = as_moment(words.next()?)?;
-    let former_members = words.map(as_owner).collect::<Option<_>>()?;
-    let members = lines.map(member).collect::<Option<_>>()?;
-    Some(Group { owner, mode, turn: reserved_until, members, gone: former_members })
+    let reserved_until = parse_moment(words.next()?)?;
+    let former_members = words.map(parse_owner).collect::<Option<_>>()?;
+    let members = lines.map(decode_member).collect::<Option<_>>()?;
+    Some(Group { owner, mode, reserved_until, members, former_members })
 }
 
-fn member(line: &str) -> Option<Member> {
+fn decode_member(line: &str) -> Option<Member> {
     let mut words = line.splitn(7, ' ');
     let owner = match words.next()? {
-        NOBODY => None,
-        word => Some(as_owner(word)?),
+        NO_OWNER => None,
+        word => Some(parse_owner(word)?),
     };
     let token = words.next()?.parse().ok()?;
-    let expires = as_moment(words.next()?)?;
+    let expires = parse_moment(words.next()?)?;
     let ttl = Duration::from_nanos(words.next()?.parse().ok()?);
-    let granted = as_moment(words.next()?)?;
+    let granted = parse_moment(words.next()?)?;
     let pid = words.next()?.parse().ok()?;
     let (host, label) = words.next()?.split_once('\t')?;
     Some(Member { owner, token, expires, ttl, granted, holder: Arc::new(Holder::new(host, pid, label)) })
 }
 
-fn shown(owner: Owner) -> String {
+fn encode_owner(owner: Owner) -> String {
     owner.as_uuid().simple().to_string()
 }
 
-fn as_owner(word: &str) -> Option<Owner> {
+fn parse_owner(word: &str) -> Option<Owner> {
     Uuid::try_parse(word).ok().map(Owner::from_uuid)
 }
 
-fn as_moment(word: &str) -> Option<Moment> {
+fn parse_moment(word: &str) -> Option<Moment> {
     word.parse().ok().map(Moment::from_nanos)
 }
 
 /// Replaces the characters that separate fields and lines.
-fn plain(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_read_back_as_it_was() {
+    fn a_group_round_trips() {
         let at = |seconds| Moment::default() + Duration::from_secs(seconds);
         let member = |owner, holder| Member {
             owner,
@@ -102,21 +103,21 @@ mod tests {
         let mut group = Group {
             owner: Owner::random(),
             mode: Mode::Shared,
-            turn: at(3),
+            reserved_until: at(3),
             members: vec![
                 member(Some(Owner::random()), Holder::new("web 1", 7, "account:{id} – ü ")),
                 member(None, Holder::default()),
             ],
-            gone: vec![Owner::random(), Owner::random()],
+            former_members: vec![Owner::random(), Owner::random()],
         };
-        assert_eq!(read(&write(&group)), Some(group.clone()));
+        assert_eq!(decode(&encode(&group)), Some(group.clone()));
         group.mode = Mode::Permits(NonZeroU32::MAX);
-        (group.members, group.gone) = (Vec::new(), Vec::new());
-        assert_eq!(read(&write(&group)), Some(group));
+        (group.members, group.former_members) = (Vec::new(), Vec::new());
+        assert_eq!(decode(&encode(&group)), Some(group));
     }
 
     #[test]
-    fn a_label_with_lines_of_its_own_breaks_nothing() {
+    fn control_characters_in_a_holder_are_replaced() {
         let holder = Arc::new(Holder::new("a\tb", 1, "one\ntwo\0"));
         let owner = Some(Owner::random());
         let (expires, granted) = (Moment::default(), Moment::default());
@@ -124,19 +125,19 @@ mod tests {
         let mut group = Group {
             owner: Owner::random(),
             mode: Mode::Shared,
-            turn: expires,
+            reserved_until: expires,
             members: vec![member],
-            gone: vec![],
+            former_members: vec![],
         };
-        let read = read(&write(&group));
+        let read = decode(&encode(&group));
         group.members[0].holder = Arc::new(Holder::new("a b", 1, "one two "));
         assert_eq!(read, Some(group));
     }
 
     #[test]
-    fn any_other_text_is_none() {
+    fn other_strings_do_not_decode_as_a_group() {
         for text in ["", "nightly", "lockattr group ", "lockattr group x 1 2", "lockattr group"] {
-            assert_eq!(read(text), None, "{text}");
+            assert_eq!(decode(text), None, "{text}");
         }
     }
 }

@@ -1,0 +1,60 @@
+//! Requests on a shared key: joining its group, and keeping new members out while a writer waits.
+
+use std::time::Duration;
+
+use super::{Event, Rule};
+use crate::error::StoreError;
+use crate::lease::{Acquired, FencingToken, Lease};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::group::{Group, reserve_earlier_key, reserve_for_writer};
+use crate::store::rules::record_data::RecordData;
+
+/// Adds `lease` to the key's group. Call `clamp_expiry` on `entry` first.
+pub(crate) fn acquire(
+    entry: &mut RecordData,
+    lease: &Lease,
+    at: ClockReading,
+) -> Result<Acquired, StoreError> {
+    if lease.once_per.is_some() {
+        return Err(StoreError::refused("`once_per` requires an exclusive lock").not_retryable());
+    }
+    let group = Group::from_record(entry, at.now);
+    let response = match &group {
+        Some(group) => group.response_without_grant(lease, at.now),
+        None => super::response_without_grant(entry, lease, at),
+    };
+    if let Some(response) = response {
+        return Ok(response);
+    }
+    let (first, last) = super::next_token_block(entry, lease, at)?;
+    let mut group = group.unwrap_or_else(|| Group::new(lease));
+    group.admit(lease, first, at.now);
+    (entry.token, entry.granted, entry.granted_wall) = (last, at.now, at.wall);
+    group.save(entry, at);
+    Ok(Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl })
+}
+
+/// [`reserve_for_writer`] as a separate request, for stores that update one record at a time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReserveForWriter<'a>(pub(crate) &'a Lease);
+
+impl Rule for ReserveForWriter<'_> {
+    type Response = bool;
+
+    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<(bool, Option<Event>), StoreError> {
+        Ok((reserve_for_writer(record, self.0, at), None))
+    }
+}
+
+/// [`reserve_earlier_key`] as a separate request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReserveEarlierKey(pub(crate) Duration);
+
+impl Rule for ReserveEarlierKey {
+    type Response = ();
+
+    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<((), Option<Event>), StoreError> {
+        reserve_earlier_key(record, self.0, at);
+        Ok(((), None))
+    }
+}
