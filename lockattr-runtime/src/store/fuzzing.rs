@@ -43,15 +43,15 @@ pub fn cluster_password(url: &str) -> Option<String> {
 
 /// A `Cells` record has a stable round trip, and is still readable after any request.
 pub fn cells_record(bytes: &[u8]) {
-    let Ok(mut stored) = format::read(bytes) else { return };
-    let canonical = format::write(&stored);
-    let reread = format::read(&canonical).expect("a written record is readable");
-    assert_eq!(format::write(&reread), canonical);
+    let Ok(mut stored) = format::decode(bytes) else { return };
+    let canonical = format::encode(&stored);
+    let reread = format::decode(&canonical).expect("a written record is readable");
+    assert_eq!(format::encode(&reread), canonical);
     // Writing replaces control characters in the host.
     assert!(reread == stored || stored.record.holder.host.contains(char::is_control));
-    for record in successors(&reread.record, ClockReading { now: stored.at, ..AT }) {
+    for record in records_after_each_request(&reread.record, ClockReading { now: stored.at, ..AT }) {
         stored.record = record;
-        format::read(&format::write(&stored)).expect("a changed record is readable");
+        format::decode(&format::encode(&stored)).expect("a changed record is readable");
     }
 }
 
@@ -74,7 +74,7 @@ pub fn group_label(label: &str) {
         holder,
         ..RecordData::default()
     };
-    for RecordData { holder, .. } in successors(&record, AT) {
+    for RecordData { holder, .. } in records_after_each_request(&record, AT) {
         assert!(holder.label.is_empty() || encoding::decode(&holder.label).is_some(), "{holder:?}");
     }
 }
@@ -82,7 +82,7 @@ pub fn group_label(label: &str) {
 /// Parses the fields of a Redis record, and applies every request to it.
 pub fn redis_record(fields: &[redis::Value]) {
     if let Ok(record) = records::entry(fields) {
-        successors(&record, AT);
+        records_after_each_request(&record, AT);
     }
 }
 
@@ -94,12 +94,12 @@ pub fn redis_message(message: &str) {
 /// Parses the MongoDB document of the key `k`, and applies every request to it.
 pub fn mongodb_record(document: &mongodb::bson::Document) {
     if let Ok(found) = Found::read("k", document) {
-        successors(&found.entry, found.at);
+        records_after_each_request(&found.entry, found.at);
     }
 }
 
 /// The record after each kind of request. None may lower its token.
-fn successors(record: &RecordData, at: ClockReading) -> Vec<RecordData> {
+fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<RecordData> {
     let mut all = Vec::new();
     let mut apply = |request: &dyn Fn(&mut RecordData)| {
         let mut next = record.clone();

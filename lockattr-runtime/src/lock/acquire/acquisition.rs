@@ -24,7 +24,7 @@ use crate::observe;
 use crate::options::Wait;
 use crate::rt::future::run_until;
 use crate::store::contract::Feature;
-use crate::store::waiting::Join;
+use crate::store::waiting::WaitParams;
 use crate::time::Moment;
 
 /// The state that the attempts of one call share.
@@ -130,7 +130,7 @@ impl<'a> Acquisition<'a> {
         let claim =
             self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
         let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.entry_ttl(sent) };
-        let join = attempt.map(|QueuePosition { is_front, .. }| Join {
+        let join = attempt.map(|QueuePosition { is_front, .. }| WaitParams {
             waiting: Waiting::new(self.watch_id(), sent, entry_ttl),
             started: self.request.started,
             deadline: self.retry.deadline(),

@@ -16,17 +16,17 @@ use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout}
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
-use crate::store::waiting::{Join, NextPoll, Position, Response};
+use crate::store::waiting::{JoinResponse, NextPoll, WaitParams, WaitlistEntries};
 use crate::time::Moment;
 
 /// The store's response to one attempt; `None` if it timed out.
-type AttemptResult = Option<Result<Response, StoreError>>;
+type AttemptResult = Option<Result<JoinResponse, StoreError>>;
 
 /// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
 pub(super) fn send<'a>(
     shared: &'a LockerInner,
     leases: &'a [Lease],
-    join: Option<(&'a mut Position, Join)>,
+    join: Option<(&'a mut WaitlistEntries, WaitParams)>,
     limit: Duration,
     max_queued: Duration,
 ) -> impl Future<Output = AttemptResult> {

@@ -23,7 +23,7 @@ use crate::lock::state::table::Offer;
 use crate::rt::executor;
 use crate::rt::future::first_of;
 use crate::store::contract::Feature;
-use crate::store::waiting::Position;
+use crate::store::waiting::WaitlistEntries;
 use crate::time::Moment;
 
 /// How long this process's own release may take before its key counts as busy.
@@ -41,7 +41,7 @@ pub(super) struct NextAttempt {
 pub(super) struct QueueHandle<'a> {
     shared: &'a Arc<LockerInner>,
     pub(super) waiter: Waiter,
-    pub(super) store_entries: Position,
+    pub(super) store_entries: WaitlistEntries,
 }
 
 impl<'a> QueueHandle<'a> {
@@ -57,7 +57,7 @@ impl<'a> QueueHandle<'a> {
             request.mode,
             request.handoff_requirements(),
         );
-        Self { shared, waiter, store_entries: Position::default() }
+        Self { shared, waiter, store_entries: WaitlistEntries::default() }
     }
 
     /// Takes the lease that the previous task has handed off to this one, if enough of its TTL remains.

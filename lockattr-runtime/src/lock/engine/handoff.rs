@@ -27,7 +27,7 @@ pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Opti
     if let Some(budget) = hold.handoff_budget {
         shared.wait_queues.record_handoff_span(&lease.key, now.since(budget.granted_at));
     }
-    shared.wait_client.released(&hold.leases, now.since(hold.acquired_at()));
+    shared.wait_client.record_release(&hold.leases, now.since(hold.acquired_at()));
     let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.acquired_at() + min_hold);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.notify_guards_ended();

@@ -19,7 +19,7 @@ use crate::rt::fork::ProcessLocal;
 use crate::rt::future::run_until;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
-use crate::store::waiting::StoreQueue;
+use crate::store::waiting::WaitClient;
 
 const MAX_CONCURRENT_RECHECKS: usize = 8;
 /// How long one release attempt may take before it is retried.
@@ -33,7 +33,7 @@ pub(crate) struct LockerInner {
     pub(crate) env: Env,
     pub(crate) host: Arc<Holder>,
     pub(crate) wait_queues: WaitQueues,
-    pub(crate) wait_client: Arc<StoreQueue>,
+    pub(crate) wait_client: Arc<WaitClient>,
     pub(crate) leases: LeaseTable,
     pub(crate) renewals: RenewalLimiters,
     pub(crate) throttle: Throttle,
@@ -63,7 +63,7 @@ pub(crate) struct LockerInner {
 impl LockerInner {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
         let shared = Arc::new(Self {
-            wait_client: StoreQueue::new(Arc::clone(&store), Arc::clone(&env)),
+            wait_client: WaitClient::new(Arc::clone(&store), Arc::clone(&env)),
             store,
             env,
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),

@@ -90,7 +90,7 @@ const REQUEST_KINDS: [RequestKind; 6] = [
 fn slow_locker() -> Locker {
     let dispatcher = Dispatcher::simulated(Limits { renewals: 4, releases: 3, others: 3 });
     let store = CellStore::new(SlowCells { dispatcher: dispatcher.clone(), values: Arc::default() });
-    Locker::simulated(store.dispatched_by(dispatcher), &SimMachine::new(1))
+    Locker::simulated(store.with_dispatcher(dispatcher), &SimMachine::new(1))
 }
 
 /// Returns how many calls of a tenfold burst complete, and how many a steady load would.

@@ -27,14 +27,14 @@ use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// The maximum number of tries per step. Each conflict means that another request has succeeded.
-pub(crate) const ROUNDS: usize = 64;
+pub(crate) const MAX_CAS_ATTEMPTS: usize = 64;
 
 /// The maximum number of tries to reserve a key for a waiting writer. They delay a response that is already known.
-const MARK_ROUNDS: usize = 2;
+const MAX_RESERVATION_ATTEMPTS: usize = 2;
 
 /// How long a request waits for a stripe before replacing it. The timeout of an acquisition attempt is a second or
 /// more.
-const PATIENCE: Duration = Duration::from_millis(250);
+const STRIPE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Serializes this process's requests to join a group, using one mutex per hash bucket of keys. If many requests read a
 /// record at once, only one of them could write it.
@@ -42,13 +42,13 @@ const PATIENCE: Duration = Duration::from_millis(250);
 /// This only avoids retries, and is not needed for correctness. A stripe may be held by a future that is neither polled
 /// nor dropped, so waiters replace the stripe after a timeout.
 #[derive(Debug, Default)]
-pub(crate) struct Lines([Mutex<Arc<Line>>; 32]);
+pub(crate) struct StripedMutex([Mutex<Arc<Stripe>>; 32]);
 
-type Line = tokio::sync::Mutex<()>;
+type Stripe = tokio::sync::Mutex<()>;
 
-impl Lines {
+impl StripedMutex {
     /// Returns `None` if no timer is available, because the wait might then never end.
-    async fn turn(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
+    async fn lock(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let bucket = &self.0[usize::try_from(hasher.finish() % 32).unwrap_or_default()];
@@ -59,7 +59,7 @@ impl Lines {
                 return Some(guard);
             }
             let keeper = Keeper::get().ok()?;
-            let timeout = pin!(keeper.sleep_until(Moment::now() + PATIENCE));
+            let timeout = pin!(keeper.sleep_until(Moment::now() + STRIPE_TIMEOUT));
             if let Some(guard) = run_until(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
                 return Some(guard);
             }
@@ -73,7 +73,7 @@ impl Lines {
 
 /// A record as it was read.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen<V> {
+pub(crate) struct Snapshot<V> {
     pub(crate) record: RecordData,
     /// Lets the store detect whether the record has changed since.
     pub(crate) version: V,
@@ -82,14 +82,14 @@ pub(crate) struct Seen<V> {
 }
 
 /// The result of a single-request acquisition: the grant, or else the record that prevented it, if known.
-pub(crate) type Taken<V> = Result<Acquired, Option<Seen<V>>>;
+pub(crate) type FastAcquire<V> = Result<Acquired, Option<Snapshot<V>>>;
 
 /// The outcome of a compare-and-swap.
 #[derive(Debug)]
-pub(crate) enum Replaced {
-    Done,
+pub(crate) enum CasResult {
+    Written,
     /// Another request has changed the record first.
-    Overtaken,
+    Conflict,
     /// An application transaction pins the record. The error is for requests that have no [`Rule::while_pinned`]
     /// response.
     Pinned(StoreError),
@@ -99,54 +99,60 @@ pub(crate) enum Replaced {
 ///
 /// The last three methods are optional fast paths that handle the common case in one request instead of two. Their
 /// defaults do nothing. An implementation must behave exactly as `rules::ops` would.
-pub(crate) trait Records: Sync {
+pub(crate) trait CasBackend: Sync {
     type Version: Send + Sync;
 
     /// `once_per` windows are truncated to a multiple of this, for compatibility with the first release.
-    const WINDOW: Duration = Duration::from_nanos(1);
+    const WINDOW_RESOLUTION: Duration = Duration::from_nanos(1);
 
-    fn lines(&self) -> &Lines;
+    fn key_locks(&self) -> &StripedMutex;
 
-    fn read(&self, key: &str) -> impl Future<Output = Result<Seen<Self::Version>, StoreError>> + Send;
+    fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
 
     /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
     fn replace(
         &self,
         key: &str,
-        snapshot: &Seen<Self::Version>,
+        snapshot: &Snapshot<Self::Version>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> impl Future<Output = Result<Replaced, StoreError>> + Send;
+    ) -> impl Future<Output = Result<CasResult, StoreError>> + Send;
 
     /// Whether an unchanged record must be written anyway, because the store cannot otherwise confirm what the response
     /// depends on.
-    fn must_write(&self, _key: &str, _snapshot: &Seen<Self::Version>, _depends_on: DependsOn) -> bool {
+    fn must_write(&self, _key: &str, _snapshot: &Snapshot<Self::Version>, _depends_on: DependsOn) -> bool {
         false
     }
 
     /// Grants a released or never used key to an owner that has not held it before.
-    fn take(&self, _lease: &Lease) -> impl Future<Output = Result<Taken<Self::Version>, StoreError>> + Send {
+    fn try_acquire(
+        &self,
+        _lease: &Lease,
+    ) -> impl Future<Output = Result<FastAcquire<Self::Version>, StoreError>> + Send {
         async { Ok(Err(None)) }
     }
 
     /// Extends a live lease, and returns its remaining time.
-    fn prolong(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
+    fn try_renew(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
         async { Ok(None) }
     }
 
     /// Ends a lease. Returns `None` if the outcome has to be read from the record.
-    fn give_back(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Released>, StoreError>> + Send {
+    fn try_release(
+        &self,
+        _lease: &Lease,
+    ) -> impl Future<Output = Result<Option<Released>, StoreError>> + Send {
         async { Ok(None) }
     }
 }
 
 /// Applies `request`, retrying on conflicts. The first try uses the snapshot `first`, if given, instead of a read.
-async fn run<S: Records, R: Rule>(
+async fn apply_with_retries<S: CasBackend, R: Rule>(
     backend: &S,
     max_tries: usize,
     key: &str,
     request: R,
-    mut first: Option<Seen<S::Version>>,
+    mut first: Option<Snapshot<S::Version>>,
 ) -> Result<R::Response, StoreError> {
     for _ in 0..max_tries {
         let snapshot = match first.take() {
@@ -159,47 +165,54 @@ async fn run<S: Records, R: Rule>(
             return Ok(response);
         }
         match backend.replace(key, &snapshot, &after, event.as_ref()).await? {
-            Replaced::Done => return Ok(response),
-            Replaced::Overtaken => {}
-            Replaced::Pinned(error) => return request.while_pinned(&snapshot.record).ok_or(error),
+            CasResult::Written => return Ok(response),
+            CasResult::Conflict => {}
+            CasResult::Pinned(error) => return request.while_pinned(&snapshot.record).ok_or(error),
         }
     }
-    Err(overtaken())
+    Err(too_many_conflicts())
 }
 
-pub(crate) fn overtaken() -> StoreError {
+pub(crate) fn too_many_conflicts() -> StoreError {
     StoreError::refused("too many concurrent updates to the record; retry later")
 }
 
 /// Reads the record, applies `request` and writes the result, retrying on conflicts.
-pub(crate) async fn step<R: Rule>(
-    backend: &impl Records,
+pub(crate) async fn apply_rule<R: Rule>(
+    backend: &impl CasBackend,
     key: &str,
     request: R,
 ) -> Result<R::Response, StoreError> {
-    run(backend, ROUNDS, key, request, None).await
+    apply_with_retries(backend, MAX_CAS_ATTEMPTS, key, request, None).await
 }
 
-pub(crate) async fn acquire<S: Records>(backend: &S, lease: &Lease) -> Result<Acquired, StoreError> {
+pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     if lease.mode != Mode::Exclusive {
         // An operation that has a dispatcher slot must not wait here: the stripe's holder may be waiting for that slot.
-        let lock = backend.lines().turn(&lease.key);
+        let lock = backend.key_locks().lock(&lease.key);
         let _guard = if dispatch::has_slot() { None } else { Some(dispatch::wait_in_queue(lock).await?) };
-        return step(backend, &lease.key, Acquire(lease)).await;
+        return apply_rule(backend, &lease.key, Acquire(lease)).await;
     }
     let mut snapshot = None;
     if lease.once_per.is_none() && lease.token_floor.is_none() {
-        match backend.take(lease).await? {
+        match backend.try_acquire(lease).await? {
             Ok(granted) => return Ok(granted),
             Err(found) => snapshot = found,
         }
     }
-    run(backend, ROUNDS, &lease.key, Acquire(&in_whole_units::<S>(lease)), snapshot).await
+    apply_with_retries(
+        backend,
+        MAX_CAS_ATTEMPTS,
+        &lease.key,
+        Acquire(&with_truncated_window::<S>(lease)),
+        snapshot,
+    )
+    .await
 }
 
 /// `lease`, with its window truncated to the store's resolution.
-fn in_whole_units<S: Records>(lease: &Lease) -> Lease {
-    let unit = S::WINDOW.as_nanos();
+fn with_truncated_window<S: CasBackend>(lease: &Lease) -> Lease {
+    let unit = S::WINDOW_RESOLUTION.as_nanos();
     let once_per = lease.once_per.map(|window| {
         let excess = u64::try_from(window.as_nanos() % unit).unwrap_or_default();
         window.saturating_sub(Duration::from_nanos(excess))
@@ -207,17 +220,17 @@ fn in_whole_units<S: Records>(lease: &Lease) -> Lease {
     Lease { once_per, ..lease.clone() }
 }
 
-pub(crate) async fn renew(backend: &impl Records, lease: &Lease) -> Result<Renewed, StoreError> {
+pub(crate) async fn renew(backend: &impl CasBackend, lease: &Lease) -> Result<Renewed, StoreError> {
     if lease.mode == Mode::Exclusive
         && lease.token_floor.is_none()
-        && let Some(remaining) = backend.prolong(lease).await?
+        && let Some(remaining) = backend.try_renew(lease).await?
     {
         return Ok(Renewed::Renewed { remaining });
     }
-    step(backend, &lease.key, Renew(lease)).await
+    apply_rule(backend, &lease.key, Renew(lease)).await
 }
 
-pub(crate) async fn release<S: Records>(
+pub(crate) async fn release<S: CasBackend>(
     backend: &S,
     lease: &Lease,
     keep: Option<Duration>,
@@ -225,39 +238,51 @@ pub(crate) async fn release<S: Records>(
     if lease.mode == Mode::Exclusive
         && keep.is_none()
         && !lease.is_unused
-        && let Some(released) = backend.give_back(lease).await?
+        && let Some(released) = backend.try_release(lease).await?
     {
         return Ok(released);
     }
-    let unused = lease.is_unused.then(|| in_whole_units::<S>(lease));
-    step(backend, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await
+    let unused = lease.is_unused.then(|| with_truncated_window::<S>(lease));
+    apply_rule(backend, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await
 }
 
 /// If a group blocks `leases` at index `blocked`, temporarily blocks new members on that key and those of lower rank.
 ///
 /// Errors are ignored: the response to this attempt is already known, and the next attempt tries again.
-pub(crate) async fn wait_for_turns(backend: &impl Records, leases: &[Lease], blocked: usize) {
+pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &[Lease], blocked: usize) {
     let lease = &leases[blocked];
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return;
     }
-    if !matches!(run(backend, MARK_ROUNDS, &lease.key, ReserveForWriter(lease), None).await, Ok(true)) {
+    if !matches!(
+        apply_with_retries(backend, MAX_RESERVATION_ATTEMPTS, &lease.key, ReserveForWriter(lease), None)
+            .await,
+        Ok(true)
+    ) {
         return;
     }
     for index in group::reserved(leases, blocked) {
-        run(backend, MARK_ROUNDS, &leases[index].key, ReserveEarlierKey(lease.waits), None).await.ok();
+        apply_with_retries(
+            backend,
+            MAX_RESERVATION_ATTEMPTS,
+            &leases[index].key,
+            ReserveEarlierKey(lease.waits),
+            None,
+        )
+        .await
+        .ok();
     }
 }
 
 /// Acquires several keys on a `store` that cannot do so atomically.
 pub(crate) async fn acquire_one_by_one(
     store: &impl Store,
-    backend: &impl Records,
+    backend: &impl CasBackend,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
     let response = store::acquire_one_by_one(store, leases).await?;
     if let AcquiredMany::Taken { index, .. } = response {
-        wait_for_turns(backend, leases, index).await;
+        reserve_keys_for_writer(backend, leases, index).await;
     }
     Ok(response)
 }
@@ -270,14 +295,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_that_nobody_polls_does_not_hold_up_others() {
-        let stripes = Lines::default();
-        let first = stripes.turn("k").await;
-        let mut second = pin!(stripes.turn("k"));
+    async fn an_unpolled_future_does_not_block_a_stripe() {
+        let stripes = StripedMutex::default();
+        let first = stripes.lock("k").await;
+        let mut second = pin!(stripes.lock("k"));
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
         // The stripe now passes to `second`, which is never polled again.
         drop(first);
-        let third = tokio::time::timeout(Duration::from_secs(60), stripes.turn("k")).await;
+        let third = tokio::time::timeout(Duration::from_secs(60), stripes.lock("k")).await;
         assert!(third.is_ok(), "no turn comes");
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cas::{self, Records};
+use super::cas::{self, CasBackend};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Renewed, Reopened};
 use crate::store::contract::Store;
@@ -11,8 +11,8 @@ use crate::store::contract::store::release_one_by_one;
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::ops::{ForceRelease, Reopen};
 
-pub(crate) trait Dispatched: Store + Clone {
-    fn records(&self) -> &impl Records;
+pub(crate) trait DispatchedStore: Store + Clone {
+    fn cas_backend(&self) -> &impl CasBackend;
 
     /// `None` runs operations on the caller's task.
     fn dispatcher(&self) -> Option<&Dispatcher>;
@@ -27,7 +27,7 @@ pub(crate) fn owner(leases: &[Lease]) -> Owner {
     leases.first().map_or_else(Owner::random, |lease| lease.owner)
 }
 
-pub(crate) async fn run<S: Dispatched, T: Send + 'static, F>(
+pub(crate) async fn run<S: DispatchedStore, T: Send + 'static, F>(
     store: &S,
     priority: Priority,
     work: impl FnOnce(S) -> F,
@@ -41,41 +41,41 @@ where
     }
 }
 
-pub(crate) async fn acquire<S: Dispatched>(store: &S, lease: &Lease) -> Result<Acquired, StoreError> {
+pub(crate) async fn acquire<S: DispatchedStore>(store: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     let (priority, lease) = (S::acquisition_priority(lease.owner), lease.clone());
-    run(store, priority, |store| async move { cas::acquire(store.records(), &lease).await }).await
+    run(store, priority, |store| async move { cas::acquire(store.cas_backend(), &lease).await }).await
 }
 
 /// Acquires the keys one by one.
-pub(crate) async fn acquire_many<S: Dispatched>(
+pub(crate) async fn acquire_many<S: DispatchedStore>(
     store: &S,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
     let (priority, this, leases) = (S::acquisition_priority(owner(leases)), store.clone(), leases.to_vec());
-    let work = Box::pin(async move { cas::acquire_one_by_one(&this, this.records(), &leases).await });
+    let work = Box::pin(async move { cas::acquire_one_by_one(&this, this.cas_backend(), &leases).await });
     match store.dispatcher() {
         Some(dispatcher) => dispatcher.acquire_many(priority, work).await,
         None => work.await,
     }
 }
 
-pub(crate) async fn renew(store: &impl Dispatched, lease: &Lease) -> Result<Renewed, StoreError> {
+pub(crate) async fn renew(store: &impl DispatchedStore, lease: &Lease) -> Result<Renewed, StoreError> {
     let lease = lease.clone();
-    run(store, Priority::Renewal, |store| async move { cas::renew(store.records(), &lease).await }).await
+    run(store, Priority::Renewal, |store| async move { cas::renew(store.cas_backend(), &lease).await }).await
 }
 
 pub(crate) async fn release(
-    store: &impl Dispatched,
+    store: &impl DispatchedStore,
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     let (priority, lease) = (Priority::Release(lease.owner), lease.clone());
-    run(store, priority, |store| async move { cas::release(store.records(), &lease, keep).await }).await
+    run(store, priority, |store| async move { cas::release(store.cas_backend(), &lease, keep).await }).await
 }
 
 /// Releases the keys one by one.
 pub(crate) async fn release_many(
-    store: &impl Dispatched,
+    store: &impl DispatchedStore,
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
@@ -84,23 +84,25 @@ pub(crate) async fn release_many(
 }
 
 pub(crate) async fn force_release(
-    store: &impl Dispatched,
+    store: &impl DispatchedStore,
     key: &str,
     token: FencingToken,
 ) -> Result<Forced, StoreError> {
     let key: Arc<str> = key.into();
     run(store, Priority::Other, |store| async move {
-        cas::step(store.records(), &key, ForceRelease(&key, token)).await
+        cas::apply_rule(store.cas_backend(), &key, ForceRelease(&key, token)).await
     })
     .await
 }
 
 pub(crate) async fn reopen(
-    store: &impl Dispatched,
+    store: &impl DispatchedStore,
     key: &str,
     token: FencingToken,
 ) -> Result<Reopened, StoreError> {
     let key = key.to_owned();
-    run(store, Priority::Other, |store| async move { cas::step(store.records(), &key, Reopen(token)).await })
-        .await
+    run(store, Priority::Other, |store| async move {
+        cas::apply_rule(store.cas_backend(), &key, Reopen(token)).await
+    })
+    .await
 }

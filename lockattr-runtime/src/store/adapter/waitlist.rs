@@ -11,7 +11,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::cas::{ROUNDS, Records, Replaced, Seen, overtaken};
+use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
 use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, WaiterId, WaitlistRequest, WaitlistStatus};
@@ -22,22 +22,22 @@ use crate::store::rules::ops::{self, Acquire};
 use crate::store::rules::record_data::RecordData;
 
 /// Further waiters get an entry once there is room, still in arrival order.
-pub(crate) const MAX_PLACES: usize = 128;
+pub(crate) const MAX_WAITLIST_ENTRIES: usize = 128;
 /// An entry expires after this long unless its waiter refreshes it.
-pub(crate) const PLACE_TTL: Duration = Duration::from_secs(60);
+pub(crate) const WAITLIST_ENTRY_TTL: Duration = Duration::from_secs(60);
 /// If a key stays available for longer than this, the waiters ahead are suspected to have crashed.
-const USUAL_GAP: Duration = Duration::from_millis(40);
+const IDLE_SUSPICION_THRESHOLD: Duration = Duration::from_millis(40);
 /// The minimum time that a suspected waiter gets to refresh its entry.
-const MIN_GRACE: Duration = Duration::from_millis(100);
+const MIN_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The key of the waitlist's record. Lock keys have no control characters, and the longest leaves no room for a prefix.
-pub(crate) fn key_of(key: &str) -> String {
+pub(crate) fn record_key(key: &str) -> String {
     format!("\u{1}waitlist:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 
 /// Times are microseconds of the store's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct WaitlistEntry {
     arrival: u64,
     id: WaiterId,
     expires: u64,
@@ -45,17 +45,22 @@ pub(crate) struct Place {
 }
 
 /// Skips malformed entries.
-pub(crate) fn decode(label: &str) -> Vec<Place> {
+pub(crate) fn decode(label: &str) -> Vec<WaitlistEntry> {
     let entry = |text: &str| {
         let mut fields = text.split(':');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
-        Some(Place { arrival: next()?, id: WaiterId(next()?), expires: next()?, is_shared: next()? != 0 })
+        Some(WaitlistEntry {
+            arrival: next()?,
+            id: WaiterId(next()?),
+            expires: next()?,
+            is_shared: next()? != 0,
+        })
     };
-    label.split(' ').filter_map(entry).take(MAX_PLACES).collect()
+    label.split(' ').filter_map(entry).take(MAX_WAITLIST_ENTRIES).collect()
 }
 
-pub(crate) fn encode(entries: &[Place]) -> String {
-    let text = |entry: &Place| {
+pub(crate) fn encode(entries: &[WaitlistEntry]) -> String {
+    let text = |entry: &WaitlistEntry| {
         format!("{:x}:{:x}:{:x}:{}", entry.arrival, entry.id.0, entry.expires, u8::from(entry.is_shared))
     };
     entries.iter().map(text).collect::<Vec<_>>().join(" ")
@@ -74,9 +79,9 @@ pub(crate) fn step(
     let since = |micros: u64| Duration::from_micros(now.saturating_sub(micros));
     let mut entries = decode(&list.holder.label);
     // A later expiry was written before the clock went back.
-    entries.retain(|entry| now < entry.expires && entry.expires <= after(PLACE_TTL * 2));
+    entries.retain(|entry| now < entry.expires && entry.expires <= after(WAITLIST_ENTRY_TTL * 2));
     // Drop waiters that were already granted the key: they remove their own entries only later, in the background.
-    let is_served = |entry: &Place| {
+    let is_served = |entry: &WaitlistEntry| {
         lock.owner.into_iter().chain(lock.last_owner).any(|owner| entry.id.matches_owner(owner))
     };
     entries.retain(|entry| entry.id == request.id || !is_served(entry));
@@ -84,8 +89,8 @@ pub(crate) fn step(
     let before = entries.clone();
     let known = entries.iter().position(|entry| entry.id == request.id).map(|index| entries.remove(index));
     let back = entries.last().map_or(now, |entry| now.max(entry.arrival.saturating_add(1)));
-    let ttl = request.remaining.min(PLACE_TTL);
-    let own = known.filter(|entry| entry.expires > after(ttl / 2)).unwrap_or(Place {
+    let ttl = request.remaining.min(WAITLIST_ENTRY_TTL);
+    let own = known.filter(|entry| entry.expires > after(ttl / 2)).unwrap_or(WaitlistEntry {
         arrival: known.map(|entry| entry.arrival).or(request.arrival).unwrap_or(back),
         id: request.id,
         expires: after(ttl),
@@ -95,12 +100,12 @@ pub(crate) fn step(
     let (key, must_attempt) = dry_run(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
     // Callers that add no entry check concurrently, and would all count on the same spare permits.
-    let mut passable = 0..if ttl.is_zero() { 0 } else { passable_sharers(lock, lease, at) };
+    let mut passable = 0..if ttl.is_zero() { 0 } else { skippable_shared_waiters(lock, lease, at) };
     let (passed, mut waiters_ahead): (Vec<_>, Vec<_>) = (entries.iter_mut().filter(|entry| **entry < own))
         .partition(|entry| entry.is_shared && passable.next().is_some());
     // A dead waiter is evicted by shortening its entry's expiry, which all versions honor and a live waiter restores.
     // This is stored in the list, so the grace period is paid only once, however many callers give up in the meantime.
-    let shorten = |entry: &mut Place, left: Duration| entry.expires = entry.expires.min(after(left));
+    let shorten = |entry: &mut WaitlistEntry, left: Duration| entry.expires = entry.expires.min(after(left));
     if let Some(first) =
         waiters_ahead.first().filter(|first| first.expires > after(GRACE_PERIOD) && !request.is_cleanup)
     {
@@ -108,8 +113,8 @@ pub(crate) fn step(
         let suspected = request.suspected_waiter.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
         let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
         // The nearest live waiter acts first, because each shortened entry costs its waiter a write.
-        if unused >= USUAL_GAP * count(waiters_ahead.len()).min(12) {
-            let left = GRACE_PERIOD.saturating_sub(unused).max(MIN_GRACE);
+        if unused >= IDLE_SUSPICION_THRESHOLD * saturating_u32(waiters_ahead.len()).min(12) {
+            let left = GRACE_PERIOD.saturating_sub(unused).max(MIN_GRACE_PERIOD);
             for entry in &mut waiters_ahead {
                 shorten(entry, left);
             }
@@ -120,18 +125,18 @@ pub(crate) fn step(
             shorten(entry, GRACE_PERIOD);
         }
     }
-    let (ahead, first) = (count(waiters_ahead.len()), waiters_ahead.first().map(|first| **first));
+    let (ahead, first) = (saturating_u32(waiters_ahead.len()), waiters_ahead.first().map(|first| **first));
     let is_next = ahead == 0 && is_available;
     let needs_entry = !ttl.is_zero() && (known.is_some() || !is_next);
     let status = WaitlistStatus {
         arrival: needs_entry.then_some(own.arrival),
         waiters_ahead: ahead,
         first_waiter: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
-        other_waiters: count(entries.len()),
+        other_waiters: saturating_u32(entries.len()),
         // In a steady state, the first waiter has waited for one grant per entry in the list.
         grant_interval: entries
             .first()
-            .map_or(Duration::ZERO, |first| since(first.arrival) / count(entries.len())),
+            .map_or(Duration::ZERO, |first| since(first.arrival) / saturating_u32(entries.len())),
         should_attempt: must_attempt || is_next,
         token: lock.token,
         key_state: key,
@@ -139,7 +144,7 @@ pub(crate) fn step(
     if needs_entry {
         entries.push(own);
         entries.sort_unstable();
-        entries.truncate(MAX_PLACES);
+        entries.truncate(MAX_WAITLIST_ENTRIES);
     }
     if entries != before {
         (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&entries))), at.wall);
@@ -147,12 +152,12 @@ pub(crate) fn step(
     status
 }
 
-fn count(entries: usize) -> u32 {
+fn saturating_u32(entries: usize) -> u32 {
     u32::try_from(entries).unwrap_or(u32::MAX)
 }
 
 /// How many of the earlier readers and permit waiters `lease` need not wait for.
-fn passable_sharers(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
+fn skippable_shared_waiters(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
     match lease.mode {
         // After a group, a writer goes next, because its reservation blocks new readers and permit holders.
         Mode::Exclusive if !group::is_group(&lock.holder) => 0,
@@ -187,16 +192,16 @@ pub(crate) fn priority(lease: &Lease, request: WaitlistRequest) -> Priority {
 }
 
 /// Runs [`step`] by compare-and-swap. `snapshots` has the records of the key and of its waitlist, read in one request.
-pub(crate) async fn update<S: Records>(
+pub(crate) async fn update<S: CasBackend>(
     backend: &S,
     lease: &Lease,
     mut request: WaitlistRequest,
-    snapshots: Vec<Seen<S::Version>>,
+    snapshots: Vec<Snapshot<S::Version>>,
 ) -> Result<WaitlistStatus, StoreError> {
     let Ok([lock, mut list]) = <[_; 2]>::try_from(snapshots) else {
         return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
     };
-    for _ in 0..ROUNDS {
+    for _ in 0..MAX_CAS_ATTEMPTS {
         // MongoDB reports no time for a missing record.
         let at = if lock.at.wall.is_zero() { list.at } else { lock.at };
         let mut after = list.record.clone();
@@ -206,14 +211,14 @@ pub(crate) async fn update<S: Records>(
         }
         // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
-        let key = key_of(&lease.key);
+        let key = record_key(&lease.key);
         match backend.replace(&key, &list, &after, None).await? {
-            Replaced::Done => return Ok(status),
-            Replaced::Overtaken => list = backend.read(&key).await?,
-            Replaced::Pinned(error) => return Err(error),
+            CasResult::Written => return Ok(status),
+            CasResult::Conflict => list = backend.read(&key).await?,
+            CasResult::Pinned(error) => return Err(error),
         }
     }
-    Err(overtaken())
+    Err(too_many_conflicts())
 }
 
 #[cfg(test)]
@@ -228,7 +233,7 @@ mod tests {
             let (mut lock, mut list) = (RecordData::default(), RecordData::default());
             let at = ClockReading { now: Moment::default(), wall: Duration::from_secs(1_000) };
             let [own, other] =
-                [(); 2].map(|()| Lease { mode, ..Lease::new("k", Owner::random(), PLACE_TTL) });
+                [(); 2].map(|()| Lease { mode, ..Lease::new("k", Owner::random(), WAITLIST_ENTRY_TTL) });
             assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
             let mut poll = |lease, id| {
                 let status =
@@ -243,17 +248,17 @@ mod tests {
     /// Polls a held key at this second of the wall clock, and returns the number of waiters ahead.
     fn poll(list: &mut RecordData, waiter: u64, second: u64) -> u32 {
         let lock = RecordData {
-            expires: Some(Moment::default() + PLACE_TTL),
-            ttl: PLACE_TTL,
+            expires: Some(Moment::default() + WAITLIST_ENTRY_TTL),
+            ttl: WAITLIST_ENTRY_TTL,
             ..RecordData::default()
         };
         let at = ClockReading { now: Moment::default(), wall: Duration::from_secs(second) };
-        let lease = Lease::new("k", Owner::random(), PLACE_TTL);
+        let lease = Lease::new("k", Owner::random(), WAITLIST_ENTRY_TTL);
         step(&lock, list, &lease, WaitlistRequest::new(WaiterId(waiter), Duration::MAX), at).waiters_ahead
     }
 
     #[test]
-    fn places_are_bounded_and_expire_unless_refreshed() {
+    fn entries_are_bounded_and_expire_unless_refreshed() {
         let mut list = RecordData::default();
         for waiter in 0..200_u32 {
             assert_eq!(poll(&mut list, waiter.into(), 1_000), waiter.min(128));

@@ -28,7 +28,7 @@ use crate::store::support::broadcast::Broadcast;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
-type Records = BTreeMap<Arc<str>, RecordData>;
+type RecordMap = BTreeMap<Arc<str>, RecordData>;
 
 /// An in-memory store for tests and single-process programs. It is also the reference implementation of
 /// [`Store`].
@@ -42,8 +42,8 @@ type Records = BTreeMap<Arc<str>, RecordData>;
 #[doc(alias = "mock")]
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
-    records: Arc<Mutex<Records>>,
-    hints: Broadcast,
+    records: Arc<Mutex<RecordMap>>,
+    notifier: Broadcast,
     clock: Clock,
 }
 
@@ -68,15 +68,15 @@ impl MemoryStore {
         self.records().clear();
     }
 
-    fn records(&self) -> MutexGuard<'_, Records> {
+    fn records(&self) -> MutexGuard<'_, RecordMap> {
         // Every step leaves the map consistent, so a panic elsewhere does not damage it.
         self.records.lock()
     }
 
     fn step<R: Rule>(&self, key: &Arc<str>, request: R) -> Result<R::Response, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
-        let (response, event) = change(&mut records, key, request, at)?;
-        self.tell(&mut records, event, at);
+        let (response, event) = step_record(&mut records, key, request, at)?;
+        self.publish(&mut records, event, at);
         Ok(response)
     }
 
@@ -96,21 +96,21 @@ impl MemoryStore {
             }
         }
         for event in events {
-            self.tell(&mut records, Some(event), at);
+            self.publish(&mut records, Some(event), at);
         }
         Ok(response)
     }
 
-    fn tell(&self, records: &mut Records, mut event: Option<Event>, at: ClockReading) {
+    fn publish(&self, records: &mut RecordMap, mut event: Option<Event>, at: ClockReading) {
         while let Some(current) = event.take() {
             match current {
-                Event::Freed(key) => self.hints.send(&key),
-                Event::Wanted(key, watch) => self.hints.tell_others(watch, &Wake::Wanted(key)),
+                Event::Freed(key) => self.notifier.send(&key),
+                Event::Wanted(key, watch) => self.notifier.tell_others(watch, &Wake::Wanted(key)),
                 Event::Granted(watch, turn) => {
                     // If the watch is closed, release its lease, which passes to the next waiter.
-                    if let Err(Wake::Granted(turn)) = self.hints.tell(watch, Wake::Granted(turn)) {
+                    if let Err(Wake::Granted(turn)) = self.notifier.tell(watch, Wake::Granted(turn)) {
                         let lease = turn.into_lease();
-                        event = change(records, &lease.key, Release(&lease, None), at)
+                        event = step_record(records, &lease.key, Release(&lease, None), at)
                             .ok()
                             .and_then(|(_, event)| event);
                     }
@@ -121,8 +121,8 @@ impl MemoryStore {
 }
 
 /// Runs a step on the record of `key`. A record that was never used is not kept.
-fn change<R: Rule>(
-    records: &mut Records,
+fn step_record<R: Rule>(
+    records: &mut RecordMap,
     key: &Arc<str>,
     request: R,
     at: ClockReading,
@@ -177,7 +177,7 @@ impl Store for MemoryStore {
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
-        let list = records.entry(waitlist::key_of(&lease.key).into()).or_default();
+        let list = records.entry(waitlist::record_key(&lease.key).into()).or_default();
         Ok(waitlist::step(&lock, list, lease, request, at))
     }
 
@@ -248,7 +248,7 @@ impl Store for MemoryStore {
 
     fn watch(&self) -> Option<Watch> {
         let store = self.clone();
-        Some(self.hints.watch_turns(move |turn| {
+        Some(self.notifier.watch_turns(move |turn| {
             let lease = turn.into_lease();
             // A release on records in memory cannot fail.
             store.step(&lease.key, Release(&lease, None)).ok();
@@ -272,7 +272,7 @@ mod tests {
     use crate::lease::Owner;
 
     #[tokio::test]
-    async fn a_wall_clock_that_jumps_ahead_collects_no_lease() {
+    async fn a_wall_clock_jump_does_not_collect_a_live_lease() {
         const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
         let wall = Arc::new(Mutex::new(MONTH));
         let read = Arc::clone(&wall);

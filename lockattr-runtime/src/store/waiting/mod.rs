@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use self::pacing::Pacing;
-use self::place::{Place, RESERVE_INTERVAL};
+use self::place::{RESERVE_INTERVAL, WaitlistHandle};
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Waiting};
@@ -25,19 +25,19 @@ use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// The maximum number of waitlist entries per locker. Further callers retry without one.
-const MAX_PLACES: u16 = 256;
+const MAX_ENTRIES_PER_LOCKER: u16 = 256;
 
 /// A locker's client for the store's queue or waitlist.
-pub(crate) struct StoreQueue {
+pub(crate) struct WaitClient {
     store: Arc<dyn ErasedStore>,
     env: Env,
     pacing: Mutex<Pacing>,
-    places: Arc<Semaphore>,
+    entry_permits: Arc<Semaphore>,
 }
 
 /// The parameters of an attempt by a caller that waits.
 #[derive(Clone, Copy)]
-pub(crate) struct Join {
+pub(crate) struct WaitParams {
     /// `stays` is zero for the last attempt, and for one that leaves the queue.
     pub(crate) waiting: Waiting,
     pub(crate) started: Moment,
@@ -46,7 +46,7 @@ pub(crate) struct Join {
     pub(crate) is_front: bool,
 }
 
-pub(crate) struct Response {
+pub(crate) struct JoinResponse {
     pub(crate) acquired: AcquiredMany,
     /// A release may grant the key to this owner.
     pub(crate) is_queued: bool,
@@ -62,38 +62,38 @@ pub(crate) struct NextPoll {
 
 /// One caller's waitlist entries. Dropping it removes them.
 #[derive(Default)]
-pub(crate) struct Position(Option<Box<State>>);
+pub(crate) struct WaitlistEntries(Option<Box<State>>);
 
 #[derive(Default)]
 struct State {
     /// The caller waits at the last, and reserves the others.
-    places: Vec<Place>,
+    handles: Vec<WaitlistHandle>,
     /// The same in all waitlists, so that callers with several keys never wait for each other in a cycle.
     arrival: Option<u64>,
     /// Whether an earlier key was found held after the caller had waited at a later one. Only then does it keep its
     /// entries at earlier keys.
-    was_sent_back: bool,
+    keeps_earlier_entries: bool,
 }
 
-impl Position {
+impl WaitlistEntries {
     /// Removes all entries. The caller regains its position if it joins again.
     pub(crate) fn leave(&mut self) {
-        self.0.iter_mut().for_each(|state| state.places.clear());
+        self.0.iter_mut().for_each(|state| state.handles.clear());
     }
 
     /// Keeps the entry at which the caller waits, and those whose key's index `is_reserved`.
     pub(crate) fn retain_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
-        if let Some(State { places, .. }) = self.0.as_deref_mut() {
-            let awaited = places.last().map(|handle| handle.index);
-            places.retain(|handle| Some(handle.index) == awaited || is_reserved(handle.index));
+        if let Some(State { handles: places, .. }) = self.0.as_deref_mut() {
+            let awaited = places.last().map(|handle| handle.key_index);
+            places.retain(|handle| Some(handle.key_index) == awaited || is_reserved(handle.key_index));
         }
     }
 }
 
-impl StoreQueue {
+impl WaitClient {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
-        let entry_permits = Arc::new(Semaphore::new(MAX_PLACES.into()));
-        Arc::new(Self { store, env, pacing: Mutex::default(), places: entry_permits })
+        let entry_permits = Arc::new(Semaphore::new(MAX_ENTRIES_PER_LOCKER.into()));
+        Arc::new(Self { store, env, pacing: Mutex::default(), entry_permits })
     }
 
     /// Makes one attempt, regardless of other waiters.
@@ -101,26 +101,26 @@ impl StoreQueue {
         &self,
         leases: &[Lease],
         waiting: Option<Waiting>,
-    ) -> Result<Response, StoreError> {
+    ) -> Result<JoinResponse, StoreError> {
         let acquired = match (leases, waiting) {
             ([lease], Some(waiting)) => self.store.join(lease, waiting).await?,
             ([lease], None) => self.store.acquire(lease).await?,
             _ => {
                 let acquired = self.store.acquire_many(leases).await?;
-                return Ok(Response { acquired, is_queued: false, next_poll: None });
+                return Ok(JoinResponse { acquired, is_queued: false, next_poll: None });
             }
         };
         let is_queued = matches!(acquired, Acquired::Taken { queued: true, .. });
-        Ok(Response { acquired: acquired.into(), is_queued, next_poll: None })
+        Ok(JoinResponse { acquired: acquired.into(), is_queued, next_poll: None })
     }
 
     /// Acquires all of `leases`, or queues at the key that blocks them.
     pub(crate) async fn join(
         self: &Arc<Self>,
-        entries: &mut Position,
+        entries: &mut WaitlistEntries,
         leases: &[Lease],
-        params: Join,
-    ) -> Result<Response, StoreError> {
+        params: WaitParams,
+    ) -> Result<JoinResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
         if is_last || !self.store.has_waitlist() {
             return self.attempt(leases, Some(params.waiting).filter(|_| is_last || params.is_front)).await;
@@ -128,7 +128,7 @@ impl StoreQueue {
         // Boxed, so that other stores do not pay for its size.
         let mut response = Box::pin(self.join_waitlist(entries, leases, params)).await?;
         if let Some(poll) = &mut response.next_poll
-            && entries.0.as_ref().is_some_and(|state| state.places.len() > 1)
+            && entries.0.as_ref().is_some_and(|state| state.handles.len() > 1)
         {
             poll.after = poll.after.min(RESERVE_INTERVAL);
         }
@@ -136,29 +136,29 @@ impl StoreQueue {
     }
 
     /// Records that this process released `leases`.
-    pub(crate) fn released(&self, leases: &[Lease], held_for: Duration) {
+    pub(crate) fn record_release(&self, leases: &[Lease], held_for: Duration) {
         if self.store.has_waitlist() {
             let (mut pacing, now) = (self.pacing.lock(), self.env.now());
             for lease in leases {
-                pacing.released(&lease.key, held_for, now);
+                pacing.record_release(&lease.key, held_for, now);
             }
         }
     }
 
     /// Waits until all waitlist entries have been removed.
     pub(crate) async fn drained(&self) {
-        drop(self.places.acquire_many(MAX_PLACES.into()).await);
+        drop(self.entry_permits.acquire_many(MAX_ENTRIES_PER_LOCKER.into()).await);
     }
 
     async fn join_waitlist(
         self: &Arc<Self>,
-        entries: &mut Position,
+        entries: &mut WaitlistEntries,
         leases: &[Lease],
-        params: Join,
-    ) -> Result<Response, StoreError> {
+        params: WaitParams,
+    ) -> Result<JoinResponse, StoreError> {
         let (sent, mut probe) = (params.waiting.asked, None);
         // A waiting writer keeps readers out, so they need not check for one.
-        if entries.0.as_ref().is_none_or(|state| state.places.is_empty()) && leases[0].mode != Mode::Shared {
+        if entries.0.as_ref().is_none_or(|state| state.handles.is_empty()) && leases[0].mode != Mode::Shared {
             let mut pacing = self.pacing.lock();
             let contended = leases.iter().position(|lease| pacing.is_contended(&lease.key, sent));
             let mut start = contended.map(|index| (index, true));
@@ -175,7 +175,7 @@ impl StoreQueue {
         if let Some(state) = &mut entries.0 {
             let response = state.poll(leases, params).await;
             if let Some((_, class)) = probe {
-                self.pacing.lock().probed(class, sent, self.env.now());
+                self.pacing.lock().record_probe(class, sent, self.env.now());
             }
             if let Some(response) = response {
                 return Ok(response);
@@ -187,7 +187,7 @@ impl StoreQueue {
                 if params.is_front && !leases[index].is_window_used() =>
             {
                 let handle = entries.0.get_or_insert_default().wait_at(self, leases, params, index, true);
-                response.next_poll = handle.map(|handle| handle.rejected(remaining, sent));
+                response.next_poll = handle.map(|handle| handle.on_rejected(remaining, sent));
             }
             AcquiredMany::Taken { .. } => entries.leave(),
             _ => {}
@@ -200,28 +200,28 @@ impl State {
     /// Waits at the key at `index` from now on. `None` if the locker has reached its limit of entries.
     fn wait_at(
         &mut self,
-        client: &Arc<StoreQueue>,
+        client: &Arc<WaitClient>,
         leases: &[Lease],
-        params: Join,
+        params: WaitParams,
         index: usize,
         is_contended: bool,
-    ) -> Option<&mut Place> {
-        self.was_sent_back |= self.places.last().is_some_and(|handle| index < handle.index);
-        self.places.retain(|handle| handle.index == index || self.was_sent_back);
-        self.places.sort_by_key(|handle| handle.index == index);
-        if self.places.last().is_none_or(|handle| handle.index != index) {
-            let Some(handle) = Place::new(client, leases, params, index, is_contended) else {
-                self.places.clear();
+    ) -> Option<&mut WaitlistHandle> {
+        self.keeps_earlier_entries |= self.handles.last().is_some_and(|handle| index < handle.key_index);
+        self.handles.retain(|handle| handle.key_index == index || self.keeps_earlier_entries);
+        self.handles.sort_by_key(|handle| handle.key_index == index);
+        if self.handles.last().is_none_or(|handle| handle.key_index != index) {
+            let Some(handle) = WaitlistHandle::new(client, leases, params, index, is_contended) else {
+                self.handles.clear();
                 return None;
             };
-            self.places.push(handle);
+            self.handles.push(handle);
         }
-        self.places.last_mut()
+        self.handles.last_mut()
     }
 
     /// Returns `None` if the caller should attempt now.
-    async fn poll(&mut self, leases: &[Lease], params: Join) -> Option<Response> {
-        let (handle, earlier) = self.places.split_last_mut()?;
+    async fn poll(&mut self, leases: &[Lease], params: WaitParams) -> Option<JoinResponse> {
+        let (handle, earlier) = self.handles.split_last_mut()?;
         for reserved in earlier {
             reserved.reserve(leases, params, &mut self.arrival).await;
         }

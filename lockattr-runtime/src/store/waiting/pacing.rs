@@ -8,11 +8,11 @@ use crate::time::Moment;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 /// The average time between the polls of one locker, however many keys it waits for.
-const SPACING: Duration = Duration::from_millis(2);
+const MIN_POLL_SPACING: Duration = Duration::from_millis(2);
 /// For this long after a key was seen to be contended, a call checks for waiters before it attempts.
 const CONTENTION_TTL: Duration = Duration::from_millis(1_500);
 /// Probes (checks for waiters on keys without known contention) take at most 1/N of a locker's time.
-const PROBE_SHARE: u32 = 40;
+const PROBE_TIME_DIVISOR: u32 = 40;
 const CACHED_KEYS: usize = 256;
 
 /// The shortest interval between polls, which reaches its maximum within a minute.
@@ -21,12 +21,12 @@ pub(super) fn backoff(waited: Duration) -> Duration {
 }
 
 /// The backoff after `count` rejected attempts. Its maximum is shorter than a writer's reservation against readers.
-pub(super) fn after_rejections(count: u32, waited: Duration) -> Duration {
+pub(super) fn rejection_backoff(count: u32, waited: Duration) -> Duration {
     (MS * 5 * (1 << count.min(7))).max(backoff(waited) * 4)
 }
 
 /// The time until the next poll, given a `status` that is `elapsed` old.
-pub(super) fn interval(status: &WaitlistStatus, elapsed: Duration) -> Duration {
+pub(super) fn poll_interval(status: &WaitlistStatus, elapsed: Duration) -> Duration {
     let per_turn = status.grant_interval.clamp(MS * 3, MS * 60);
     match (status.waiters_ahead, &status.key_state) {
         (0, KeyState::Held { age, .. }) => ((*age + elapsed) / 16).clamp(MS / 2, MS * 20),
@@ -50,14 +50,14 @@ struct KeyHistory {
     hash: u64,
     contended_until: Moment,
     /// When this locker last released it, and the class of that hold.
-    released: Option<(Moment, usize)>,
+    last_release: Option<(Moment, usize)>,
 }
 
 impl Pacing {
     /// Extends `interval` if the locker polls for many keys. Short bursts are not delayed, and the debt is bounded.
     pub(super) fn reserve_poll(&mut self, interval: Duration, now: Moment) -> Duration {
-        self.next_poll = (self.next_poll.max(now) + SPACING).min(now + MAX_POLL_INTERVAL);
-        interval.max(now.until(self.next_poll).saturating_sub(SPACING * 32))
+        self.next_poll = (self.next_poll.max(now) + MIN_POLL_SPACING).min(now + MAX_POLL_INTERVAL);
+        interval.max(now.until(self.next_poll).saturating_sub(MIN_POLL_SPACING * 32))
     }
 
     pub(super) fn observe(&mut self, key: &str, status: &WaitlistStatus, is_first_read: bool, now: Moment) {
@@ -72,20 +72,20 @@ impl Pacing {
         self.get(key).is_some_and(|history| now < history.contended_until)
     }
 
-    pub(super) fn released(&mut self, key: &str, held_for: Duration, at: Moment) {
+    pub(super) fn record_release(&mut self, key: &str, held_for: Duration, at: Moment) {
         let class = usize::from(held_for >= MS * 20) + usize::from(held_for >= MS * 500);
         // A stream of uncontended keys must not displace a contended one.
-        if self.keys.get(slot(key).1).is_none_or(|other| other.contended_until <= at)
+        if self.keys.get(hash_and_slot(key).1).is_none_or(|other| other.contended_until <= at)
             || self.get(key).is_some()
         {
-            self.entry(key).released = Some((at, class));
+            self.entry(key).last_release = Some((at, class));
         }
     }
 
     /// A process that keeps reacquiring a key may never find it held, so it has to check for waiters now and then. If a
     /// check is due, returns the class to pass to [`record_probe`](Self::record_probe).
     pub(super) fn reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
-        let (released, class) = self.get(key)?.released?;
+        let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];
         (now < released + GRACE_PERIOD && *next <= now).then(|| {
             *next = now + GRACE_PERIOD;
@@ -93,17 +93,17 @@ impl Pacing {
         })
     }
 
-    pub(super) fn probed(&mut self, class: usize, sent: Moment, now: Moment) {
-        self.next_probe[class] = sent + (now.since(sent) * PROBE_SHARE).clamp(MS * 10, GRACE_PERIOD);
+    pub(super) fn record_probe(&mut self, class: usize, sent: Moment, now: Moment) {
+        self.next_probe[class] = sent + (now.since(sent) * PROBE_TIME_DIVISOR).clamp(MS * 10, GRACE_PERIOD);
     }
 
     fn get(&self, key: &str) -> Option<&KeyHistory> {
-        let (hash, slot) = slot(key);
+        let (hash, slot) = hash_and_slot(key);
         self.keys.get(slot).filter(|history| history.hash == hash)
     }
 
     fn entry(&mut self, key: &str) -> &mut KeyHistory {
-        let (hash, slot) = slot(key);
+        let (hash, slot) = hash_and_slot(key);
         self.keys.resize(CACHED_KEYS, KeyHistory::default());
         let history = &mut self.keys[slot];
         if history.hash != hash {
@@ -113,7 +113,7 @@ impl Pacing {
     }
 }
 
-fn slot(key: &str) -> (u64, usize) {
+fn hash_and_slot(key: &str) -> (u64, usize) {
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
     (hash, usize::from(hash.to_le_bytes()[0]))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::pacing::{self, MS};
-use super::{Join, NextPoll, Response, StoreQueue};
+use super::{JoinResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until;
 use crate::store::contract::waitlist::{
@@ -24,50 +24,50 @@ pub(super) const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a waitlist entry. Dropping it removes the entry in the background.
-pub(super) struct Place {
+pub(super) struct WaitlistHandle {
     /// The index of its key among the caller's.
-    pub(super) index: usize,
-    queue: Arc<StoreQueue>,
+    pub(super) key_index: usize,
+    client: Arc<WaitClient>,
     permit: Option<OwnedSemaphorePermit>,
     id: WaiterId,
     lease: Lease,
     /// When the caller began to wait.
     started: Moment,
     is_contended: bool,
-    may_exist: bool,
+    entry_may_exist: bool,
     /// The last request has failed, or was abandoned.
-    is_unanswered: bool,
+    last_request_failed: bool,
     /// The last response, and when it came.
     status: Option<(WaitlistStatus, Moment)>,
     /// The first waiter, and since when the key may have been available to it.
-    suspect: Option<(WaiterId, Moment)>,
+    suspected_waiter: Option<(WaiterId, Moment)>,
     /// How many attempts in a row were rejected although the list had called for them.
     rejections: u32,
 }
 
-impl Place {
+impl WaitlistHandle {
     pub(super) fn new(
-        client: &Arc<StoreQueue>,
+        client: &Arc<WaitClient>,
         leases: &[Lease],
-        params: Join,
+        params: WaitParams,
         index: usize,
         is_contended: bool,
     ) -> Option<Self> {
-        let permit = Arc::clone(&client.places).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&client.entry_permits).try_acquire_owned().ok()?;
         // Others ignore the entry of an owner that has held the key, which a multi-key attempt may do briefly.
         let owner = if leases.len() == 1 { leases[0].owner } else { client.env.owner() };
         Some(Self {
-            index,
-            queue: Arc::clone(client),
+            key_index: index,
+            client: Arc::clone(client),
             permit: Some(permit),
             id: WaiterId::new(owner),
             lease: leases[index].clone(),
             started: params.started,
             is_contended,
-            may_exist: false,
-            is_unanswered: false,
+            entry_may_exist: false,
+            last_request_failed: false,
             status: None,
-            suspect: None,
+            suspected_waiter: None,
             rejections: 0,
         })
     }
@@ -76,16 +76,16 @@ impl Place {
     pub(super) async fn poll(
         &mut self,
         leases: &[Lease],
-        params: Join,
+        params: WaitParams,
         arrival: &mut Option<u64>,
-    ) -> Option<Response> {
+    ) -> Option<JoinResponse> {
         let is_first = self
             .status
             .as_ref()
             .is_some_and(|(status, _)| status.waiters_ahead == 0 && status.arrival.is_some());
         // An attempt at several keys may write to the earlier ones.
         let is_cheap = leases.len() == 1;
-        if std::mem::take(&mut self.is_unanswered) || is_first && is_cheap && !self.needs_refresh() {
+        if std::mem::take(&mut self.last_request_failed) || is_first && is_cheap && !self.needs_refresh() {
             return None;
         }
         let status = self.read(leases, params, arrival).await?;
@@ -99,33 +99,33 @@ impl Place {
             KeyState::Available { .. } => (Duration::ZERO, None),
         };
         let next_poll = params.is_front.then(|| self.next_poll(remaining, params.waiting.asked));
-        let acquired = AcquiredMany::Taken { index: self.index, remaining, holder };
-        Some(Response { acquired, is_queued: false, next_poll })
+        let acquired = AcquiredMany::Taken { index: self.key_index, remaining, holder };
+        Some(JoinResponse { acquired, is_queued: false, next_poll })
     }
 
     /// Adds or refreshes the entry. `None` if the waitlist is unavailable.
     pub(super) async fn read(
         &mut self,
         leases: &[Lease],
-        params: Join,
+        params: WaitParams,
         arrival: &mut Option<u64>,
     ) -> Option<WaitlistStatus> {
-        let (client, sent) = (Arc::clone(&self.queue), self.queue.env.now());
+        let (client, sent) = (Arc::clone(&self.client), self.client.env.now());
         // Only an attempt reports a used window.
-        self.lease = Lease { once_per: None, ..leases[self.index].clone() };
+        self.lease = Lease { once_per: None, ..leases[self.key_index].clone() };
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         let request = WaitlistRequest {
             arrival: *arrival,
-            suspected_waiter: self.suspect.map(|(id, since)| (id, sent.since(since))),
+            suspected_waiter: self.suspected_waiter.map(|(id, since)| (id, sent.since(since))),
             is_contended: params.is_front && self.is_contended && self.status.is_none(),
             ..WaitlistRequest::new(self.id, remaining)
         };
-        let existed = self.may_exist;
-        (self.may_exist, self.is_unanswered) = (existed || params.is_front, true);
+        let existed = self.entry_may_exist;
+        (self.entry_may_exist, self.last_request_failed) = (existed || params.is_front, true);
         let status = client.store.waitlist(&self.lease, request).await;
         let status =
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
-        (self.may_exist, self.is_unanswered) = (existed || status.arrival.is_some(), false);
+        (self.entry_may_exist, self.last_request_failed) = (existed || status.arrival.is_some(), false);
         *arrival = status.arrival.or(*arrival);
         let now = client.env.now();
         client.pacing.lock().observe(&self.lease.key, &status, self.status.is_none(), now);
@@ -136,37 +136,41 @@ impl Place {
 
     /// Keeps the entry while the caller waits at another key. Others evict a first waiter that leaves its key unused as
     /// dead, unless its entry expires within the grace period anyway.
-    pub(super) async fn reserve(&mut self, leases: &[Lease], params: Join, arrival: &mut Option<u64>) {
-        let now = self.queue.env.now();
+    pub(super) async fn reserve(&mut self, leases: &[Lease], params: WaitParams, arrival: &mut Option<u64>) {
+        let now = self.client.env.now();
         if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVE_INTERVAL) {
-            self.read(leases, Join { deadline: params.deadline.min(now + GRACE_PERIOD), ..params }, arrival)
-                .await;
+            self.read(
+                leases,
+                WaitParams { deadline: params.deadline.min(now + GRACE_PERIOD), ..params },
+                arrival,
+            )
+            .await;
         }
     }
 
     /// An attempt has found the key unavailable for `remaining`.
-    pub(super) fn rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
-        let waited = self.queue.env.now().since(self.started);
+    pub(super) fn on_rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
+        let waited = self.client.env.now().since(self.started);
         // If the list showed the key as available, the attempt has probably lost a race.
         let is_chronic = |status: &WaitlistStatus| {
             matches!(status.key_state, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
         };
         let after = match &self.status {
-            _ if self.is_unanswered => pacing::after_rejections(1, waited),
+            _ if self.last_request_failed => pacing::rejection_backoff(1, waited),
             None => Duration::ZERO,
             // This recurs behind readers and on a pinned key, and costs up to four requests each time.
             Some((status, _)) if self.rejections > 1 || self.rejections == 1 && is_chronic(status) => {
-                pacing::after_rejections(self.rejections, waited)
+                pacing::rejection_backoff(self.rejections, waited)
             }
             Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
             Some(_) => return self.next_poll(remaining, sent),
         };
-        self.is_unanswered = false;
+        self.last_request_failed = false;
         NextPoll { after, wakes_on_release: true }
     }
 
     fn needs_refresh(&self) -> bool {
-        self.status.as_ref().is_none_or(|(_, at)| self.queue.env.now().since(*at) >= REFRESH_INTERVAL)
+        self.status.as_ref().is_none_or(|(_, at)| self.client.env.now().since(*at) >= REFRESH_INTERVAL)
     }
 
     /// Suspects the first waiter if the key is available, or was granted to a caller without an entry. Otherwise such
@@ -181,14 +185,15 @@ impl Place {
             (KeyState::Held { .. }, Some((before, _))) if before.token != status.token => Some(now),
             (KeyState::Held { .. }, _) => None,
         };
-        self.suspect = self.suspect.filter(|(id, _)| Some(*id) == first).or(first.zip(since));
+        self.suspected_waiter =
+            self.suspected_waiter.filter(|(id, _)| Some(*id) == first).or(first.zip(since));
     }
 
     fn next_poll(&self, remaining: Duration, sent: Moment) -> NextPoll {
-        let now = self.queue.env.now();
+        let now = self.client.env.now();
         let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
         let waited = now.since(self.started);
-        let interval = pacing::interval(status, now.since(*at));
+        let interval = pacing::poll_interval(status, now.since(*at));
         // The interval includes the round trip. Far back in the list it also grows with latency, to relieve a slow
         // store.
         let latency = now.since(sent);
@@ -198,7 +203,7 @@ impl Place {
         if self.lease.mode == Mode::Shared {
             after = after.max(MS * 20);
         }
-        after = self.queue.pacing.lock().reserve_poll(after, now);
+        after = self.client.pacing.lock().reserve_poll(after, now);
         if !remaining.is_zero() && pacing::backoff(waited) < MAX_POLL_INTERVAL {
             after = after.min(remaining);
         }
@@ -211,20 +216,20 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for WaitlistHandle {
     fn drop(&mut self) {
         let permit = self.permit.take();
-        if self.queue.env.is_forked() {
+        if self.client.env.is_forked() {
             // The thread that may have locked the semaphore does not exist in the forked child.
             std::mem::forget(permit);
             return;
         }
-        if !self.may_exist {
+        if !self.entry_may_exist {
             return;
         }
-        let (client, lease) = (Arc::clone(&self.queue), self.lease.clone());
+        let (client, lease) = (Arc::clone(&self.client), self.lease.clone());
         let request = WaitlistRequest { is_cleanup: true, ..WaitlistRequest::new(self.id, Duration::ZERO) };
-        self.queue.env.spawn(Box::pin(async move {
+        self.client.env.spawn(Box::pin(async move {
             let timeout = client.env.sleep_until(client.env.now() + CLEANUP_TIMEOUT);
             // If this fails, the entry expires.
             run_until(timeout, pin!(client.store.waitlist(&lease, request))).await;

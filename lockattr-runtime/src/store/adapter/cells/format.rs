@@ -22,15 +22,15 @@ use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
-const NAME: &str = "lockattr";
-const NUMBER: &str = "1";
+const MAGIC: &str = "lockattr";
+const FORMAT_VERSION: &str = "1";
 const MISSING: &str = "-";
 /// The number of fields before the host.
-const WORDS: usize = 14;
+const FIELDS_BEFORE_HOST: usize = 14;
 
 /// A record, with the metadata of its last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct StoredRecord {
     /// Unique to each write. Nil for a missing key.
     pub(super) stamp: Uuid,
     /// The record's own time at that write.
@@ -38,8 +38,8 @@ pub(crate) struct Written {
     pub(crate) record: RecordData,
 }
 
-pub(crate) fn write(stored: &Written) -> Vec<u8> {
-    let Written { stamp, at, record } = stored;
+pub(crate) fn encode(stored: &StoredRecord) -> Vec<u8> {
+    let StoredRecord { stamp, at, record } = stored;
     let owner =
         |owner: Option<Owner>| owner.map_or(MISSING.to_owned(), |owner| owner.as_uuid().simple().to_string());
     let expires = record.expires.map_or(MISSING.to_owned(), |end| end.as_nanos().to_string());
@@ -49,7 +49,7 @@ pub(crate) fn write(stored: &Written) -> Vec<u8> {
     let Holder { host, pid, label } = &*record.holder;
     let host = host.replace(char::is_control, " ");
     format!(
-        "{NAME} {NUMBER} {} {} {} {} {} {expires} {ttl} {} {granted_wall} {window_end} {idle_since} {pid} {host}\n{label}",
+        "{MAGIC} {FORMAT_VERSION} {} {} {} {} {} {expires} {ttl} {} {granted_wall} {window_end} {idle_since} {pid} {host}\n{label}",
         stamp.simple(),
         at.as_nanos(),
         owner(record.owner),
@@ -61,17 +61,17 @@ pub(crate) fn write(stored: &Written) -> Vec<u8> {
 }
 
 /// Empty bytes decode as the record of a key that was never used.
-pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<StoredRecord, StoreError> {
     if bytes.is_empty() {
-        return Ok(Written { stamp: Uuid::nil(), at: Moment::default(), record: RecordData::default() });
+        return Ok(StoredRecord { stamp: Uuid::nil(), at: Moment::default(), record: RecordData::default() });
     }
     let text = std::str::from_utf8(bytes).unwrap_or_default();
     let mut fields = text.split(' ');
     match (fields.next(), fields.next()) {
-        (Some(NAME), Some(NUMBER)) => {}
-        (Some(NAME), Some(number)) if number.parse::<u32>().is_ok() => {
+        (Some(MAGIC), Some(FORMAT_VERSION)) => {}
+        (Some(MAGIC), Some(number)) if number.parse::<u32>().is_ok() => {
             return Err(StoreError::refused(format!(
-                "the key's record has format {number}, but this version reads format {NUMBER}; upgrade lockattr"
+                "the key's record has format {number}, but this version reads format {FORMAT_VERSION}; upgrade lockattr"
             )).not_retryable());
         }
         _ => {
@@ -81,15 +81,15 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Written, StoreError> {
             .not_retryable());
         }
     }
-    words_of(text).ok_or_else(|| {
+    parse_fields(text).ok_or_else(|| {
         StoreError::refused("the key's record is corrupt; delete it once no process holds the lock")
             .not_retryable()
     })
 }
 
 /// How long the leases or the timer in `bytes` last after their write. `None` for a free key or a minimum hold.
-pub(crate) fn lease_span(bytes: &[u8]) -> Option<Duration> {
-    let Written { at, record, .. } = read(bytes).ok()?;
+pub(crate) fn lease_duration(bytes: &[u8]) -> Option<Duration> {
+    let StoredRecord { at, record, .. } = decode(bytes).ok()?;
     let span = match record.owner {
         Some(_) if !group::has_only_min_holds(&record) => record.remaining(at),
         None if record.token == 0 => record.ttl,
@@ -98,9 +98,9 @@ pub(crate) fn lease_span(bytes: &[u8]) -> Option<Duration> {
     Some(span).filter(|span| !span.is_zero())
 }
 
-fn words_of(text: &str) -> Option<Written> {
+fn parse_fields(text: &str) -> Option<StoredRecord> {
     let (line, label) = text.split_once('\n')?;
-    let fields: Vec<_> = line.splitn(WORDS + 1, ' ').collect();
+    let fields: Vec<_> = line.splitn(FIELDS_BEFORE_HOST + 1, ' ').collect();
     let [_, _, stamp, at, owner, last, token, expires, ttl, granted, wall, window, idle, pid, host] =
         fields[..]
     else {
@@ -125,5 +125,5 @@ fn words_of(text: &str) -> Option<Written> {
         holder: Arc::new(Holder::new(host, pid.parse().ok()?, label)),
         queue: GrantQueue::default(),
     };
-    Some(Written { stamp: Uuid::try_parse(stamp).ok()?, at: moment(at)?, record })
+    Some(StoredRecord { stamp: Uuid::try_parse(stamp).ok()?, at: moment(at)?, record })
 }

@@ -4,14 +4,14 @@
 //! Invariant: later versions extend the trait only by methods with safe defaults.
 
 mod background;
+mod cache;
 pub(crate) mod format;
-mod memory;
 mod records;
+mod restored;
 mod store;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod timer;
-mod untimed;
 
 use std::fmt;
 use std::future::Future;
@@ -204,7 +204,7 @@ impl<'a> Change<'a> {
     /// Returns who holds the key after this change, for display in the server's own tools.
     #[must_use]
     pub fn holders(&self) -> Vec<Arc<Holder>> {
-        match format::read(self.bytes).map(|written| written.record.state(written.at)) {
+        match format::decode(self.bytes).map(|written| written.record.state(written.at)) {
             Ok(RecordState::Held { holder, .. }) => vec![holder],
             Ok(RecordState::Shared { holders, .. }) => holders,
             _ => Vec::new(),

@@ -5,21 +5,21 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::records::Shared;
+use super::records::CellStoreInner;
 use super::{Cells, Page};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
     Reopened,
 };
-use crate::store::adapter::cas::Records;
-use crate::store::adapter::dispatched::{self, Dispatched};
+use crate::store::adapter::cas::CasBackend;
+use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::contract::{Audit, Feature, Store, TtlRange, Watch};
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
 
 /// How many records one request reads.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// An adapter that implements [`Store`] on top of [`Cells`].
 ///
@@ -42,19 +42,19 @@ const PAGE: usize = 1000;
 ///
 /// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
-    shared: Arc<Shared<C>>,
+    inner: Arc<CellStoreInner<C>>,
     /// Set only by built-in stores.
     dispatcher: Option<Dispatcher>,
     /// Caches [`Cells::has_watch`].
-    is_watched: Arc<OnceLock<bool>>,
+    has_watch: Arc<OnceLock<bool>>,
 }
 
 impl<C: Cells> Clone for CellStore<C> {
     fn clone(&self) -> Self {
         Self {
-            shared: Arc::clone(&self.shared),
+            inner: Arc::clone(&self.inner),
             dispatcher: self.dispatcher.clone(),
-            is_watched: Arc::clone(&self.is_watched),
+            has_watch: Arc::clone(&self.has_watch),
         }
     }
 }
@@ -73,23 +73,31 @@ impl<C: Cells> CellStore<C> {
     }
 
     pub(crate) fn with_clock(cells: C, clock: Clock) -> Self {
-        Self { shared: Arc::new(Shared::new(cells, clock)), dispatcher: None, is_watched: Arc::default() }
+        Self {
+            inner: Arc::new(CellStoreInner::new(cells, clock)),
+            dispatcher: None,
+            has_watch: Arc::default(),
+        }
     }
 
     /// Runs whole operations on the `dispatcher` through which the cells send their requests.
-    pub(crate) fn dispatched_by(self, dispatcher: Dispatcher) -> Self {
+    pub(crate) fn with_dispatcher(self, dispatcher: Dispatcher) -> Self {
         Self { dispatcher: Some(dispatcher), ..self }
     }
 
     /// Returns the underlying key-value store.
     #[must_use]
     pub fn cells(&self) -> &C {
-        &self.shared.cells
+        &self.inner.cells
     }
 
     /// Returns the next keys in byte order, and whether they are the last.
-    async fn page(&self, prefix: &str, after: Option<&str>) -> Result<(Page<C::Version>, bool), StoreError> {
-        let mut page = self.cells().scan(prefix, after, PAGE).await?;
+    async fn scan_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> Result<(Page<C::Version>, bool), StoreError> {
+        let mut page = self.cells().scan(prefix, after, PAGE_SIZE).await?;
         if self.cells().scans_in_order() {
             // A server may return fewer keys than requested, so only an empty page is the last.
             let is_last = page.is_empty();
@@ -101,9 +109,9 @@ impl<C: Cells> CellStore<C> {
     }
 }
 
-impl<C: Cells> Dispatched for CellStore<C> {
-    fn records(&self) -> &impl Records {
-        &*self.shared
+impl<C: Cells> DispatchedStore for CellStore<C> {
+    fn cas_backend(&self) -> &impl CasBackend {
+        &*self.inner
     }
 
     fn dispatcher(&self) -> Option<&Dispatcher> {
@@ -135,7 +143,7 @@ impl<C: Cells> Store for CellStore<C> {
 
     fn supports(&self, feature: Feature) -> bool {
         match feature {
-            Feature::Watch => *self.is_watched.get_or_init(|| self.cells().has_watch()),
+            Feature::Watch => *self.has_watch.get_or_init(|| self.cells().has_watch()),
             _ => feature.is_supported_by_rules(),
         }
     }
@@ -173,7 +181,7 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let snapshot = self.shared.peek(key).await?;
+        let snapshot = self.inner.peek(key).await?;
         // A key that was requested but never granted has no token.
         Ok((snapshot.record.token > 0).then(|| snapshot.record.to_record(key.into(), snapshot.at)))
     }
@@ -182,10 +190,10 @@ impl<C: Cells> Store for CellStore<C> {
         let is_first_page = after.is_none();
         let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
         while found.len() < limit {
-            let (page, is_last) = self.page(prefix, after.as_deref()).await?;
+            let (page, is_last) = self.scan_page(prefix, after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
-                match self.shared.found(&key, cell) {
+                match self.inner.snapshot_from_scan(&key, cell) {
                     Ok(snapshot) => found.push(snapshot.record.to_record(key.into(), snapshot.at)),
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);
@@ -218,7 +226,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let (mut removed, mut after) = (0, None::<String>);
         while removed < limit {
-            let (page, is_last) = self.page("", after.as_deref()).await?;
+            let (page, is_last) = self.scan_page("", after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 // An empty value is as deleted as this store allows.
@@ -226,10 +234,10 @@ impl<C: Cells> Store for CellStore<C> {
                     continue;
                 }
                 // Skip unrelated data that other applications keep in the same store.
-                let Ok(snapshot) = self.shared.found(&key, cell) else { continue };
+                let Ok(snapshot) = self.inner.snapshot_from_scan(&key, cell) else { continue };
                 if removed < limit
                     && snapshot.record.is_idle(retention, snapshot.at)
-                    && self.shared.remove(&key, &snapshot).await?
+                    && self.inner.remove(&key, &snapshot).await?
                 {
                     removed += 1;
                 }

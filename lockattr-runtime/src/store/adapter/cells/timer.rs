@@ -16,13 +16,13 @@ use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-use super::format::{self, Written};
-use super::records::{Shared, Version};
+use super::format::{self, StoredRecord};
+use super::records::{CellStoreInner, RecordVersion};
 use super::{Cell, Cells, Change};
 use crate::error::StoreError;
 use crate::key::truncate;
 use crate::lease::Holder;
-use crate::store::adapter::cas::{Records as _, Replaced, Seen};
+use crate::store::adapter::cas::{CasBackend as _, CasResult, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::aging::{self, HolderTimes};
 use crate::store::rules::ops::Event;
@@ -32,21 +32,21 @@ use crate::time::Moment;
 /// How much of the key its timer's name starts with, so that permissions on a prefix cover both.
 const PREFIX_BYTES: usize = 300;
 /// How often to try to update a contended record. A later request tries again.
-const ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
-type Snapshot<C> = Seen<Version<<C as Cells>::Version>>;
+type CellSnapshot<C> = Snapshot<RecordVersion<<C as Cells>::Version>>;
 
 /// The half of a stamp that consecutive writes may share.
-fn series(stamp: Uuid) -> u64 {
+fn stamp_series(stamp: Uuid) -> u64 {
     stamp.as_u64_pair().0
 }
 
 fn next_in_series(stamp: Uuid) -> Uuid {
-    Uuid::from_u64_pair(series(stamp), Uuid::new_v4().as_u64_pair().1)
+    Uuid::from_u64_pair(stamp_series(stamp), Uuid::new_v4().as_u64_pair().1)
 }
 
 /// The stamp and the record's time for the write that replaces `snapshot` with `after`.
-pub(super) fn stamp<V>(snapshot: &Seen<Version<V>>, after: &RecordData) -> (Uuid, Moment) {
+pub(super) fn next_stamp<V>(snapshot: &Snapshot<RecordVersion<V>>, after: &RecordData) -> (Uuid, Moment) {
     let now = snapshot.at.now;
     if aging::holder_times(after, now).is_none() {
         return (Uuid::new_v4(), now);
@@ -69,28 +69,32 @@ struct Timer<V> {
     stamp: Uuid,
     /// The record's time when the timer started.
     start: Moment,
-    span: Duration,
+    duration: Duration,
     /// A lower bound on the time since the timer started.
     elapsed: Duration,
 }
 
 impl<V> Timer<V> {
     /// The record's holders, if one of them has not renewed since this timer started.
-    fn covers(&self, snapshot: &Seen<Version<V>>) -> Option<HolderTimes> {
-        let is_valid =
-            series(self.stamp) == series(snapshot.version.stamp) && self.start <= snapshot.version.written_at;
+    fn stale_holders(&self, snapshot: &Snapshot<RecordVersion<V>>) -> Option<HolderTimes> {
+        let is_valid = stamp_series(self.stamp) == stamp_series(snapshot.version.stamp)
+            && self.start <= snapshot.version.written_at;
         aging::holder_times(&snapshot.record, snapshot.at.now)
             .filter(|holders| is_valid && holders.oldest_renewal < self.start)
     }
 }
 
-impl<C: Cells> Shared<C> {
+impl<C: Cells> CellStoreInner<C> {
     /// Applies or starts the key's timer if that is due, and returns the record as it is afterwards.
-    pub(super) async fn catch_up(&self, key: &str, mut snapshot: Snapshot<C>) -> Snapshot<C> {
+    pub(super) async fn check_timer_if_due(
+        &self,
+        key: &str,
+        mut snapshot: CellSnapshot<C>,
+    ) -> CellSnapshot<C> {
         // No time is lost between two writes by this process.
-        let is_due = !snapshot.version.is_timed
+        let is_due = !snapshot.version.is_timed_from_write
             && aging::holder_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
-                self.memory.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
+                self.cache.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
             });
         // A failure only delays an expiry, so it must not fail a renewal or a release.
         if is_due && let Err(error) = Box::pin(self.check_timer(key, &mut snapshot)).await {
@@ -104,57 +108,57 @@ impl<C: Cells> Shared<C> {
         snapshot
     }
 
-    async fn check_timer(&self, key: &str, snapshot: &mut Snapshot<C>) -> Result<(), StoreError> {
+    async fn check_timer(&self, key: &str, snapshot: &mut CellSnapshot<C>) -> Result<(), StoreError> {
         let name = timer_key(key);
         let timer = self.read_timer(&name).await?;
-        let restarts = match timer.covers(snapshot) {
+        let restarts = match timer.stale_holders(snapshot) {
             None => true,
-            Some(holders) if timer.elapsed < timer.span => holders.shortest_ttl < timer.span,
+            Some(holders) if timer.elapsed < timer.duration => holders.shortest_ttl < timer.duration,
             // A store may read the marker just after the bytes. The second read shows that both belong to one write.
             Some(_) => {
                 self.read_timer(&name).await?.stamp == timer.stamp
-                    && self.apply(key, &timer, snapshot).await?
+                    && self.apply_timer(key, &timer, snapshot).await?
             }
         };
         if restarts { self.start_timer(&name, &timer.version, snapshot).await } else { Ok(()) }
     }
 
     async fn read_timer(&self, name: &str) -> Result<Timer<C::Version>, StoreError> {
-        let Cell { bytes, version, age, is_marked, .. } = self.read_timed(name).await?;
-        let stored = format::read(&bytes)?;
+        let Cell { bytes, version, age, is_marked, .. } = self.read_and_restore_timing(name).await?;
+        let stored = format::decode(&bytes)?;
         if stored.record.token > 0 {
             return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock")
                 .not_retryable());
         }
         let (now, span) = (self.clock.read().now, stored.record.ttl);
-        let watched = self.memory.see(name, &stored, now).clock.read(now).since(stored.at);
+        let watched = self.cache.observe(name, &stored, now).clock.time_at(now).since(stored.at);
         let marked = if is_marked == Some(false) { span } else { Duration::ZERO };
         let elapsed = watched.max(marked).max(age.unwrap_or_default());
-        Ok(Timer { version, stamp: stored.stamp, start: stored.at, span, elapsed })
+        Ok(Timer { version, stamp: stored.stamp, start: stored.at, duration: span, elapsed })
     }
 
     /// Advances the record by the time that `timer` measured. Returns `false` if every try hit a write conflict.
-    async fn apply(
+    async fn apply_timer(
         &self,
         key: &str,
         timer: &Timer<C::Version>,
-        snapshot: &mut Snapshot<C>,
+        snapshot: &mut CellSnapshot<C>,
     ) -> Result<bool, StoreError> {
         let now = timer.start + timer.elapsed;
-        for _ in 0..ATTEMPTS {
-            if now <= snapshot.at.now || timer.covers(snapshot).is_none() {
+        for _ in 0..MAX_ATTEMPTS {
+            if now <= snapshot.at.now || timer.stale_holders(snapshot).is_none() {
                 return Ok(true);
             }
-            let later = Seen {
+            let later = Snapshot {
                 at: ClockReading { now, ..snapshot.at },
-                version: snapshot.version.read_at(self.clock.read().now),
+                version: snapshot.version.with_read_time(self.clock.read().now),
                 record: snapshot.record.clone(),
             };
             let mut after = snapshot.record.clone();
             aging::advance(&mut after, snapshot.at.now, later.at, timer.start);
             let replaced = self.replace(key, &later, &after, Some(&Event::Freed(key.into()))).await?;
             *snapshot = self.peek(key).await?;
-            if matches!(replaced, Replaced::Done) {
+            if matches!(replaced, CasResult::Written) {
                 return Ok(true);
             }
         }
@@ -165,7 +169,7 @@ impl<C: Cells> Shared<C> {
         &self,
         name: &str,
         version: &C::Version,
-        snapshot: &Snapshot<C>,
+        snapshot: &CellSnapshot<C>,
     ) -> Result<(), StoreError> {
         let at = snapshot.version.written_at;
         let holders = aging::holder_times(&snapshot.record, snapshot.at.now)
@@ -178,7 +182,8 @@ impl<C: Cells> Shared<C> {
             holder,
             ..RecordData::default()
         };
-        let bytes = format::write(&Written { stamp: next_in_series(snapshot.version.stamp), at, record });
+        let bytes =
+            format::encode(&StoredRecord { stamp: next_in_series(snapshot.version.stamp), at, record });
         // If another process was first, its timer serves as well.
         self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)
     }

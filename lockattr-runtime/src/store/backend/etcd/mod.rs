@@ -91,7 +91,7 @@ impl Etcd {
 
     fn into_store(self) -> EtcdStore {
         let dispatcher = self.records.connection.dispatcher.clone();
-        EtcdStore::new(self).dispatched_by(dispatcher)
+        EtcdStore::new(self).with_dispatcher(dispatcher)
     }
 
     /// The members and the directory, for error messages.

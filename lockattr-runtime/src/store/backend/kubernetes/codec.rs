@@ -110,7 +110,7 @@ pub(super) fn cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<Version
     let Some(now) = now else { return Ok(cell) };
     let written = last_write(meta, |entry| entry["manager"] == MANAGER).or_else(|| {
         // Only a lease is timed from the restore. A minimum hold would restart, so it ends by the wall clock instead.
-        format::lease_span(bytes)?;
+        format::lease_duration(bytes)?;
         restored_at(meta, bytes)
     });
     let Some(written) = written else { return Ok(cell.untimed()) };

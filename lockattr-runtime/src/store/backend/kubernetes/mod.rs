@@ -59,7 +59,7 @@ impl KubernetesStore {
         let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
         let dispatcher = connection.dispatcher.clone();
         Ok(Self::with_clock(Kubernetes { connection, codec, location, listener: Listener::default() }, clock)
-            .dispatched_by(dispatcher))
+            .with_dispatcher(dispatcher))
     }
 }
 

@@ -29,7 +29,7 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
     Reopened,
 };
-use crate::store::adapter::dispatched::{self, Dispatched};
+use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::{cas, waitlist};
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::{Dispatcher, Priority};
@@ -188,7 +188,7 @@ impl MongoDbStore {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Result<WaitlistStatus, StoreError> {
-        let keys = [&*lease.key, &waitlist::key_of(&lease.key)];
+        let keys = [&*lease.key, &waitlist::record_key(&lease.key)];
         let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::with_now()];
         let documents = self.find(pipeline, keys.len(), ReadConcern::local()).await?;
         let mut snapshots = Vec::new();
@@ -197,14 +197,14 @@ impl MongoDbStore {
                 documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
             let found = document.map(|document| Found::read(key, document)).transpose()?;
             let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
-            snapshots.push(cas::Seen { record, version: (), at });
+            snapshots.push(cas::Snapshot { record, version: (), at });
         }
         waitlist::update(self, lease, request, snapshots).await
     }
 }
 
-impl Dispatched for MongoDbStore {
-    fn records(&self) -> &impl cas::Records {
+impl DispatchedStore for MongoDbStore {
+    fn cas_backend(&self) -> &impl cas::CasBackend {
         self
     }
 

@@ -171,7 +171,7 @@ impl Store for SqliteStore {
         let lease = lease.clone();
         self.on_keeper(waitlist::priority(&lease, request), |connection| async move {
             connection.refused.note(&lease);
-            let keys = [Arc::clone(&lease.key), waitlist::key_of(&lease.key).into()];
+            let keys = [Arc::clone(&lease.key), waitlist::record_key(&lease.key).into()];
             // Most polls change nothing, and must not compete with the holder for the write lock.
             let lock = connection.read(&keys[0]).await?.unwrap_or_default();
             let before = connection.read(&keys[1]).await?.unwrap_or_default();

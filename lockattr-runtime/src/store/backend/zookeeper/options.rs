@@ -97,7 +97,7 @@ impl ZooKeeperOptions {
                 listener: Listener::default(),
                 dispatcher: dispatcher.clone(),
             })
-            .dispatched_by(dispatcher.clone())),
+            .with_dispatcher(dispatcher.clone())),
             Err(source) => Err(LockError::store_error(&location, Step::Connect, "zookeeper", source)),
         }
     }

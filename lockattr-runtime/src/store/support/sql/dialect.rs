@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Failed, Row, Server, SqlStore, Table};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Released};
-use crate::store::adapter::cas::{Seen, Taken};
+use crate::store::adapter::cas::{FastAcquire, Snapshot};
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::Event;
@@ -53,14 +53,14 @@ pub(crate) trait Dialect: Server {
     fn replace(
         store: &SqlStore<Self>,
         key: &str,
-        snapshot: &Seen<Version>,
+        snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
     ) -> impl Future<Output = Result<bool, Failed>> + Send;
     fn acquire_alone(
         store: &SqlStore<Self>,
         lease: &Lease,
-    ) -> impl Future<Output = Reply<Taken<Version>>> + Send;
+    ) -> impl Future<Output = Reply<FastAcquire<Version>>> + Send;
     fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> impl Future<Output = Reply<bool>> + Send;
     fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> impl Future<Output = Reply<bool>> + Send;
     fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> impl Future<Output = Response> + Send;

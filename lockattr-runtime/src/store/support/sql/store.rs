@@ -12,8 +12,8 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
-use crate::store::adapter::dispatched::{self, Dispatched};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastAcquire, Snapshot, StripedMutex};
+use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Dispatcher;
@@ -28,7 +28,7 @@ pub(crate) struct Shared<D: Server> {
     pub(crate) table: Table,
     pub(crate) state: D::State,
     pub(crate) batcher: Batcher,
-    groups: Lines,
+    groups: StripedMutex,
 }
 
 impl<D: Dialect> SqlStore<D> {
@@ -40,7 +40,7 @@ impl<D: Dialect> SqlStore<D> {
             table: options.table,
             state,
             batcher: Batcher::new(MOST),
-            groups: Lines::default(),
+            groups: StripedMutex::default(),
         }))
     }
 
@@ -83,12 +83,12 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     /// Interprets the result of a conditional write.
-    pub(crate) async fn replaced(&self, has_matched: Result<bool, Failed>) -> Reply<Replaced> {
+    pub(crate) async fn replaced(&self, has_matched: Result<bool, Failed>) -> Reply<CasResult> {
         match has_matched {
-            Ok(true) => Ok(Replaced::Done),
-            Ok(false) => Ok(Replaced::Overtaken),
-            Err(failed) if D::IS_CONFLICT(&failed) => Ok(Replaced::Overtaken),
-            Err(failed) if D::IS_LOCKED(&failed) => Ok(Replaced::Pinned(D::explain(self, failed).await)),
+            Ok(true) => Ok(CasResult::Written),
+            Ok(false) => Ok(CasResult::Conflict),
+            Err(failed) if D::IS_CONFLICT(&failed) => Ok(CasResult::Conflict),
+            Err(failed) if D::IS_LOCKED(&failed) => Ok(CasResult::Pinned(D::explain(self, failed).await)),
             Err(failed) => Err(D::explain(self, failed).await),
         }
     }
@@ -108,7 +108,7 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     /// The records of `keys`, in this order.
-    pub(crate) async fn read_all(&self, keys: &[&str]) -> Reply<Vec<Seen<Version>>> {
+    pub(crate) async fn read_all(&self, keys: &[&str]) -> Reply<Vec<Snapshot<Version>>> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
@@ -120,60 +120,60 @@ impl<D: Dialect> SqlStore<D> {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Reply<WaitlistStatus> {
-        let snapshots = self.read_all(&[&lease.key, &waitlist::key_of(&lease.key)]).await?;
+        let snapshots = self.read_all(&[&lease.key, &waitlist::record_key(&lease.key)]).await?;
         waitlist::update(self, lease, request, snapshots).await
     }
 
-    pub(crate) fn seen(row: &D::Row) -> Reply<Seen<Version>> {
+    pub(crate) fn seen(row: &D::Row) -> Reply<Snapshot<Version>> {
         let decoded = D::decode(row)?;
-        Ok(Seen { version: D::version(row, &decoded)?, record: decoded.entry, at: decoded.at })
+        Ok(Snapshot { version: D::version(row, &decoded)?, record: decoded.entry, at: decoded.at })
     }
 }
 
-impl<D: Dialect> Records for SqlStore<D> {
+impl<D: Dialect> CasBackend for SqlStore<D> {
     type Version = Version;
 
-    const WINDOW: Duration = Duration::from_micros(1);
+    const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn lines(&self) -> &Lines {
+    fn key_locks(&self) -> &StripedMutex {
         &self.groups
     }
 
     /// A repeated grant is written again: the first write may not have reached the synchronous replicas, and the second
     /// waits until both have.
-    fn must_write(&self, _key: &str, _snapshot: &Seen<Version>, depends_on: DependsOn) -> bool {
+    fn must_write(&self, _key: &str, _snapshot: &Snapshot<Version>, depends_on: DependsOn) -> bool {
         depends_on == DependsOn::Clock
     }
 
-    async fn read(&self, key: &str) -> Reply<Seen<Version>> {
+    async fn read(&self, key: &str) -> Reply<Snapshot<Version>> {
         self.read_all(&[key]).await?.pop().ok_or_else(D::unexpected)
     }
 
     async fn replace(
         &self,
         key: &str,
-        snapshot: &Seen<Version>,
+        snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> Reply<Replaced> {
+    ) -> Reply<CasResult> {
         self.replaced(D::replace(self, key, snapshot, after, event).await).await
     }
 
-    async fn take(&self, lease: &Lease) -> Reply<Taken<Version>> {
+    async fn try_acquire(&self, lease: &Lease) -> Reply<FastAcquire<Version>> {
         match batch::route(self, Verb::Acquire, lease).await? {
             Route::Batched(applied) => Ok(Ok(applied.grant(lease))),
             Route::Alone(_in_progress) => D::acquire_alone(self, lease).await,
         }
     }
 
-    async fn prolong(&self, lease: &Lease) -> Reply<Option<Duration>> {
+    async fn try_renew(&self, lease: &Lease) -> Reply<Option<Duration>> {
         match batch::route(self, Verb::Renew, lease).await? {
             Route::Batched(applied) => Ok(Some(applied.remaining)),
             Route::Alone(_in_progress) => Ok(D::renew_alone(self, lease).await?.then_some(lease.ttl)),
         }
     }
 
-    async fn give_back(&self, lease: &Lease) -> Reply<Option<Released>> {
+    async fn try_release(&self, lease: &Lease) -> Reply<Option<Released>> {
         batch::release(self, lease).await
     }
 }
@@ -194,8 +194,8 @@ impl<D: Dialect> Backend for SqlStore<D> {
     }
 }
 
-impl<D: Dialect> Dispatched for SqlStore<D> {
-    fn records(&self) -> &impl Records {
+impl<D: Dialect> DispatchedStore for SqlStore<D> {
+    fn cas_backend(&self) -> &impl CasBackend {
         self
     }
 

@@ -2,17 +2,17 @@
 
 use uuid::Uuid;
 
-use super::shelf::Timing;
+use super::mock_cells::Timing;
 use super::*;
 use crate::store::adapter::cells::format;
 use crate::store::{Cells as _, Change};
 
 const DAY: u64 = 24 * 60 * 60;
 
-fn servers() -> [(Time, Shelf); 2] {
+fn servers() -> [(SimulatedTime, MockCells); 2] {
     [Timing::Markers, Timing::CoarseAges].map(|timing| {
-        let time = Time::default();
-        (time.clone(), Shelf::timed(timing, &time))
+        let time = SimulatedTime::default();
+        (time.clone(), MockCells::with_timing(timing, &time))
     })
 }
 
@@ -20,51 +20,51 @@ fn permit(permits: u32) -> Lease {
     Lease { mode: Mode::Permits(NonZeroU32::new(permits).expect("not zero")), ..lease() }
 }
 
-async fn is_granted(store: &CellStore<Shelf>, lease: &Lease) -> bool {
+async fn is_granted(store: &CellStore<MockCells>, lease: &Lease) -> bool {
     matches!(store.acquire(lease).await.expect("the store answers"), Acquired::Granted { .. })
 }
 
 #[tokio::test]
-async fn a_lock_delay_ends_for_the_first_process_that_comes_after_it() {
+async fn a_new_process_does_not_restart_the_lock_delay() {
     for (time, cells) in servers() {
         let next = Lease { lock_delay: SECOND * 15, ..lease() };
-        take(&time.process(&cells, 5, 0), &lease()).await;
-        time.pass(24);
-        remaining(&time.process(&cells, 5, 0), &next).await;
-        time.pass(3);
-        take(&time.process(&cells, 5, 0), &next).await;
+        expect_grant(&time.process(&cells, 5, 0), &lease()).await;
+        time.advance(24);
+        expect_held(&time.process(&cells, 5, 0), &next).await;
+        time.advance(3);
+        expect_grant(&time.process(&cells, 5, 0), &next).await;
     }
 }
 
 #[tokio::test]
-async fn a_fast_wall_clock_shortens_neither_a_lease_nor_a_witnessed_delay() {
+async fn a_fast_wall_clock_shortens_neither_a_lease_nor_an_observed_lock_delay() {
     for (time, cells) in servers() {
         let (waiter, next) = (time.process(&cells, 5, DAY), Lease { lock_delay: SECOND * 15, ..lease() });
-        take(&time.process(&cells, 5, 0), &lease()).await;
-        assert_eq!(remaining(&waiter, &lease()).await, TTL);
-        time.pass(10);
-        assert_eq!(remaining(&waiter, &next).await, SECOND * 15);
+        expect_grant(&time.process(&cells, 5, 0), &lease()).await;
+        assert_eq!(expect_held(&waiter, &lease()).await, TTL);
+        time.advance(10);
+        assert_eq!(expect_held(&waiter, &next).await, SECOND * 15);
     }
 }
 
 #[tokio::test]
-async fn a_crashed_permit_returns_beside_a_holder_that_renews() {
+async fn a_crashed_holders_permit_expires_while_another_holder_renews() {
     for (delay, expected) in [(0, 10..=13), (15, 25..=37)] {
         for (time, cells) in servers() {
             let (fresh, live) = (|| time.process(&cells, 5, 0), permit(2));
-            take(&fresh(), &permit(2)).await;
-            take(&fresh(), &live).await;
+            expect_grant(&fresh(), &permit(2)).await;
+            expect_grant(&fresh(), &live).await;
             let mut waited = 0;
             while waited < 100
                 && !is_granted(&fresh(), &Lease { lock_delay: SECOND * delay, ..permit(2) }).await
             {
-                time.pass(1);
+                time.advance(1);
                 waited += 1;
                 assert_eq!(fresh().renew(&live).await.unwrap(), Renewed::Renewed { remaining: TTL });
             }
             assert!(expected.contains(&waited), "{waited} s with a delay of {delay} s");
             assert_eq!(fresh().list("", None, 10).await.unwrap().len(), 1, "the timer is listed");
-            time.pass(DAY);
+            time.advance(DAY);
             assert_eq!(fresh().collect(SECOND, 10).await.unwrap(), 2, "the record and its timer");
         }
     }
@@ -81,7 +81,7 @@ async fn a_rate_limit_admits_exactly_the_calls_below_it() {
                     admitted += 1;
                     store.release(&call, Some(SECOND * 5)).await.unwrap();
                 }
-                time.pass(interval);
+                time.advance(interval);
             }
             assert_eq!(admitted, expected);
         }
@@ -90,16 +90,16 @@ async fn a_rate_limit_admits_exactly_the_calls_below_it() {
 
 /// Such a renewal may change nothing but the stamp.
 #[tokio::test]
-async fn a_renewal_by_a_version_without_timers_voids_the_timer() {
+async fn a_renewal_by_a_version_without_timers_invalidates_the_timer() {
     for (time, cells) in servers() {
-        take(&time.process(&cells, 5, 0), &permit(1)).await;
+        expect_grant(&time.process(&cells, 5, 0), &permit(1)).await;
         for _ in 0..10 {
-            remaining(&time.process(&cells, 5, 0), &permit(1)).await;
-            time.pass(4);
+            expect_held(&time.process(&cells, 5, 0), &permit(1)).await;
+            time.advance(4);
             let cell = cells.read("k").await.unwrap();
-            let bytes = format::write(&format::Written {
+            let bytes = format::encode(&format::StoredRecord {
                 stamp: Uuid::new_v4(),
-                ..format::read(&cell.bytes).unwrap()
+                ..format::decode(&cell.bytes).unwrap()
             });
             cells.replace("k", &cell.version, Change::new(&bytes, Some(TTL), false)).await.unwrap();
         }
@@ -108,7 +108,7 @@ async fn a_renewal_by_a_version_without_timers_voids_the_timer() {
 
 /// Random requests, including repeats and shorter renewals, from clients whose wall clocks are days apart.
 #[tokio::test]
-async fn no_more_holders_are_promised_time_than_there_are_permits() {
+async fn valid_leases_never_outnumber_permits() {
     for seed in 0..100_u64 {
         for (time, cells) in servers() {
             let mut state = seed;
@@ -119,7 +119,7 @@ async fn no_more_holders_are_promised_time_than_there_are_permits() {
             let resident = time.process(&cells, 9, 0);
             let mut callers = [(); 4].map(|()| (permit(2), Duration::ZERO));
             for _ in 0..300 {
-                time.pass(random(2));
+                time.advance(random(2));
                 let now = Duration::from_secs(time.0.load(Ordering::Relaxed));
                 let store =
                     if random(3) == 0 { resident.clone() } else { time.process(&cells, 5, random(3) * DAY) };

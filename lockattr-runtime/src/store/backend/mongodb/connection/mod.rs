@@ -20,7 +20,7 @@ use self::client::ClientCache;
 use self::recovery::Silence;
 use super::error;
 use crate::error::StoreError;
-use crate::store::adapter::cas::Lines;
+use crate::store::adapter::cas::StripedMutex;
 use crate::store::dispatch::{Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
@@ -41,7 +41,7 @@ pub(super) struct Connection {
     database: String,
     collection: String,
     pub(super) dispatcher: Dispatcher,
-    pub(super) groups: Lines,
+    pub(super) groups: StripedMutex,
     pub(super) batcher: Batcher,
 }
 
@@ -56,7 +56,7 @@ impl Connection {
             database,
             collection,
             dispatcher: Dispatcher::new(Limits { renewals, releases: SHARED, others: SHARED }),
-            groups: Lines::default(),
+            groups: StripedMutex::default(),
             batcher: Batcher::new(SHARED),
         }
     }

@@ -12,7 +12,7 @@ use super::queries::{self, Args, WHOLE, binary, date, integer, millis_up, step};
 use super::{MAX_TIME, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
-use crate::store::adapter::cas::{Lines, Records, Replaced, Seen, Taken};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastAcquire, Snapshot, StripedMutex};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::Event;
@@ -24,17 +24,17 @@ use crate::time::Moment;
 /// detects such a release by this field.
 pub(super) const LEFT_AT: &str = "left_at";
 
-impl Records for MongoDbStore {
+impl CasBackend for MongoDbStore {
     /// The document's own fields serve as its version.
     type Version = ();
 
-    const WINDOW: Duration = Duration::from_millis(1);
+    const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
 
-    fn lines(&self) -> &Lines {
+    fn key_locks(&self) -> &StripedMutex {
         &self.connection.groups
     }
 
-    async fn read(&self, key: &str) -> Result<Seen<()>, StoreError> {
+    async fn read(&self, key: &str) -> Result<Snapshot<()>, StoreError> {
         // A response that needs no write relies on this read alone, so a failover must not roll the record back.
         let mut found = self.look(key, ReadConcern::majority()).await?;
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
@@ -43,19 +43,19 @@ impl Records for MongoDbStore {
             found = self.look(key, ReadConcern::majority()).await?;
         }
         let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
-        Ok(Seen { record, version: (), at })
+        Ok(Snapshot { record, version: (), at })
     }
 
     async fn replace(
         &self,
         key: &str,
-        snapshot: &Seen<()>,
+        snapshot: &Snapshot<()>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> Result<Replaced, StoreError> {
+    ) -> Result<CasResult, StoreError> {
         // Without a document the read had no server time, and a lease based on it would have expired in 1970.
         if snapshot.at.wall.is_zero() {
-            return Ok(Replaced::Overtaken);
+            return Ok(CasResult::Conflict);
         }
         let (filter, mut update) = (still(key, &snapshot.record), replace(after, snapshot.at));
         if after.expires.is_some() && matches!(event, Some(Event::Freed(_))) {
@@ -65,32 +65,32 @@ impl Records for MongoDbStore {
         self.connection
             .ask(|collection| async move {
                 match collection.find_one_and_update(filter, update).max_time(MAX_TIME).await {
-                    Ok(Some(_)) => Ok(Replaced::Done),
-                    Ok(None) => Ok(Replaced::Overtaken),
-                    Err(error) if error::is_conflict(&error) => Ok(Replaced::Overtaken),
+                    Ok(Some(_)) => Ok(CasResult::Written),
+                    Ok(None) => Ok(CasResult::Conflict),
+                    Err(error) if error::is_conflict(&error) => Ok(CasResult::Conflict),
                     Err(error) => Err(error::of_request(&error)),
                 }
             })
             .await
     }
 
-    async fn take(&self, lease: &Lease) -> Result<Taken<()>, StoreError> {
+    async fn try_acquire(&self, lease: &Lease) -> Result<FastAcquire<()>, StoreError> {
         let Some(applied) = own(self, Verb::Acquire, lease, queries::take).await? else {
             // The reason for a rejection is only advisory, so it may come from data that has not reached a majority.
             let found = self.look(&lease.key, ReadConcern::local()).await?;
             let is_held_by_other =
                 |found: &Found| found.entry.expires.is_some() && found.entry.owner != Some(lease.owner);
-            let to_snapshot = |found: Found| Seen { record: found.entry, version: (), at: found.at };
+            let to_snapshot = |found: Found| Snapshot { record: found.entry, version: (), at: found.at };
             return Ok(Err(found.filter(is_held_by_other).map(to_snapshot)));
         };
         Ok(Ok(applied.grant(lease)))
     }
 
-    async fn prolong(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
+    async fn try_renew(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         Ok(own(self, Verb::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
     }
 
-    async fn give_back(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
+    async fn try_release(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         release(self, lease).await
     }
 }

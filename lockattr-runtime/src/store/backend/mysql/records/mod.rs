@@ -12,7 +12,7 @@ use super::queries::{self, DONE, EPOCH, bytes, columns, lock, make, since_1970, 
 use super::{audit, done, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
-use crate::store::adapter::cas::{Seen, Taken};
+use crate::store::adapter::cas::{FastAcquire, Snapshot};
 use crate::store::contract::Audit;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
@@ -82,7 +82,7 @@ impl Dialect for MySql {
     async fn replace(
         store: &SqlStore<Self>,
         key: &str,
-        snapshot: &Seen<Version>,
+        snapshot: &Snapshot<Version>,
         after: &RecordData,
         _: Option<&Event>,
     ) -> Result<bool, Failed> {
@@ -94,7 +94,7 @@ impl Dialect for MySql {
         Ok(done(&store.ask(locked + &replace(table, key, snapshot, after)).await?, "done")? > 0)
     }
 
-    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
+    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<FastAcquire<Version>> {
         let rows = match store.ask(queries::take(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.
@@ -135,7 +135,7 @@ fn read(table: &Table, key: &str) -> String {
 
 /// Replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has changed in the
 /// meantime. If there was no record, a free one is created first, as for an acquisition.
-fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &RecordData) -> String {
+fn replace(table: &Table, key: &str, snapshot: &Snapshot<Version>, after: &RecordData) -> String {
     let before = &snapshot.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");

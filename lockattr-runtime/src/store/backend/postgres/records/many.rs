@@ -8,7 +8,7 @@ use sqlx::postgres::Postgres;
 use super::{patient, replace};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
-use crate::store::adapter::cas::{ROUNDS, Replaced, Seen, overtaken};
+use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, Event, Rule as _};
 use crate::store::rules::record_data::RecordData;
@@ -21,10 +21,10 @@ impl SqlStore<Postgres> {
         leases: &[Lease],
         rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError> + Sync,
         is_grant: impl Fn(&T) -> bool + Sync,
-        while_pinned: impl Fn(&[Seen<Version>]) -> Option<T> + Sync,
+        while_pinned: impl Fn(&[Snapshot<Version>]) -> Option<T> + Sync,
     ) -> Result<T, StoreError> {
         let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_CAS_ATTEMPTS {
             let snapshots = self.read_all(&keys).await?;
             let at = snapshots.last().map(|snapshot| snapshot.at).unwrap_or_default();
             let mut records: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
@@ -53,16 +53,16 @@ impl SqlStore<Postgres> {
             }
             let text = statements.into_values().fold(patient(), |message, text| message + &text);
             match self.replaced(self.ask(text).await.map(|rows| !rows.is_empty())).await? {
-                Replaced::Done => return Ok(response),
-                Replaced::Overtaken => {}
-                Replaced::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
+                CasResult::Written => return Ok(response),
+                CasResult::Conflict => {}
+                CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
         }
-        Err(overtaken())
+        Err(too_many_conflicts())
     }
 
     pub(super) async fn acquire_all(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let pinned = |snapshots: &[Seen<Version>]| {
+        let pinned = |snapshots: &[Snapshot<Version>]| {
             let rejections = leases
                 .iter()
                 .zip(snapshots)

@@ -17,7 +17,7 @@ use super::queries::{self, ALONE, COLUMNS, LONGEST_WAIT_TO_ACQUIRE, alone, text,
 use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
-use crate::store::adapter::cas::{Seen, Taken};
+use crate::store::adapter::cas::{FastAcquire, Snapshot};
 use crate::store::adapter::dispatched::{self, owner};
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
@@ -90,7 +90,7 @@ impl Dialect for Postgres {
     async fn replace(
         store: &SqlStore<Self>,
         key: &str,
-        snapshot: &Seen<Version>,
+        snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
     ) -> Result<bool, Failed> {
@@ -98,7 +98,7 @@ impl Dialect for Postgres {
         Ok(!store.ask(patient() + &replace(&store.table, key, snapshot, after, notifies)).await?.is_empty())
     }
 
-    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<Taken<Version>> {
+    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<FastAcquire<Version>> {
         let returns_record = store.state.expect_rejection(&lease.key, true);
         let rows = store.run(queries::take(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
@@ -187,7 +187,13 @@ fn read(table: &Table, keys: &[&str]) -> String {
 }
 
 /// Replaces the record in `snapshot` with `after`. Returns a row unless the record has changed in the meantime.
-fn replace(table: &Table, key: &str, snapshot: &Seen<Version>, after: &RecordData, notifies: bool) -> String {
+fn replace(
+    table: &Table,
+    key: &str,
+    snapshot: &Snapshot<Version>,
+    after: &RecordData,
+    notifies: bool,
+) -> String {
     let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid);
     let time = |since: i64| format!("to_timestamp(0) + {since} * interval '1 microsecond'");
     let window = (!after.window_end.is_zero()).then(|| time(micros(after.window_end)));

@@ -8,7 +8,7 @@ use sqlx::postgres::Postgres;
 
 use super::{patient, read};
 use crate::lease::{Lease, Mode};
-use crate::store::adapter::waitlist::{self, MAX_PLACES, PLACE_TTL};
+use crate::store::adapter::waitlist::{self, MAX_WAITLIST_ENTRIES, WAITLIST_ENTRY_TTL};
 use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text};
 use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
 use crate::store::support::sql::{Reply, SqlStore, Table, micros};
@@ -26,7 +26,7 @@ pub(super) async fn update(
     if request.is_contended || request.arrival.is_some() {
         store.state.expect_rejection(&lease.key, true);
     }
-    let list = waitlist::key_of(&lease.key);
+    let list = waitlist::record_key(&lease.key);
     let mut message = patient() + SETTINGS;
     if request.is_contended && request.arrival.is_none() {
         message += &append(&store.table, &list, lease.mode, request);
@@ -41,7 +41,7 @@ fn append(table: &Table, list: &str, mode: Mode, request: WaitlistRequest) -> St
     let id = text(&format!("{:016x}", request.id.0));
     let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",
-        ttl = micros(request.remaining.min(PLACE_TTL)),
+        ttl = micros(request.remaining.min(WAITLIST_ENTRY_TTL)),
         is_shared = u8::from(mode != Mode::Exclusive),
     );
     format!(
@@ -51,6 +51,6 @@ fn append(table: &Table, list: &str, mode: Mode, request: WaitlistRequest) -> St
          where strpos(w.label, {id}) = 0 and octet_length(w.label) < {max_bytes}; ",
         table = table.quoted(),
         list = text(list),
-        max_bytes = PLACE_BYTES * (MAX_PLACES - 1),
+        max_bytes = PLACE_BYTES * (MAX_WAITLIST_ENTRIES - 1),
     )
 }

@@ -19,7 +19,7 @@ use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::adapter::cas::Lines;
+use crate::store::adapter::cas::StripedMutex;
 use crate::store::support::tls;
 
 /// What the clones of a store share.
@@ -28,7 +28,7 @@ pub(crate) struct Connection {
     /// The primary, or the seed of a cluster. Notifications arrive here.
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
-    pub(super) groups: Lines,
+    pub(super) groups: StripedMutex,
 }
 
 impl Connection {
@@ -44,7 +44,7 @@ impl Connection {
                 (Arc::clone(&cluster.seed), Some(cluster))
             }
         };
-        Arc::new(Self { endpoint, node, cluster, groups: Lines::default() })
+        Arc::new(Self { endpoint, node, cluster, groups: StripedMutex::default() })
     }
 
     /// Runs a script on `key`, and on other keys only if they share its slot. `fill` appends the keys and arguments.

@@ -180,7 +180,7 @@ async fn look_at(
             if let Some(found) = holder.take() {
                 if group::is_group(&found) {
                     // Boxed, like all rare paths, so that the futures of common requests stay small.
-                    Box::pin(cas::wait_for_turns(connection, leases, *index)).await;
+                    Box::pin(cas::reserve_keys_for_writer(connection, leases, *index)).await;
                 }
                 *holder = group::reported_holder(&found);
             }

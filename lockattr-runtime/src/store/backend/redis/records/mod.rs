@@ -15,7 +15,7 @@ use super::connection::transport::node::Node;
 use super::queries::{GRANT, LOOK, REPLACE};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
-use crate::store::adapter::cas::{Lines, Records, Replaced, Seen};
+use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, StripedMutex};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{DependsOn, Event};
@@ -117,19 +117,19 @@ fn put_owner(command: &mut Cmd, owner: Option<Owner>) {
     }
 }
 
-impl Records for Arc<Connection> {
+impl CasBackend for Arc<Connection> {
     /// Token, owner, expiry and holder as they were read; empty if the key has no record.
     type Version = [Vec<u8>; 4];
 
-    const WINDOW: Duration = Duration::from_micros(1);
+    const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn lines(&self) -> &Lines {
+    fn key_locks(&self) -> &StripedMutex {
         &self.groups
     }
 
     /// A retry may find a write that never reached the replicas: a grant, or the minimum hold of a member that has
     /// left. Writing it again waits for them.
-    fn must_write(&self, _: &str, seen: &Seen<Self::Version>, depends_on: DependsOn) -> bool {
+    fn must_write(&self, _: &str, seen: &Snapshot<Self::Version>, depends_on: DependsOn) -> bool {
         self.node.replicas() > 0
             && match depends_on {
                 DependsOn::Clock => true,
@@ -138,7 +138,7 @@ impl Records for Arc<Connection> {
             }
     }
 
-    async fn read(&self, key: &str) -> Result<Seen<Self::Version>, StoreError> {
+    async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
         let response = self.run(key, &LOOK, |command, _| put_keys(command, [key])).await?.value;
         let (mut records, at) = looked(&response, 1)?;
         let fields = array(&response)?.first().and_then(|record| array(record).ok()).unwrap_or_default();
@@ -146,16 +146,16 @@ impl Records for Arc<Connection> {
             Some(Value::BulkString(bytes)) => bytes.clone(),
             _ => Vec::new(),
         });
-        Ok(Seen { record: records.pop().flatten().unwrap_or_default(), version, at })
+        Ok(Snapshot { record: records.pop().flatten().unwrap_or_default(), version, at })
     }
 
     async fn replace(
         &self,
         key: &str,
-        seen: &Seen<Self::Version>,
+        seen: &Snapshot<Self::Version>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> Result<Replaced, StoreError> {
+    ) -> Result<CasResult, StoreError> {
         let fill = |command: &mut Cmd, node: &Node| {
             put_keys(command, [key]);
             node.put_ending(command);
@@ -193,9 +193,9 @@ impl Records for Arc<Connection> {
                 if !is_release {
                     response.copied(after.ttl).await?;
                 }
-                Ok(Replaced::Done)
+                Ok(CasResult::Written)
             }
-            Value::Int(0) => Ok(Replaced::Overtaken),
+            Value::Int(0) => Ok(CasResult::Conflict),
             Value::Int(-2) => Err(codec::not_ours()),
             _ => Err(unexpected()),
         }

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::Time;
+use super::SimulatedTime;
 use crate::store::{Audit, Cell, Cells, Change, Level, StoreError};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shelf(Arc<Mutex<State>>);
+pub(super) struct MockCells(Arc<Mutex<State>>);
 
 /// How a server shows that time has passed.
 #[derive(Clone, Copy, Debug)]
@@ -22,16 +22,16 @@ pub(super) enum Timing {
 
 #[derive(Debug, Default)]
 struct State {
-    timing: Option<(Timing, Time)>,
+    timing: Option<(Timing, SimulatedTime)>,
     /// When each key was written, and how long its marker lasts.
     writes: BTreeMap<String, (u64, Option<Duration>)>,
     cells: BTreeMap<String, (u64, Vec<u8>)>,
     /// The last version issued.
     version: u64,
     requests: usize,
-    delays_next: bool,
-    late: Option<(String, u64, Vec<u8>)>,
-    mark: Option<Duration>,
+    delays_next_write: bool,
+    delayed_write: Option<(String, u64, Vec<u8>)>,
+    last_marker_ttl: Option<Duration>,
     age: Option<Duration>,
     is_marked: Option<bool>,
 }
@@ -67,8 +67,8 @@ impl State {
     }
 }
 
-impl Shelf {
-    pub(super) fn timed(timing: Timing, time: &Time) -> Self {
+impl MockCells {
+    pub(super) fn with_timing(timing: Timing, time: &SimulatedTime) -> Self {
         Self(Arc::new(Mutex::new(State { timing: Some((timing, time.clone())), ..State::default() })))
     }
 
@@ -82,27 +82,27 @@ impl Shelf {
 
     /// The next write loses its response, and is applied only when [delivered](Self::deliver).
     pub(super) fn delay_next(&self) {
-        self.state().delays_next = true;
+        self.state().delays_next_write = true;
     }
 
     /// Applies the delayed write, and returns whether it succeeded.
     pub(super) fn deliver(&self) -> bool {
         let mut state = self.state();
-        let (key, seen, bytes) = state.late.take().expect("a change is late");
+        let (key, seen, bytes) = state.delayed_write.take().expect("a change is late");
         state.replace(&key, seen, &bytes).is_some()
     }
 
-    pub(super) fn say_age(&self, age: Duration) {
+    pub(super) fn set_age(&self, age: Duration) {
         self.state().age = Some(age);
     }
 
-    pub(super) fn say_marked(&self, is_there: bool) {
+    pub(super) fn set_marked(&self, is_there: bool) {
         self.state().is_marked = Some(is_there);
     }
 
     /// The marker lifetime that the last write requested.
-    pub(super) fn mark(&self) -> Option<Duration> {
-        self.state().mark
+    pub(super) fn last_marker_ttl(&self) -> Option<Duration> {
+        self.state().last_marker_ttl
     }
 
     pub(super) fn get(&self, key: &str) -> Vec<u8> {
@@ -114,7 +114,7 @@ impl Shelf {
     }
 }
 
-impl Cells for Shelf {
+impl Cells for MockCells {
     type Version = u64;
 
     fn name(&self) -> &'static str {
@@ -130,11 +130,11 @@ impl Cells for Shelf {
     async fn replace(&self, key: &str, seen: &u64, change: Change<'_>) -> Result<Option<u64>, StoreError> {
         let mut state = self.state();
         state.requests += 1;
-        if std::mem::take(&mut state.delays_next) {
-            state.late = Some((key.to_owned(), *seen, change.bytes().to_vec()));
+        if std::mem::take(&mut state.delays_next_write) {
+            state.delayed_write = Some((key.to_owned(), *seen, change.bytes().to_vec()));
             return Err(StoreError::unknown("the answer is late"));
         }
-        state.mark = change.mark();
+        state.last_marker_ttl = change.mark();
         let version = state.replace(key, *seen, change.bytes());
         if let Some((_, time)) = state.timing.clone().filter(|_| version.is_some()) {
             state.writes.insert(key.to_owned(), (time.0.load(Ordering::Relaxed), change.mark()));
