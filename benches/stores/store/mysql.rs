@@ -7,7 +7,7 @@ use sqlx::{ConnectOptions as _, Executor as _, Row as _};
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod statements;
 
-use super::sql::{SqlBaseline, Table};
+use super::sql::{SqlBaseline, TableName};
 
 pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<MySql>, sqlx::Error> {
     let options: MySqlConnectOptions = url.split("&lockattr").next().unwrap_or_default().parse()?;
@@ -16,8 +16,8 @@ pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<MySql>, sqlx::Error
     let is_granted = |rows: &[MySqlRow]| rows.last().is_some_and(|row| row.get::<i64, _>("granted") > 0);
     Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
-        acquire: |lease| statements::take(&Table::default('`'), lease),
-        release: |lease| statements::give_back(&Table::default('`'), lease),
+        acquire: |lease| statements::take(&TableName::default('`'), lease),
+        release: |lease| statements::give_back(&TableName::default('`'), lease),
         is_granted,
     })
 }

@@ -7,7 +7,7 @@ use sqlx::postgres::{PgConnectOptions, PgRow, Postgres};
 #[allow(dead_code, unused_imports, reason = "the store uses the rest")]
 mod statements;
 
-use super::sql::{SqlBaseline, Table};
+use super::sql::{SqlBaseline, TableName};
 
 pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<Postgres>, sqlx::Error> {
     let options: PgConnectOptions = url.split("&lockattr").next().unwrap_or_default().parse()?;
@@ -15,8 +15,8 @@ pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<Postgres>, sqlx::Er
     let is_granted = |rows: &[PgRow]| !rows.is_empty();
     Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
-        acquire: |lease| statements::take(&Table::default('"'), lease, false),
-        release: |lease| statements::give_back(&Table::default('"'), lease, false),
+        acquire: |lease| statements::take(&TableName::default('"'), lease, false),
+        release: |lease| statements::give_back(&TableName::default('"'), lease, false),
         is_granted,
     })
 }

@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 #[path = "../../../lockattr-runtime/src/store/support/sql/table.rs"]
 #[allow(dead_code, unused_imports, reason = "the runtime uses the rest")]
 mod table;
-pub(in crate::store) use table::Table;
+pub(in crate::store) use table::TableName;
 
 use super::Baseline;
 use crate::lease::Lease;

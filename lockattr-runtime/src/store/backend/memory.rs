@@ -104,11 +104,11 @@ impl MemoryStore {
     fn publish(&self, records: &mut RecordMap, mut event: Option<Event>, at: ClockReading) {
         while let Some(current) = event.take() {
             match current {
-                Event::Freed(key) => self.notifier.send(&key),
-                Event::Wanted(key, watch) => self.notifier.tell_others(watch, &Wake::Wanted(key)),
+                Event::Freed(key) => self.notifier.notify_freed(&key),
+                Event::Wanted(key, watch) => self.notifier.notify_others(watch, &Wake::Wanted(key)),
                 Event::Granted(watch, turn) => {
                     // If the watch is closed, release its lease, which passes to the next waiter.
-                    if let Err(Wake::Granted(turn)) = self.notifier.tell(watch, Wake::Granted(turn)) {
+                    if let Err(Wake::Granted(turn)) = self.notifier.notify(watch, Wake::Granted(turn)) {
                         let lease = turn.into_lease();
                         event = step_record(records, &lease.key, Release(&lease, None), at)
                             .ok()
@@ -248,7 +248,7 @@ impl Store for MemoryStore {
 
     fn watch(&self) -> Option<Watch> {
         let store = self.clone();
-        Some(self.notifier.watch_turns(move |turn| {
+        Some(self.notifier.watch_with_grants(move |turn| {
             let lease = turn.into_lease();
             // A release on records in memory cannot fail.
             store.step(&lease.key, Release(&lease, None)).ok();

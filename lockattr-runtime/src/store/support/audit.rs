@@ -1,5 +1,5 @@
 //! Audit findings that several backends report.
 
 /// The finding for a cluster that cannot tolerate the loss of one member.
-pub(crate) const FEW_MEMBERS: &str = "the cluster has fewer than three members, so locking stops while one is down, \
+pub(crate) const FEW_MEMBERS_FINDING: &str = "the cluster has fewer than three members, so locking stops while one is down, \
                                       and a single member loses all locks with its disk; add members";

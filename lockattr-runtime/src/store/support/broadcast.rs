@@ -14,27 +14,27 @@ use crate::rt::sync::Mutex;
 use crate::store::contract::watch::InlineHandler;
 use crate::store::contract::{Wake, Watch};
 
-const MOST: usize = 1024;
+const MAILBOX_CAPACITY: usize = 1024;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Broadcast(Arc<Mutex<Vec<Weak<Mailbox>>>>);
 
 pub(crate) struct Mailbox {
     /// Unique within the process.
-    number: u64,
-    mail: Mutex<Mail>,
+    id: u64,
+    state: Mutex<MailboxState>,
     /// Handles messages addressed to this watcher without waking its task.
-    direct: Arc<OnceLock<Box<InlineHandler>>>,
+    inline_handler: Arc<OnceLock<Box<InlineHandler>>>,
 }
 
 impl fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mailbox").field("number", &self.number).finish_non_exhaustive()
+        f.debug_struct("Mailbox").field("number", &self.id).finish_non_exhaustive()
     }
 }
 
 #[derive(Debug, Default)]
-struct Mail {
+struct MailboxState {
     wakes: VecDeque<Wake>,
     missed: bool,
     waker: Option<Waker>,
@@ -44,12 +44,12 @@ struct Mail {
 
 impl Mailbox {
     /// Adds `wake`, and returns the waker of the watcher's task. `Err` if the watcher has been dropped.
-    fn put(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
-        let mut state = self.mail.lock();
+    fn push(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
+        let mut state = self.state.lock();
         if state.closed {
             return Err(wake);
         }
-        if state.wakes.len() < MOST || matches!(wake, Wake::Granted(_)) {
+        if state.wakes.len() < MAILBOX_CAPACITY || matches!(wake, Wake::Granted(_)) {
             state.wakes.push_back(wake);
         } else {
             state.missed = true;
@@ -59,16 +59,16 @@ impl Mailbox {
 }
 
 /// The receiving end of a mailbox.
-struct Reader {
+struct MailboxReceiver {
     mailbox: Arc<Mailbox>,
     /// Releases a queue grant that is still unread when the watcher is dropped.
-    give_back: Box<dyn Fn(Turn) + Send>,
-    process: ForkGuard,
+    release_grant: Box<dyn Fn(Turn) + Send>,
+    fork_guard: ForkGuard,
 }
 
-impl Reader {
+impl MailboxReceiver {
     fn poll(&self, cx: &Context<'_>) -> Poll<Option<Wake>> {
-        let mut state = self.mailbox.mail.lock();
+        let mut state = self.mailbox.state.lock();
         if std::mem::take(&mut state.missed) {
             state.wakes.retain(|wake| matches!(wake, Wake::Granted(_)));
             return Poll::Ready(Some(Wake::Missed));
@@ -81,20 +81,20 @@ impl Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for MailboxReceiver {
     fn drop(&mut self) {
         // A forked child has no thread that could unlock the mailbox if it was locked during the fork.
-        if self.process.is_forked() {
+        if self.fork_guard.is_forked() {
             return;
         }
         let unread = {
-            let mut state = self.mailbox.mail.lock();
+            let mut state = self.mailbox.state.lock();
             state.closed = true;
             std::mem::take(&mut state.wakes)
         };
         for wake in unread {
             if let Wake::Granted(grant) = wake {
-                (self.give_back)(grant);
+                (self.release_grant)(grant);
             }
         }
     }
@@ -102,17 +102,17 @@ impl Drop for Reader {
 
 impl Broadcast {
     /// Notifies every watcher that `key` may be free.
-    pub(crate) fn send(&self, key: &Arc<str>) {
-        self.tell_others(0, &Wake::Freed(Arc::clone(key)));
+    pub(crate) fn notify_freed(&self, key: &Arc<str>) {
+        self.notify_others(0, &Wake::Freed(Arc::clone(key)));
     }
 
     /// Notifies every watcher except the one with this ID.
-    pub(crate) fn tell_others(&self, id: u64, wake: &Wake) {
+    pub(crate) fn notify_others(&self, id: u64, wake: &Wake) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
-            if mailbox.number != id {
-                wakers.extend(mailbox.put(wake.clone()).ok().flatten());
+            if mailbox.id != id {
+                wakers.extend(mailbox.push(wake.clone()).ok().flatten());
             }
             true
         });
@@ -120,9 +120,9 @@ impl Broadcast {
     }
 
     /// Notifies the watcher with this ID. `Err` if there is none.
-    pub(crate) fn tell(&self, id: u64, wake: Wake) -> Result<(), Wake> {
+    pub(crate) fn notify(&self, id: u64, wake: Wake) -> Result<(), Wake> {
         let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
-        if let Some(waker) = mailbox.put(wake)? {
+        if let Some(waker) = mailbox.push(wake)? {
             waker.wake();
         }
         Ok(())
@@ -130,24 +130,24 @@ impl Broadcast {
 
     /// Like [`notify`](Self::notify), but calls the watcher's inline handler if it has one. Call it only where it is
     /// safe to invoke the application's wakers.
-    pub(crate) fn tell_at_once(&self, id: u64, wake: Wake) -> Result<(), Wake> {
+    pub(crate) fn deliver_inline(&self, id: u64, wake: Wake) -> Result<(), Wake> {
         let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
-        match mailbox.direct.get() {
-            Some(handler) => handler(wake).or_else(|wake| self.tell(id, wake)),
-            None => self.tell(id, wake),
+        match mailbox.inline_handler.get() {
+            Some(handler) => handler(wake).or_else(|wake| self.notify(id, wake)),
+            None => self.notify(id, wake),
         }
     }
 
     fn mailbox(&self, id: u64) -> Option<Arc<Mailbox>> {
-        self.watchers().iter().filter_map(Weak::upgrade).find(|mailbox| mailbox.number == id)
+        self.watchers().iter().filter_map(Weak::upgrade).find(|mailbox| mailbox.id == id)
     }
 
     /// Notifies every watcher that it may have missed wakeups.
-    pub(crate) fn miss(&self) {
+    pub(crate) fn notify_lagged(&self) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
-            let mut state = mailbox.mail.lock();
+            let mut state = mailbox.state.lock();
             state.missed = true;
             wakers.extend(state.waker.take());
             true
@@ -157,22 +157,23 @@ impl Broadcast {
 
     /// A stream of wakeups, for a store that makes no queue grants.
     pub(crate) fn watch(&self) -> Watch {
-        self.watch_turns(|_| ())
+        self.watch_with_grants(|_| ())
     }
 
     /// A stream of wakeups and queue grants. Grants that are unread when it is dropped are passed to `release_grant`.
-    pub(crate) fn watch_turns(&self, release_grant: impl Fn(Turn) + Send + 'static) -> Watch {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-        let id = NEXT.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn watch_with_grants(&self, release_grant: impl Fn(Turn) + Send + 'static) -> Watch {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let inline_handler = Arc::default();
         let mailbox =
-            Arc::new(Mailbox { number: id, mail: Mutex::default(), direct: Arc::clone(&inline_handler) });
+            Arc::new(Mailbox { id, state: Mutex::default(), inline_handler: Arc::clone(&inline_handler) });
         let mut watchers = self.watchers();
         // Prune dropped watchers here too, in case no wakeup is ever sent.
         watchers.retain(|watcher| watcher.strong_count() > 0);
         watchers.push(Arc::downgrade(&mailbox));
         drop(watchers);
-        let reader = Reader { mailbox, give_back: Box::new(release_grant), process: ForkGuard::new() };
+        let reader =
+            MailboxReceiver { mailbox, release_grant: Box::new(release_grant), fork_guard: ForkGuard::new() };
         Watch::new(move |cx| reader.poll(cx)).numbered(id).with_handler_slot(inline_handler)
     }
 
@@ -193,18 +194,18 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_said_to_be_missed() {
+    fn a_full_mailbox_reports_missed_wakeups() {
         let broadcast = Broadcast::default();
         let mut watch = broadcast.watch();
         let key = Arc::from("k");
-        (0..=MOST).for_each(|_| broadcast.send(&key));
+        (0..=MAILBOX_CAPACITY).for_each(|_| broadcast.notify_freed(&key));
         assert_eq!((next(&mut watch), next(&mut watch)), (Some(Wake::Missed), None));
-        broadcast.send(&key);
+        broadcast.notify_freed(&key);
         assert_eq!((next(&mut watch), next(&mut watch)), (Some(Wake::Freed(key)), None));
     }
 
     #[test]
-    fn watchers_that_are_gone_leave_nothing_even_where_nothing_is_sent() {
+    fn dropped_watchers_are_pruned_even_if_nothing_is_sent() {
         let broadcast = Broadcast::default();
         (0..1_000).for_each(|_| drop(broadcast.watch()));
         assert!(broadcast.watchers().len() <= 1);

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::rt::future::BoxFuture;
 
 /// How long the application's callback may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROVIDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The username and password for a new connection.
 ///
@@ -60,14 +60,16 @@ impl fmt::Debug for Credentials {
 
 /// The application's callback that supplies credentials.
 #[derive(Clone)]
-pub(crate) struct Giver(Arc<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>);
+pub(crate) struct CredentialsProvider(
+    Arc<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>,
+);
 
 // The callback's state after a panic is the application's concern. Options with a provider must be usable across
 // `catch_unwind`, like those without.
-impl UnwindSafe for Giver {}
-impl RefUnwindSafe for Giver {}
+impl UnwindSafe for CredentialsProvider {}
+impl RefUnwindSafe for CredentialsProvider {}
 
-impl Giver {
+impl CredentialsProvider {
     pub(crate) fn new<F, W, E>(provider: F) -> Self
     where
         F: Fn() -> W + Send + Sync + 'static,
@@ -81,7 +83,7 @@ impl Giver {
     }
 
     /// Calls the provider. An error, a panic or a timeout becomes a message.
-    pub(crate) async fn ask(&self) -> Result<Credentials, String> {
+    pub(crate) async fn fetch(&self) -> Result<Credentials, String> {
         let mut future = None;
         // An uncaught panic would kill the connecting task without reporting why.
         let result = poll_fn(|cx| {
@@ -89,7 +91,7 @@ impl Giver {
             catch_unwind(AssertUnwindSafe(poll))
                 .map_or_else(|panic| Poll::Ready(Err(panic)), |poll| poll.map(Ok))
         });
-        match timeout(PATIENCE, result).await {
+        match timeout(PROVIDER_TIMEOUT, result).await {
             Ok(Ok(Ok(credentials))) => Ok(credentials),
             Ok(Ok(Err(why))) => Err(format!("the credentials provider failed: {why}")),
             Ok(Err(_)) => Err("the credentials provider panicked".to_owned()),
@@ -98,7 +100,7 @@ impl Giver {
     }
 }
 
-impl fmt::Debug for Giver {
+impl fmt::Debug for CredentialsProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Giver")
     }
@@ -113,15 +115,17 @@ mod tests {
     use crate::store::MongoDbOptions;
 
     #[tokio::test]
-    async fn a_function_that_panics_is_the_reason_for_a_refusal() {
-        async fn later() -> Result<Credentials, String> {
+    async fn a_panicking_provider_is_reported_in_the_connect_error() {
+        async fn panics_when_polled() -> Result<Credentials, String> {
             panic!("the vault is gone")
         }
-        fn at_once() -> Ready<Result<Credentials, String>> {
+        fn panics_when_called() -> Ready<Result<Credentials, String>> {
             panic!("the vault is gone")
         }
-        for options in [MongoDbOptions::new().credentials(later), MongoDbOptions::new().credentials(at_once)]
-        {
+        for options in [
+            MongoDbOptions::new().credentials(panics_when_polled),
+            MongoDbOptions::new().credentials(panics_when_called),
+        ] {
             // Nothing listens there.
             let error = options.connect("mongodb://127.0.0.1:1/app").await.unwrap_err();
             assert!(error.to_string().contains("provider panicked"), "{error}");

@@ -21,20 +21,20 @@ use crate::rt::sync::Mutex;
 use crate::store::contract::Watch;
 
 /// The delay before listening again after a failure. It doubles with each failure.
-const PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Receives a store's release notifications and distributes them to its watchers.
 #[derive(Debug, Default)]
 pub(crate) struct Listener {
-    hints: Broadcast,
-    task: Mutex<Weak<Task>>,
+    wakeups: Broadcast,
+    task: Mutex<Weak<TaskGuard>>,
 }
 
 /// Stops the task when dropped.
-struct Task {
-    over: Arc<Notify>,
-    process: ForkGuard,
+struct TaskGuard {
+    stop: Arc<Notify>,
+    fork_guard: ForkGuard,
 }
 
 impl Listener {
@@ -48,15 +48,15 @@ impl Listener {
         W: Future<Output = StoreError> + Send + 'static,
     {
         // Subscribe before starting the task, so that this watcher gets its first message.
-        let mut wakeups = self.hints.watch();
-        let task = self.task(listen)?;
+        let mut wakeups = self.wakeups.watch();
+        let task = self.get_or_spawn_task(listen)?;
         Some(Watch::new(move |cx| {
             let _task = &task;
             wakeups.poll(cx)
         }))
     }
 
-    fn task<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Arc<Task>>
+    fn get_or_spawn_task<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Arc<TaskGuard>>
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
@@ -65,48 +65,51 @@ impl Listener {
             return Some(task);
         }
         let stop = Arc::new(Notify::new());
-        let work = listen_again(self.hints.clone(), listen);
-        Keeper::get().ok()?.spawn(until(Arc::clone(&stop), work));
-        let task = Arc::new(Task { over: stop, process: ForkGuard::new() });
+        let work = listen_with_retries(self.wakeups.clone(), listen);
+        Keeper::get().ok()?.spawn(run_until_stopped(Arc::clone(&stop), work));
+        let task = Arc::new(TaskGuard { stop, fork_guard: ForkGuard::new() });
         *slot = Arc::downgrade(&task);
         Some(task)
     }
 }
 
-async fn listen_again<W: Future<Output = StoreError>>(wakeups: Broadcast, listen: impl Fn(Broadcast) -> W) {
-    let mut pause = PAUSE;
+async fn listen_with_retries<W: Future<Output = StoreError>>(
+    wakeups: Broadcast,
+    listen: impl Fn(Broadcast) -> W,
+) {
+    let mut pause = INITIAL_BACKOFF;
     loop {
         let began = Instant::now();
         let error = listen(wakeups.clone()).await;
-        if began.elapsed() > LONGEST_PAUSE {
-            pause = PAUSE;
+        if began.elapsed() > MAX_BACKOFF {
+            pause = INITIAL_BACKOFF;
         }
-        tell(&error, pause);
+        log_failure(&error, pause);
         sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_BACKOFF);
     }
 }
 
-fn tell(error: &StoreError, pause: Duration) {
+fn log_failure(error: &StoreError, pause: Duration) {
     let why = error.source().map(tracing::field::display);
     tracing::debug!(why, ?pause, "release notifications are unavailable, falling back to polling");
 }
 
 /// Runs `work` until `stop` is notified, then drops it and its connection on this task.
-async fn until(stop: Arc<Notify>, work: impl Future<Output = ()>) {
+async fn run_until_stopped(stop: Arc<Notify>, work: impl Future<Output = ()>) {
     first_of(pin!(work), pin!(stop.notified())).await;
 }
 
-impl Drop for Task {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         // A forked child has no such task, and no thread that could unlock `stop` if it was locked during the fork.
-        if !self.process.is_forked() {
-            self.over.notify_one();
+        if !self.fork_guard.is_forked() {
+            self.stop.notify_one();
         }
     }
 }
 
-impl fmt::Debug for Task {
+impl fmt::Debug for TaskGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Task")
     }
@@ -120,19 +123,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watcher_is_there_before_the_store_listens() {
+    fn the_watcher_is_registered_before_listening_starts() {
         let listener = Listener::default();
         let (sender, has_begun) = channel();
         thread::scope(|scope| {
             // While this is locked, no watcher can be added.
-            let watchers = listener.hints.watchers();
+            let watchers = listener.wakeups.watchers();
             let watching = scope.spawn(|| {
                 listener.watch(move |_| {
                     sender.send(()).ok();
                     std::future::pending()
                 })
             });
-            assert!(has_begun.recv_timeout(PAUSE).is_err(), "what it says now reaches nobody");
+            assert!(has_begun.recv_timeout(INITIAL_BACKOFF).is_err(), "what it says now reaches nobody");
             drop(watchers);
             let _watch = watching.join();
             assert!(has_begun.recv().is_ok());

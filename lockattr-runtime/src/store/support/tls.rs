@@ -2,7 +2,7 @@
 
 use crate::store::contract::{Finding, Level};
 
-pub(crate) const UNVERIFIED: &str = "TLS certificate verification is disabled, so anyone on the network path can impersonate the \
+pub(crate) const UNVERIFIED_WARNING: &str = "TLS certificate verification is disabled, so anyone on the network path can impersonate the \
                           server; if possible, enable it and pass the server's CA certificate as `ca=/path/to/ca.pem`";
 
 /// The TLS parameters of a URL. The files are paths to PEM files.
@@ -24,25 +24,27 @@ pub(crate) struct Pem {
 
 impl Tls {
     /// Applies a percent-decoded parameter. Returns `false` if it is not one of these settings.
-    pub(crate) fn take(&mut self, name: &str, value: &str) -> Result<bool, String> {
+    pub(crate) fn apply_parameter(&mut self, name: &str, value: &str) -> Result<bool, String> {
         let normalized = name.to_ascii_lowercase().replace(['-', '_'], "");
         let normalized =
             normalized.strip_prefix("ssl").or(normalized.strip_prefix("tls")).unwrap_or(&normalized);
         let is_consistent = match normalized {
-            "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => set(&mut self.ca, value.to_owned()),
-            "cert" | "certfile" => set(&mut self.cert, value.to_owned()),
-            "key" | "keyfile" => set(&mut self.key, value.to_owned()),
+            "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => {
+                set_consistently(&mut self.ca, value.to_owned())
+            }
+            "cert" | "certfile" => set_consistently(&mut self.cert, value.to_owned()),
+            "key" | "keyfile" => set_consistently(&mut self.key, value.to_owned()),
             "insecure" | "skipverify" | "insecureskipverify" | "insecureskiptlsverify" => {
-                set(&mut self.verify, !flag(name, value)?)
+                set_consistently(&mut self.verify, !parse_flag(name, value)?)
             }
             "certreqs" | "verifypeer" | "rejectunauthorized" => {
                 let verify = match &*value.to_ascii_lowercase() {
                     "none" | "cert_none" => false,
                     // For a client, OpenSSL treats "optional" as "required".
                     "required" | "cert_required" | "optional" | "cert_optional" | "full" | "ca" => true,
-                    _ => flag(name, value)?,
+                    _ => parse_flag(name, value)?,
                 };
-                set(&mut self.verify, verify)
+                set_consistently(&mut self.verify, verify)
             }
             _ => return Ok(false),
         };
@@ -61,16 +63,18 @@ impl Tls {
     }
 
     /// Reads the files. Without `key`, the private key must be in the certificate's file.
-    pub(crate) fn read(&self) -> Result<Pem, String> {
-        let ca = self.ca.as_ref().map(|path| read("ca", path, "CERTIFICATE")).transpose()?;
+    pub(crate) fn read_files(&self) -> Result<Pem, String> {
+        let ca = self.ca.as_ref().map(|path| read_pem("ca", path, "CERTIFICATE")).transpose()?;
         let identity = match (&self.cert, &self.key) {
             (None, None) => None,
             (None, Some(_)) => return Err("`key=` requires the client certificate in `cert=`".to_owned()),
             (Some(cert), key) => {
-                let certificate = read("cert", cert, "CERTIFICATE")?;
+                let certificate = read_pem("cert", cert, "CERTIFICATE")?;
                 let key = match key {
-                    Some(key) => read("key", key, "PRIVATE KEY")?,
-                    None => read("cert", cert, "PRIVATE KEY").map_err(|why| format!("{why}; add `key=`"))?,
+                    Some(key) => read_pem("key", key, "PRIVATE KEY")?,
+                    None => {
+                        read_pem("cert", cert, "PRIVATE KEY").map_err(|why| format!("{why}; add `key=`"))?
+                    }
                 };
                 Some((certificate, key))
             }
@@ -80,11 +84,11 @@ impl Tls {
 }
 
 /// Fills `slot`. Returns `false` if it already has a different value.
-fn set<T: PartialEq>(slot: &mut Option<T>, value: T) -> bool {
+fn set_consistently<T: PartialEq>(slot: &mut Option<T>, value: T) -> bool {
     slot.replace(value).is_none_or(|old| slot.as_ref() == Some(&old))
 }
 
-pub(crate) fn flag(name: &str, value: &str) -> Result<bool, String> {
+pub(crate) fn parse_flag(name: &str, value: &str) -> Result<bool, String> {
     match &*value.to_ascii_lowercase() {
         "true" | "1" | "yes" => Ok(true),
         "false" | "0" | "no" => Ok(false),
@@ -93,7 +97,7 @@ pub(crate) fn flag(name: &str, value: &str) -> Result<bool, String> {
 }
 
 /// Errors omit the path, since users sometimes paste the key itself in its place.
-fn read(name: &str, path: &str, label: &str) -> Result<Vec<u8>, String> {
+fn read_pem(name: &str, path: &str, label: &str) -> Result<Vec<u8>, String> {
     let pem = std::fs::read(path).map_err(|error| format!("cannot read the file in `{name}=`: {error}"))?;
     if !String::from_utf8_lossy(&pem).contains(&format!("{label}-----")) {
         return Err(format!("the file in `{name}=` contains no PEM {}", label.to_ascii_lowercase()));
@@ -103,12 +107,12 @@ fn read(name: &str, path: &str, label: &str) -> Result<Vec<u8>, String> {
 
 /// Logs that verification is disabled. Call it once per store.
 pub(crate) fn warn_unverified() {
-    tracing::warn!("{UNVERIFIED}");
+    tracing::warn!("{UNVERIFIED_WARNING}");
 }
 
 /// The audit finding for disabled verification, which does not lower the store's `level`.
-pub(crate) fn unverified(level: Level) -> Finding {
-    Finding::new(level, UNVERIFIED).urgent()
+pub(crate) fn unverified_finding(level: Level) -> Finding {
+    Finding::new(level, UNVERIFIED_WARNING).urgent()
 }
 
 pub(crate) fn is_invalid_certificate(error: &str) -> bool {
@@ -120,7 +124,7 @@ pub(crate) fn is_name_mismatch(error: &str) -> bool {
 }
 
 /// Returns the cause and remedy if `error` describes a certificate error. Drivers only expose rustls's errors as text.
-pub(crate) fn explain(error: &str) -> Option<&'static str> {
+pub(crate) fn explain_certificate_error(error: &str) -> Option<&'static str> {
     let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
     if has(&["fatal alert", "AlertReceived"]) {
         return has(&["Certificate", "UnknownCA", "DecryptError"]).then_some(

@@ -8,7 +8,7 @@ use super::connection::Connection;
 use super::error::{Meaning, is_denied, is_login_required, is_outdated, meaning};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::audit::FEW_MEMBERS;
+use crate::store::support::audit::FEW_MEMBERS_FINDING;
 
 /// The first releases in which a former leader cannot revoke leases; see etcd's issue 15247.
 const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
@@ -51,7 +51,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
         findings.push(Finding::new(Level::P1, text));
     }
     if members.is_some_and(|members| members < 3) {
-        findings.push(Finding::new(Level::P2, FEW_MEMBERS));
+        findings.push(Finding::new(Level::P2, FEW_MEMBERS_FINDING));
     }
     let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
     Ok(Audit::new(level, findings))

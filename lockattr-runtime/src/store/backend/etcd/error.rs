@@ -97,7 +97,7 @@ pub(super) fn text(error: &Error) -> String {
         }
         error => error.to_string(),
     };
-    tls::explain(&text).map_or(text, str::to_owned)
+    tls::explain_certificate_error(&text).map_or(text, str::to_owned)
 }
 
 /// Whether the user lacks a permission. Expired logins have other codes.

@@ -147,7 +147,7 @@ impl Cells for Etcd {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let mut audit = audit::audit(&self.records.connection).await?;
-        audit.findings.extend(self.is_unverified.then(|| tls::unverified(audit.level)));
+        audit.findings.extend(self.is_unverified.then(|| tls::unverified_finding(audit.level)));
         Ok(audit)
     }
 }

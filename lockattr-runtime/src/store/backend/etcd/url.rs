@@ -1,7 +1,7 @@
 //! Parses an `etcd:` URL.
 
 use super::options::EtcdOptions;
-use crate::store::support::tls::{Tls, flag};
+use crate::store::support::tls::{Tls, parse_flag};
 use crate::store::support::url::{Address, split};
 
 const PORT: &str = "2379";
@@ -17,10 +17,10 @@ impl EtcdOptions {
             if name != "leading_slash" {
                 return Err(format!(
                     "{} is not supported; etcd accepts `ca=`, `cert=`, `key=`, `insecure=` and `leading_slash=`",
-                    split::describe(split::at_query(url).1, name)
+                    split::describe_parameter(split::at_query(url).1, name)
                 ));
             }
-            self.leading_slash = flag(name, value)?;
+            self.leading_slash = parse_flag(name, value)?;
         }
         if let Some(directory) = &address.directory {
             self.directory.clone_from(directory);

@@ -36,13 +36,13 @@ async fn receive(
     while let Some(message) = stream.message().await? {
         if message.created() {
             // The stream does not report earlier releases. This makes every waiter poll once.
-            wakeups.miss();
+            wakeups.notify_lagged();
         }
         if message.canceled() {
             return Ok(format!("etcd cancelled the watch: {}", message.cancel_reason()));
         }
         let removed = message.events().iter().filter_map(|event| codec.marked(event.kv()?.key()));
-        removed.for_each(|(key, _)| wakeups.send(&Arc::from(key)));
+        removed.for_each(|(key, _)| wakeups.notify_freed(&Arc::from(key)));
     }
     Ok("the watch stream closed".to_owned())
 }

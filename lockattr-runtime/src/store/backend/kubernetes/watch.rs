@@ -30,7 +30,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcas
     if !response.status().is_success() {
         return Err(super::error::of_status(response.status().as_u16(), "cannot watch"));
     }
-    wakeups.miss();
+    wakeups.notify_lagged();
     let mut buffer = Vec::new();
     while let Some(frame) = response.frame().await {
         buffer.extend(frame.map_err(StoreError::refused)?.into_data().unwrap_or_default());
@@ -38,7 +38,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcas
             let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
             // A Lease that is acquired again leaves the selection, which is reported as a deletion.
             if let Some(key) = codec::key(&event["object"]).filter(|_| event["type"] != "DELETED") {
-                wakeups.send(&key.into());
+                wakeups.notify_freed(&key.into());
             }
         }
     }

@@ -236,7 +236,9 @@ fn is_misconfigured(message: &str) -> bool {
     let Some((_, servers)) = message.split_once("Address:") else {
         return message.contains("ReplicaSetNoPrimary");
     };
-    servers.split("Address:").all(|server| tls::explain(server).is_some() || server.contains("wire protocol"))
+    servers
+        .split("Address:")
+        .all(|server| tls::explain_certificate_error(server).is_some() || server.contains("wire protocol"))
 }
 
 /// Whether a member that could become the primary responds. The driver may not have noticed yet that the primary is
@@ -254,7 +256,7 @@ fn out_of_reach(message: &str) -> String {
         "a host name cannot be resolved"
     } else if mentions(" wire version ") {
         "the server is too old or too new for the driver, which needs MongoDB 4.4 or later"
-    } else if let Some(why) = tls::explain(message) {
+    } else if let Some(why) = tls::explain_certificate_error(message) {
         &why.replace("`cert=` and `key=`", "`tlsCertificateKeyFile=`")
     } else if mentions("tls handshake eof") {
         "the server closed the connection during the TLS handshake; check that this is its TLS port"

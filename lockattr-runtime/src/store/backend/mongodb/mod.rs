@@ -361,7 +361,7 @@ impl Store for MongoDbStore {
             result.map_err(|error| error::of_read(&error))
         });
         let mut audit = server.await?.audit();
-        audit.findings.extend(self.connection.is_unverified().then(|| tls::unverified(audit.level)));
+        audit.findings.extend(self.connection.is_unverified().then(|| tls::unverified_finding(audit.level)));
         Ok(audit)
     }
 }

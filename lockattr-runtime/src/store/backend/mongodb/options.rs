@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::connection::client::ClientCache;
 use super::url::{check_files, servers};
 use crate::error::{LockError, Step};
-use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::tls;
 
 /// How long a request waits for a writable server. Shorter than every timeout of the locker, which then retries.
@@ -44,7 +44,7 @@ pub struct MongoDbOptions {
     database: Option<String>,
     pub(super) collection: String,
     pub(super) notify: bool,
-    pub(super) giver: Option<Giver>,
+    pub(super) giver: Option<CredentialsProvider>,
 }
 
 impl Default for MongoDbOptions {
@@ -107,7 +107,7 @@ impl MongoDbOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.giver = Some(Giver::new(give));
+        self.giver = Some(CredentialsProvider::new(give));
         self
     }
 

@@ -30,13 +30,13 @@ async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), Sto
     let stream = collection.watch().pipeline(releases()).max_await_time(SILENCE).await;
     let mut stream = stream.map_err(|error| error::of_read(&error))?.with_type::<Document>();
     // The stream does not report earlier releases, so make every waiter poll once.
-    wakeups.miss();
+    wakeups.notify_lagged();
     while stream.is_alive() {
         let change = stream.next_if_any().await.map_err(|error| error::of_read(&error))?;
         let key =
             change.as_ref().and_then(|change| change.get_document("documentKey").ok()?.get_str("_id").ok());
         if let Some(key) = key {
-            wakeups.send(&Arc::from(key));
+            wakeups.notify_freed(&Arc::from(key));
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use sqlx::mysql::{MySql, MySqlRow};
 use super::{done, error, queries};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::sql::{Server as _, SqlStore};
+use crate::store::support::sql::{SqlDriver as _, SqlStore};
 
 /// Long enough for a failover to finish before the former primary gives up on its replicas.
 const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
@@ -24,30 +24,30 @@ pub(super) struct Server<'a> {
 
 /// Checks that the server accepts writes and has a compatible lock table.
 pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
-    let rows = match store.ask(queries::server(&store.table)).await {
+    let rows = match store.query(queries::server(&store.table)).await {
         Err(failed) if error::is_forbidden(&failed) => {
             tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
             return store.run(queries::check(&store.table)).await.map(drop);
         }
         rows => rows.map_err(|failed| error::of_request(failed, &store.table))?,
     };
-    let row = rows.first().ok_or_else(MySql::unexpected)?;
-    let product: &str = row.try_get("product").map_err(MySql::unreadable)?;
+    let row = rows.first().ok_or_else(MySql::unexpected_response)?;
+    let product: &str = row.try_get("product").map_err(MySql::decode_error)?;
     if product.contains("TiDB") {
         return Err(StoreError::refused("TiDB is not supported; use another store").not_retryable());
     }
-    let is_read_only: &str = row.try_get("is_read_only").map_err(MySql::unreadable)?;
+    let is_read_only: &str = row.try_get("is_read_only").map_err(MySql::decode_error)?;
     if !matches!(is_read_only, "0" | "OFF") {
         return Err(StoreError::refused(error::READ_ONLY));
     }
     store.run(queries::check(&store.table)).await?;
-    let engine: Option<&str> = row.try_get("engine").map_err(MySql::unreadable)?;
+    let engine: Option<&str> = row.try_get("engine").map_err(MySql::decode_error)?;
     match engine {
         Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
         engine => Err(StoreError::refused(format!(
             "`{}` is not an InnoDB table ({}) and may lose locks; run `alter table {} engine = \
                  InnoDB`",
-            store.table.plain(),
+            store.table.unquoted(),
             engine.unwrap_or("a view"),
             store.table.quoted(),
         ))
@@ -64,9 +64,9 @@ pub(super) fn forbidden() -> Audit {
 
 impl<'a> Server<'a> {
     pub(super) fn read(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
-        let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected)?;
+        let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected_response)?;
         let settings = settings.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
-        let settings = settings.collect::<Result<_, _>>().map_err(MySql::unreadable)?;
+        let settings = settings.collect::<Result<_, _>>().map_err(MySql::decode_error)?;
         let replicas = done(rows, "replicas")?;
         let is_known = replicas > 0 || done(rows, "sees_replicas")? > 0;
         Ok(Self { settings, replicas: is_known.then_some(replicas) })

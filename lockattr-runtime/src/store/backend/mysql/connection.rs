@@ -8,17 +8,17 @@ use super::error::{
 };
 use super::queries;
 use crate::rt::future::BoxFuture;
-use crate::store::support::sql::Server;
+use crate::store::support::sql::SqlDriver;
 
-impl Server for MySql {
+impl SqlDriver for MySql {
     type State = ();
 
-    const PRODUCT: &'static str = "MySQL";
+    const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
-    const IS_WRITABLE: Option<&'static str> = None;
-    const GREETING: Option<&'static str> = Some(queries::GREETING);
+    const IS_WRITABLE_QUERY: Option<&'static str> = None;
+    const SESSION_SETUP: Option<&'static str> = Some(queries::GREETING);
     // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
-    const STUCK_COMMITS: &'static str = "\
+    const STUCK_COMMITS_QUERY: &'static str = "\
         select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
         and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
         and exists (select 1 from information_schema.processlist \
@@ -38,7 +38,7 @@ impl Server for MySql {
         }
     }
 
-    fn of_connecting(error: &sqlx::Error) -> Option<String> {
+    fn connect_error_message(error: &sqlx::Error) -> Option<String> {
         error::of_connecting(error)
     }
 
@@ -50,7 +50,7 @@ impl Server for MySql {
         )
     }
 
-    fn is_greeted(error: &dyn DatabaseError) -> bool {
+    fn is_harmless_setup_error(error: &dyn DatabaseError) -> bool {
         matches!(number(error), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
     }
 
@@ -58,16 +58,20 @@ impl Server for MySql {
         matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
     }
 
-    fn adapt(options: MySqlConnectOptions) -> MySqlConnectOptions {
+    fn adjust_options(options: MySqlConnectOptions) -> MySqlConnectOptions {
         options
     }
 
-    fn log_in(options: MySqlConnectOptions, user: Option<&str>, password: &str) -> MySqlConnectOptions {
+    fn with_credentials(
+        options: MySqlConnectOptions,
+        user: Option<&str>,
+        password: &str,
+    ) -> MySqlConnectOptions {
         let options = options.password(password);
         if let Some(user) = user { options.username(user) } else { options }
     }
 
-    fn ends(error: &dyn DatabaseError) -> bool {
+    fn should_close_connection(error: &dyn DatabaseError) -> bool {
         let number = number(error);
         // An unrecognised error may have ended the session. If the server is read-only, another may be the primary. A
         // newly granted privilege may apply only to new sessions.

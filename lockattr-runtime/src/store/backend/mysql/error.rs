@@ -8,7 +8,7 @@ use sqlx::mysql::{MySql, MySqlDatabaseError};
 
 use super::queries;
 use crate::error::StoreError;
-use crate::store::support::sql::{Failed, Table};
+use crate::store::support::sql::{QueryError, TableName};
 
 pub(super) const READ_ONLY: &str =
     "the MySQL server is read-only; connect to the primary, or check whether its disk is nearly full";
@@ -34,23 +34,23 @@ pub(super) fn number(error: &dyn DatabaseError) -> u16 {
 }
 
 /// Whether the server rolled back the statement because of a deadlock with another transaction.
-pub(super) fn is_deadlock(failed: &Failed) -> bool {
+pub(super) fn is_deadlock(failed: &QueryError) -> bool {
     failed.database_error().is_some_and(|error| number(error) == DEADLOCK)
 }
 
 /// Whether the server cannot parse the statement.
-pub(super) fn is_syntax(failed: &Failed) -> bool {
+pub(super) fn is_syntax(failed: &QueryError) -> bool {
     failed.database_error().is_some_and(|error| number(error) == 1064)
 }
 
 /// Whether the user may not run the statement, or the server or a proxy does not implement it.
-pub(super) fn is_forbidden(failed: &Failed) -> bool {
+pub(super) fn is_forbidden(failed: &QueryError) -> bool {
     let number = failed.database_error().map_or(0, number);
     lacks_right(number) || matches!(number, 1064 | 1109 | NO_TABLE | 1148 | 1235)
 }
 
 /// Whether another transaction has the record locked.
-pub(super) fn is_locked(failed: &Failed) -> bool {
+pub(super) fn is_locked(failed: &QueryError) -> bool {
     failed.database_error().is_some_and(|error| matches!(number(error), LOCKED | LOCK_WAIT_TIMEOUT))
 }
 
@@ -61,8 +61,8 @@ pub(super) fn is_refusal(number: u16) -> bool {
     is_transient || is_lasting(number) || is_read_only(number) || matches!(number, 1049 | 1064 | 1305 | 1690)
 }
 
-pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
-    let db_error = match failed.said::<MySql>() {
+pub(super) fn of_request(failed: QueryError, table: &TableName) -> StoreError {
+    let db_error = match failed.into_database_error::<MySql>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
     };
@@ -78,15 +78,15 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
 }
 
 /// Explains why the table was not created.
-pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
+pub(super) fn of_creating(failed: QueryError, table: &TableName) -> StoreError {
     let db_error = failed.database_error().filter(|db_error| lacks_right(number(*db_error)));
     let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
         return of_request(failed, table);
     };
     StoreError::refused(format!(
         "the MySQL user may not create the table `{}`: {message}; {}",
-        table.plain(),
-        table.for_administrator(queries::ddl)
+        table.unquoted(),
+        table.create_denied_advice(queries::ddl)
     ))
     .lasting()
 }
@@ -107,23 +107,23 @@ fn is_of_shape(number: u16) -> bool {
 
 /// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no such
 /// table.
-pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
+pub(super) fn of_pin(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     match error.as_database_error().map(number) {
         Some(NO_TABLE | NO_DATABASE) => None,
         Some(SNAPSHOT) => Some(StoreError::refused(
             "the transaction's snapshot predates the lock's last renewal; retry with `read committed`, or \
              pin in the first statement",
         )),
-        _ => Some(of_request(Failed::Said(error), table)),
+        _ => Some(of_request(QueryError::Sqlx(error), table)),
     }
 }
 
-fn explained(number: u16, message: &str, table: &Table) -> String {
-    let name = table.plain();
+fn explained(number: u16, message: &str, table: &TableName) -> String {
+    let name = table.unquoted();
     match number {
         NO_TABLE => format!(
             "the MySQL table `{name}` does not exist; {}",
-            table.remedy("MySqlStore", queries::ddl)
+            table.missing_table_advice("MySqlStore", queries::ddl)
         ),
         number if lacks_right(number) => format!(
             "the MySQL user lacks permissions: {message}; run `grant select, insert, update, delete on \
@@ -187,7 +187,7 @@ pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::support::sql::Server as _;
+    use crate::store::support::sql::SqlDriver as _;
 
     #[test]
     fn a_password_that_needs_tls_is_said_to() {
@@ -196,6 +196,6 @@ mod tests {
         let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
         assert!(of_connecting(&error).unwrap().contains(remedy));
         let other = sqlx::Error::Configuration("hunter2 is no number".into());
-        assert!(!MySql::explain_connect(&other, "host:1").0.contains("hunter2"));
+        assert!(!MySql::explain_connect_error(&other, "host:1").0.contains("hunter2"));
     }
 }

@@ -18,7 +18,7 @@ use sqlx::mysql::{MySql, MySqlPool, MySqlRow};
 pub use self::options::MySqlOptions;
 use crate::error::{LockError, StoreError};
 use crate::store::contract::Store;
-use crate::store::support::sql::{Server as _, SqlStore};
+use crate::store::support::sql::{SqlDriver as _, SqlStore};
 
 /// A store that keeps locks in a MySQL or MariaDB table.
 ///
@@ -84,7 +84,7 @@ impl MySqlStore {
     /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
     /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
-        self.0.prepare(true, self.0.table.plain()).await
+        self.0.prepare(true, self.0.table.unquoted()).await
     }
 
     /// Checks that the server accepts writes and has a compatible lock table.
@@ -94,7 +94,7 @@ impl MySqlStore {
     /// [`LockError::Store`] if the server is unreachable or read-only, or if the table is missing or has the wrong
     /// columns or engine.
     pub async fn check(&self) -> Result<(), LockError> {
-        self.0.prepare(false, self.0.table.plain()).await
+        self.0.prepare(false, self.0.table.unquoted()).await
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
@@ -111,5 +111,5 @@ impl Store for MySqlStore {
 
 /// Reads an integer from the last row, which reports the result of the request's earlier statements.
 fn done(rows: &[MySqlRow], column: &str) -> Result<i64, StoreError> {
-    rows.last().ok_or_else(MySql::unexpected)?.try_get(column).map_err(MySql::unreadable)
+    rows.last().ok_or_else(MySql::unexpected_response)?.try_get(column).map_err(MySql::decode_error)
 }

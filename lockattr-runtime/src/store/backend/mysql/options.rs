@@ -7,8 +7,8 @@ use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 
 use super::{MySqlStore, queries, url};
 use crate::error::LockError;
-use crate::store::support::credentials::{Credentials, Giver};
-use crate::store::support::sql::{Settings, SqlOptions, SqlStore, Target};
+use crate::store::support::credentials::{Credentials, CredentialsProvider};
+use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore};
 
 const QUOTE: char = '`';
 
@@ -87,7 +87,7 @@ impl MySqlOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.sql.credentials = Some(Giver::new(give));
+        self.sql.credentials = Some(CredentialsProvider::new(give));
         self
     }
 
@@ -100,10 +100,10 @@ impl MySqlOptions {
     /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
     #[must_use]
     pub fn open(self, options: MySqlConnectOptions) -> MySqlStore {
-        self.open_with(Settings::Own(options))
+        self.open_with(SettingsSource::Explicit(options))
     }
 
-    fn open_with(self, settings: Settings<MySql>) -> MySqlStore {
+    fn open_with(self, settings: SettingsSource<MySql>) -> MySqlStore {
         MySqlStore(SqlStore::new(self.sql, settings, ()))
     }
 
@@ -116,7 +116,7 @@ impl MySqlOptions {
     /// instead.
     #[must_use]
     pub fn from_pool(self, pool: &MySqlPool) -> MySqlStore {
-        self.open_with(Settings::Pool(pool.clone()))
+        self.open_with(SettingsSource::Pool(pool.clone()))
     }
 
     /// Connects to `url`, and checks the server and the lock table.
@@ -126,15 +126,15 @@ impl MySqlOptions {
     /// See [`MySqlStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let (migrate, store) = (self.sql.migrate, self.open_with(Settings::Url(target)));
-        store.0.prepare(migrate, &store.0.pool.login.addresses()).await?;
+        let (migrate, store) = (self.sql.migrate, self.open_with(SettingsSource::Url(target)));
+        store.0.prepare(migrate, &store.0.pool.connector.addresses()).await?;
         Ok(store)
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<Target<MySqlConnectOptions>, String> {
+    pub(crate) fn read(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
         let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as `ssl-mode=`";
-        url::read(&self.sql.apply(url, None, accepted)?, &self.sql.table)
+        url::read(&self.sql.apply_url(url, None, accepted)?, &self.sql.table)
     }
 }
 

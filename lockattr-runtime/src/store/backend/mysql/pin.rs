@@ -41,7 +41,7 @@ impl PinStore for MySqlStore {
             return Ok(false);
         }
         match Priority::Renewal
-            .scope(self.0.ask(queries::lock(table, leases.iter().map(|lease| &*lease.key))))
+            .scope(self.0.query(queries::lock(table, leases.iter().map(|lease| &*lease.key))))
             .await
         {
             Ok(_) => Ok(false),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::lease::{Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{Table, hexadecimal, micros};
+use crate::store::support::sql::{TableName, hexadecimal, micros};
 
 /// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
 /// could stay invisible in an open transaction, an overlong value could be truncated silently, requests that wait for a
@@ -45,7 +45,7 @@ pub(super) fn columns() -> String {
 }
 
 /// Creates the table. Error messages also show this statement for users to run.
-pub(super) fn ddl(table: &Table) -> String {
+pub(super) fn ddl(table: &TableName) -> String {
     let table = table.quoted();
     format!(
         "create table if not exists {table} (\n  \
@@ -66,13 +66,13 @@ pub(super) fn ddl(table: &Table) -> String {
 }
 
 /// Fails if the table is missing, incompatible or not readable.
-pub(super) fn check(table: &Table) -> String {
+pub(super) fn check(table: &TableName) -> String {
     format!("select {} from {} limit 0", columns(), table.quoted())
 }
 
 /// Selects whether the server is read-only, its version, and the table's engine.
-pub(super) fn server(table: &Table) -> String {
-    let (schema, name) = table.plain().rsplit_once('.').unwrap_or(("", table.plain()));
+pub(super) fn server(table: &TableName) -> String {
+    let (schema, name) = table.unquoted().rsplit_once('.').unwrap_or(("", table.unquoted()));
     let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
     format!(
         "select cast(@@global.read_only as char) as is_read_only, cast(version() as char) as product, (select cast(engine as char) from \
@@ -106,7 +106,7 @@ fn after(micros: i64) -> String {
 /// row.
 ///
 /// `last_insert_id` survives a rollback, as when Galera retries the `update`, so it counts only if the row changed.
-pub(super) fn take(table: &Table, lease: &Lease) -> String {
+pub(super) fn take(table: &TableName, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid(lease.owner));
     let is_free =
         format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);
@@ -135,7 +135,7 @@ pub(super) fn take(table: &Table, lease: &Lease) -> String {
 }
 
 /// Extends a live lease. The last row's `done` reports whether it did.
-pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
+pub(super) fn prolong(table: &TableName, lease: &Lease) -> String {
     let expiry = after(micros(lease.ttl));
     format!(
         "{locked}update {table} set idle_since = {expiry}, ttl_us = {ttl}, expires_at = {expiry} \
@@ -149,7 +149,7 @@ pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
 }
 
 /// Releases this owner's lease. The last row's `done` reports whether it did.
-pub(super) fn give_back(table: &Table, lease: &Lease) -> String {
+pub(super) fn give_back(table: &TableName, lease: &Lease) -> String {
     format!(
         "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
          where lock_key = {key} and owner = {owner}; {DONE}",
@@ -164,14 +164,14 @@ const AND: &str = " union all ";
 
 /// Locks the records of `count` keys, one for each `?`, until the transaction ends. It reads the current rows, not the
 /// transaction's snapshot.
-pub(super) fn pin(table: &Table, count: usize) -> String {
+pub(super) fn pin(table: &TableName, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
     vec![one; count].join(AND)
 }
 
 /// Selects, as `is_held`, whether the owners still hold all `count` keys now that their rows are locked. Keys and
 /// owners are bound as `?` parameters, because the application may log the SQL.
-pub(super) fn pinned(table: &Table, count: usize) -> String {
+pub(super) fn pinned(table: &TableName, count: usize) -> String {
     let one = format!(
         "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
         table.quoted()
@@ -180,7 +180,7 @@ pub(super) fn pinned(table: &Table, count: usize) -> String {
 }
 
 /// Selects, as `is_owned`, whether the records of all `leases` still have their owners. Waits for no lock.
-pub(super) fn owned(table: &Table, leases: &[Lease]) -> String {
+pub(super) fn owned(table: &TableName, leases: &[Lease]) -> String {
     let is_own =
         |lease: &Lease| format!("lock_key = {} and owner = {}", bytes(&lease.key), uuid(lease.owner));
     format!(
@@ -193,7 +193,7 @@ pub(super) fn owned(table: &Table, leases: &[Lease]) -> String {
 
 /// Locks records briefly. Fails at once if another transaction has locked one of them, since waiting would block a
 /// connection that other renewals need. The first `nowait` is for MySQL 8.0.1 and later, the second for MariaDB.
-pub(super) fn lock<'a>(table: &Table, keys: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn lock<'a>(table: &TableName, keys: impl Iterator<Item = &'a str>) -> String {
     let table = table.quoted();
     let one = |key| {
         format!(
@@ -205,7 +205,7 @@ pub(super) fn lock<'a>(table: &Table, keys: impl Iterator<Item = &'a str>) -> St
 }
 
 /// Creates a free record if there is none and `condition` allows it.
-pub(super) fn make(table: &Table, key: &str, condition: &str) -> String {
+pub(super) fn make(table: &TableName, key: &str, condition: &str) -> String {
     format!(
         "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
          select {key}, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from dual{condition} \
@@ -215,7 +215,7 @@ pub(super) fn make(table: &Table, key: &str, condition: &str) -> String {
     )
 }
 
-pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usize) -> String {
+pub(super) fn page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes(after)));
     // No UTF-8 text contains this byte, so the range has exactly the keys that begin with the prefix.
     let end = hexadecimal(&[prefix.as_bytes(), &[0xFF]].concat());
@@ -238,7 +238,7 @@ fn is_idle(retention: Duration) -> String {
 }
 
 /// Selects the keys of records that may be removed. A `delete` with this condition would lock every row that it scans.
-pub(super) fn idle(table: &Table, retention: Duration, limit: usize) -> String {
+pub(super) fn idle(table: &TableName, retention: Duration, limit: usize) -> String {
     format!(
         "select hex(lock_key) as lock_key from {} where {} limit {limit}",
         table.quoted(),
@@ -248,7 +248,7 @@ pub(super) fn idle(table: &Table, retention: Duration, limit: usize) -> String {
 
 /// Deletes those of the hex-encoded `keys` that are still idle. The limit makes the server use the index even for a
 /// small table, so that it locks no other rows.
-pub(super) fn collect(table: &Table, retention: Duration, keys: &[String]) -> String {
+pub(super) fn collect(table: &TableName, retention: Duration, keys: &[String]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| format!("x'{key}'")).collect();
     format!(
         "delete from {} where lock_key in ({}) and {} limit {}; select cast(row_count() as signed) as removed",

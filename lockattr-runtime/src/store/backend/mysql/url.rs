@@ -2,35 +2,37 @@
 
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
-use crate::store::support::sql::url::{Driver, Other, around_hosts, pairs, rewrite};
-use crate::store::support::sql::{Place, Table, Target, check_places};
-use crate::store::support::url::{decoded, ignored};
+use crate::store::support::sql::url::{
+    DriverParameters, UnsupportedParameter, query_pairs, rewrite, split_at_hosts,
+};
+use crate::store::support::sql::{ParsedUrl, TableName, UrlComponent, check_components};
+use crate::store::support::url::{ignored_values, percent_decode};
 
 const SOCKETS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
 
 /// The names are those of MySQL's own programs, and of drivers for Java, Go and JavaScript.
-const DRIVER: Driver = Driver {
+const DRIVER: DriverParameters = DriverParameters {
     // The character set and time zone are omitted: the statements depend on neither, and other drivers use values for
     // them that the server would reject.
-    reads: &["socket", "user", "password", "statement-cache-capacity"],
-    modes: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
+    supported: &["socket", "user", "password", "statement-cache-capacity"],
+    mode_names: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
     key_variable: None,
-    others: &[
-        Other {
+    unsupported: &[
+        UnsupportedParameter {
             names: &["sslcapath", "sslcrl", "sslcrlpath", "sslcipher", "tlsciphersuites"],
-            harmless: &[],
+            harmless_values: &[],
             implied_by: None,
             advice: "is not supported; remove it, and pass any private CA as `ssl-ca=`",
         },
-        Other {
+        UnsupportedParameter {
             names: &["tlsversion", "enabledtlsprotocols"],
-            harmless: &["tlsv1.2", "tlsv1.2,tlsv1.3"],
+            harmless_values: &["tlsv1.2", "tlsv1.2,tlsv1.3"],
             implied_by: None,
             advice: "is not supported with this value; remove it to negotiate TLS 1.2 or 1.3",
         },
-        Other {
+        UnsupportedParameter {
             names: &["user", "username", "password", "pass"],
-            harmless: &[],
+            harmless_values: &[],
             implied_by: None,
             advice: "is not supported; use `mysql://user:password@host/database`",
         },
@@ -41,8 +43,8 @@ const INVALID: &str = "invalid MySQL URL; use `mysql://user:password@host:3306/d
     `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock`, and percent-encode special characters in the password";
 
 /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOptions>, String> {
-    let (before, host, after) = around_hosts(url);
+pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
+    let (before, host, after) = split_at_hosts(url);
     if host.contains(',') {
         return Err("a MySQL URL cannot have several hosts; use the primary, or an address that follows it"
             .to_owned());
@@ -53,8 +55,8 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
     let rewritten = rewrite(&DRIVER, url)?;
     let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID)?;
     // sqlx ignores JDBC's login parameters.
-    for (name, value) in pairs(&rewritten.url) {
-        let value = decoded(value).ok_or(INVALID);
+    for (name, value) in query_pairs(&rewritten.url) {
+        let value = percent_decode(value).ok_or(INVALID);
         match name {
             "user" => options = options.username(&value?),
             "password" => options = options.password(&value?),
@@ -65,13 +67,13 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
     // existing locks to another server.
     if lacks_host
         && options.get_socket().is_none()
-        && let Some(socket) = ignored(url, &[], SOCKETS).find(|path| !path.is_empty())
+        && let Some(socket) = ignored_values(url, &[], SOCKETS).find(|path| !path.is_empty())
     {
         options = options.socket(socket);
     }
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
-    let used: [Place<'_>; 5] = [
+    let used: [UrlComponent<'_>; 5] = [
         ("server", options.get_host(), &["host", "hostname", "hostaddr", "server", "servername"]),
         ("server", socket, SOCKETS),
         ("port", &port, &["port"]),
@@ -80,15 +82,15 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<MySqlConnectOption
             options.get_database().unwrap_or_default(),
             &["database", "databasename", "db", "dbname", "schema"],
         ),
-        ("table", table.plain(), &["table", "tablename"]),
+        ("table", table.unquoted(), &["table", "tablename"]),
     ];
     let form = "`mysql://user:password@host:3306/database?socket=/path&lockattr_table=name`";
-    check_places(url, &["socket"], &used, form)?;
+    check_components(url, &["socket"], &used, form)?;
     let has_ca = rewritten.tls.files.ca.is_some();
-    let is_unverified = (rewritten.tls.opts_out || has_ca)
+    let is_unverified = (rewritten.tls.skips_verification || has_ca)
         && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);
-    let verification_notes = rewritten.tls.notes();
-    Ok(Target { hosts: vec![options], is_unverified, has_ca, verification_notes, warnings: Vec::new() })
+    let verification_notes = rewritten.tls.verification_notes();
+    Ok(ParsedUrl { hosts: vec![options], is_unverified, has_ca, verification_notes, warnings: Vec::new() })
 }
 
 #[cfg(test)]
@@ -105,20 +107,20 @@ mod tests {
             ("useSSL=false", "Preferred"),
         ] {
             let read =
-                read(&format!("mysql://host/app?{query}"), &Table::default('`')).unwrap().hosts.remove(0);
+                read(&format!("mysql://host/app?{query}"), &TableName::default('`')).unwrap().hosts.remove(0);
             assert_eq!(format!("{:?}", read.get_ssl_mode()), expected, "{query}");
         }
     }
 
     #[test]
     fn a_name_for_the_certificate_is_not_ignored() {
-        let read = read("mysql://host/app?tls-sni-servername=db.example", &Table::default('`'));
+        let read = read("mysql://host/app?tls-sni-servername=db.example", &TableName::default('`'));
         assert!(read.is_err_and(|why| why.contains("`tls-sni-servername=`")));
     }
 
     #[test]
     fn a_user_without_a_host_is_read() {
-        let read = read("mysql://ann:p%40ss@/app?unix_socket=/cloudsql/x", &Table::default('`'))
+        let read = read("mysql://ann:p%40ss@/app?unix_socket=/cloudsql/x", &TableName::default('`'))
             .unwrap()
             .hosts
             .remove(0);

@@ -6,7 +6,7 @@ use sqlx::postgres::{PgRow, Postgres};
 use super::{error, queries};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::sql::{Dialect as _, Server as _, SqlStore};
+use crate::store::support::sql::{Dialect as _, SqlDriver as _, SqlStore};
 
 /// The oldest supported version, as `server_version_num`.
 const OLDEST: i64 = 110_000;
@@ -17,10 +17,10 @@ const OTHERS: [(&str, &str); 3] =
 impl SqlStore<Postgres> {
     /// Runs a query that locking does not depend on. Returns `None` if the server rejects it.
     async fn diagnose(&self, text: String) -> Result<Option<PgRow>, StoreError> {
-        match self.ask(text).await {
-            Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected).map(Some),
+        match self.query(text).await {
+            Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected_response).map(Some),
             Err(failed) if error::is_forbidden(&failed) => Ok(None),
-            Err(failed) => Err(Postgres::explain(self, failed).await),
+            Err(failed) => Err(Postgres::to_store_error(self, failed).await),
         }
     }
 
@@ -28,10 +28,10 @@ impl SqlStore<Postgres> {
         let table = &self.table;
         self.check_server().await?;
         self.run(queries::check(table)).await?;
-        if !table.plain().contains('.')
+        if !table.unquoted().contains('.')
             && let Some(row) = self.diagnose(queries::schema(table)).await?
         {
-            self.state.schema.set(row.try_get("schema").map_err(Postgres::unreadable)?).ok();
+            self.state.schema.set(row.try_get("schema").map_err(Postgres::decode_error)?).ok();
         }
         Ok(())
     }
@@ -39,26 +39,26 @@ impl SqlStore<Postgres> {
     async fn check_server(&self) -> Result<(), StoreError> {
         let row = self.diagnose(queries::PRODUCT.to_owned()).await?;
         let product: &str =
-            row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(Postgres::unreadable)?;
+            row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(Postgres::decode_error)?;
         if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
             return Err(
                 StoreError::refused(format!("{name} is not supported; use another store")).not_retryable()
             );
         }
         let Some(row) = self.diagnose(queries::SERVER.to_owned()).await? else { return Ok(()) };
-        if row.try_get("is_standby").map_err(Postgres::unreadable)? {
+        if row.try_get("is_standby").map_err(Postgres::decode_error)? {
             return Err(StoreError::refused(
                 "the PostgreSQL server is a read-only standby; connect to the primary, or list all hosts \
                  in the URL",
             ));
         }
-        if row.try_get::<i64, _>("version").map_err(Postgres::unreadable)? < OLDEST {
+        if row.try_get::<i64, _>("version").map_err(Postgres::decode_error)? < OLDEST {
             return Err(StoreError::refused(
                 "the PostgreSQL server is too old; upgrade to version 11 or later",
             )
             .not_retryable());
         }
-        if row.try_get("is_read_only").map_err(Postgres::unreadable)? {
+        if row.try_get("is_read_only").map_err(Postgres::decode_error)? {
             tracing::warn!("the PostgreSQL role is read-only, so locks can be listed but not acquired");
         }
         Ok(())
@@ -69,12 +69,15 @@ impl SqlStore<Postgres> {
     pub(super) async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
         let table = &self.table;
         let rows = self.run(queries::schema(table)).await?;
-        let used: String =
-            rows.first().ok_or_else(Postgres::unexpected)?.try_get("schema").map_err(Postgres::unreadable)?;
+        let used: String = rows
+            .first()
+            .ok_or_else(Postgres::unexpected_response)?
+            .try_get("schema")
+            .map_err(Postgres::decode_error)?;
         if schemas.split(',').any(|name| name.trim().trim_matches('"') == used) {
             return Ok(());
         }
-        let name = table.plain();
+        let name = table.unquoted();
         Err(StoreError::refused(format!(
             "the URL's schema parameter is not supported, and the lock table resolves to schema `{used}`; \
              add `lockattr_table={used}.{name}` to use it, or stop all processes and name the other \
@@ -105,7 +108,7 @@ fn forbidden() -> Audit {
 /// Reports the server settings that put leases at risk.
 fn audit(row: &PgRow) -> Result<Audit, StoreError> {
     let is = |column: &str, value: &str| -> Result<bool, StoreError> {
-        Ok(row.try_get::<&str, _>(column).map_err(Postgres::unreadable)? == value)
+        Ok(row.try_get::<&str, _>(column).map_err(Postgres::decode_error)? == value)
     };
     let mut findings = Vec::new();
     let mut find = |found: bool, text: &str| {
@@ -127,7 +130,7 @@ fn audit(row: &PgRow) -> Result<Audit, StoreError> {
         is("persistence", "u")?,
         "the table is unlogged, so a crash empties it; run `alter table … set logged`",
     );
-    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(Postgres::unreadable)?;
+    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(Postgres::decode_error)?;
     find(
         replicas > Some(0) && is("standbys", "")?,
         "the server streams to asynchronous replicas or backups, so a failover can lose locks; set \
@@ -140,8 +143,8 @@ fn audit(row: &PgRow) -> Result<Audit, StoreError> {
         findings.push(Finding::new(Level::P2, text));
     }
     // This does not lower the level, since a table per tenant is a valid setup.
-    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::unreadable)? {
-        let name: &str = row.try_get("name").map_err(Postgres::unreadable)?;
+    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::decode_error)? {
+        let name: &str = row.try_get("name").map_err(Postgres::decode_error)?;
         let text = format!(
             "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
              tables do not exclude each other; to share locks, stop the processes and give all of them the same \

@@ -5,18 +5,18 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
 
 use super::error::{self, NO_RIGHT, NO_SCHEMA, NO_TABLE, READ_ONLY, TOOK_TOO_LONG, is_fatal};
 use crate::rt::future::BoxFuture;
-use crate::store::support::sql::Server;
+use crate::store::support::sql::SqlDriver;
 
-impl Server for Postgres {
+impl SqlDriver for Postgres {
     type State = super::State;
 
-    const PRODUCT: &'static str = "PostgreSQL";
+    const PRODUCT_NAME: &'static str = "PostgreSQL";
     const TLS_FEATURE: &'static str = "postgres-tls";
-    const IS_WRITABLE: Option<&'static str> =
+    const IS_WRITABLE_QUERY: Option<&'static str> =
         Some("select 1 where current_setting('transaction_read_only') = 'off'");
-    const GREETING: Option<&'static str> = None;
+    const SESSION_SETUP: Option<&'static str> = None;
     // The server truncates the text, so the store's statements are recognised by how they begin.
-    const STUCK_COMMITS: &'static str = "\
+    const STUCK_COMMITS_QUERY: &'static str = "\
         select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
         and query like 'set transaction isolation level read committed; set local lock_timeout%'";
 
@@ -34,7 +34,7 @@ impl Server for Postgres {
         }
     }
 
-    fn of_connecting(error: &sqlx::Error) -> Option<String> {
+    fn connect_error_message(error: &sqlx::Error) -> Option<String> {
         error::of_connecting(error)
     }
 
@@ -52,7 +52,7 @@ impl Server for Postgres {
         }
     }
 
-    fn ends(error: &dyn DatabaseError) -> bool {
+    fn should_close_connection(error: &dyn DatabaseError) -> bool {
         // Reconnect if the server ended the session, if another server may be the primary by now, or if the fix may be
         // a setting that applies only to new sessions.
         error.code().is_some_and(|code| {
@@ -62,7 +62,7 @@ impl Server for Postgres {
         })
     }
 
-    fn is_greeted(_: &dyn DatabaseError) -> bool {
+    fn is_harmless_setup_error(_: &dyn DatabaseError) -> bool {
         false
     }
 
@@ -70,12 +70,12 @@ impl Server for Postgres {
         matches!(options.get_ssl_mode(), PgSslMode::VerifyCa)
     }
 
-    fn adapt(options: PgConnectOptions) -> PgConnectOptions {
+    fn adjust_options(options: PgConnectOptions) -> PgConnectOptions {
         // By default the driver sends this startup parameter, which a proxy may reject.
         options.extra_float_digits(None)
     }
 
-    fn log_in(options: PgConnectOptions, user: Option<&str>, password: &str) -> PgConnectOptions {
+    fn with_credentials(options: PgConnectOptions, user: Option<&str>, password: &str) -> PgConnectOptions {
         let options = options.password(password);
         if let Some(user) = user { options.username(user) } else { options }
     }

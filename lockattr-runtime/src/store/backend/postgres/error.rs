@@ -8,7 +8,7 @@ use sqlx::postgres::Postgres;
 
 use super::queries;
 use crate::error::StoreError;
-use crate::store::support::sql::{Failed, Table};
+use crate::store::support::sql::{QueryError, TableName};
 
 pub(super) const NO_RIGHT: &str = "42501";
 pub(super) const NO_TABLE: &str = "42P01";
@@ -22,18 +22,18 @@ const OVERTAKEN: &str = "22P02";
 const LOCKED: &str = "55P03";
 
 /// Whether another caller changed one of several keys first. `apply_to_all` signals that with an invalid cast.
-pub(super) fn is_overtaken(failed: &Failed) -> bool {
+pub(super) fn is_overtaken(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == OVERTAKEN)
 }
 
 /// Whether the role may not run the statement, or the server lacks a view, column, function or setting in it.
-pub(super) fn is_forbidden(failed: &Failed) -> bool {
+pub(super) fn is_forbidden(failed: &QueryError) -> bool {
     let code = failed.database_error().and_then(DatabaseError::code);
     code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
 
 /// Whether the server or the role is read-only.
-pub(super) fn is_read_only(failed: &Failed) -> bool {
+pub(super) fn is_read_only(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == READ_ONLY)
 }
 
@@ -54,7 +54,7 @@ pub(super) fn of_read_only_primary() -> StoreError {
 }
 
 /// Whether another transaction has a record locked.
-pub(super) fn is_locked(failed: &Failed) -> bool {
+pub(super) fn is_locked(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCKED)
 }
 
@@ -64,8 +64,8 @@ pub(super) fn is_fatal(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
 
-pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
-    let db_error = match failed.said::<Postgres>() {
+pub(super) fn of_request(failed: QueryError, table: &TableName) -> StoreError {
+    let db_error = match failed.into_database_error::<Postgres>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
     };
@@ -78,7 +78,7 @@ pub(super) fn of_request(failed: Failed, table: &Table) -> StoreError {
 }
 
 /// Explains why the table was not created.
-pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
+pub(super) fn of_creating(failed: QueryError, table: &TableName) -> StoreError {
     let db_error =
         failed.database_error().filter(|db_error| db_error.code().is_some_and(|code| code == NO_RIGHT));
     let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
@@ -86,8 +86,8 @@ pub(super) fn of_creating(failed: Failed, table: &Table) -> StoreError {
     };
     StoreError::refused(format!(
         "the PostgreSQL user may not create the table `{}`: {message}; {}",
-        table.plain(),
-        table.for_administrator(queries::ddl)
+        table.unquoted(),
+        table.create_denied_advice(queries::ddl)
     ))
     .lasting()
 }
@@ -104,7 +104,7 @@ fn is_of_shape(code: &str) -> bool {
 
 /// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no
 /// such table.
-pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
+pub(super) fn of_pin(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     let code = error.as_database_error().and_then(DatabaseError::code);
     Some(StoreError::refused(match code.as_deref() {
         Some(NO_TABLE | NO_SCHEMA) => return None,
@@ -114,12 +114,12 @@ pub(super) fn of_pin(error: sqlx::Error, table: &Table) -> Option<StoreError> {
         }
         Some(ABORTED) => "an earlier statement of the transaction has failed; roll it back",
         Some(READ_ONLY) => "the transaction is read-only, or its server is",
-        _ => return Some(of_request(Failed::Said(error), table)),
+        _ => return Some(of_request(QueryError::Sqlx(error), table)),
     }))
 }
 
-pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
-    let name = table.plain();
+pub(super) fn explained(code: &str, message: &str, table: &TableName) -> String {
+    let name = table.unquoted();
     match code {
         NO_SCHEMA => format!(
             "the schema of the PostgreSQL table `{name}` does not exist; create it, or name another with \
@@ -127,7 +127,7 @@ pub(super) fn explained(code: &str, message: &str, table: &Table) -> String {
         ),
         NO_TABLE => format!(
             "the PostgreSQL table `{name}` does not exist; {}",
-            table.remedy("PostgresStore", queries::ddl)
+            table.missing_table_advice("PostgresStore", queries::ddl)
         ),
         NO_RIGHT => format!(
             "the PostgreSQL user lacks permissions: {message}; run `grant select, insert, update, delete \

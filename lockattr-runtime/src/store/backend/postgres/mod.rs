@@ -105,7 +105,7 @@ impl PostgresStore {
     /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
     /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
-        self.0.prepare(true, self.0.table.plain()).await
+        self.0.prepare(true, self.0.table.unquoted()).await
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.

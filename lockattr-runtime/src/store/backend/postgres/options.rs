@@ -7,8 +7,8 @@ use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 
 use super::{PostgresStore, State, queries, url};
 use crate::error::{LockError, Step};
-use crate::store::support::credentials::{Credentials, Giver};
-use crate::store::support::sql::{Settings, SqlOptions, SqlStore, Target, ignored};
+use crate::store::support::credentials::{Credentials, CredentialsProvider};
+use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore, ignored_values};
 
 const QUOTE: char = '"';
 
@@ -100,7 +100,7 @@ impl PostgresOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.sql.credentials = Some(Giver::new(give));
+        self.sql.credentials = Some(CredentialsProvider::new(give));
         self
     }
 
@@ -113,10 +113,10 @@ impl PostgresOptions {
     /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
     #[must_use]
     pub fn open(self, options: PgConnectOptions) -> PostgresStore {
-        self.open_with(Settings::Own(options))
+        self.open_with(SettingsSource::Explicit(options))
     }
 
-    fn open_with(self, settings: Settings<Postgres>) -> PostgresStore {
+    fn open_with(self, settings: SettingsSource<Postgres>) -> PostgresStore {
         PostgresStore(SqlStore::new(self.sql, settings, State { notifies: self.notify, ..State::default() }))
     }
 
@@ -129,7 +129,7 @@ impl PostgresOptions {
     /// instead.
     #[must_use]
     pub fn from_pool(self, pool: &PgPool) -> PostgresStore {
-        self.open_with(Settings::Pool(pool.clone()))
+        self.open_with(SettingsSource::Pool(pool.clone()))
     }
 
     /// Connects to `url`, and checks the server and the lock table.
@@ -141,13 +141,13 @@ impl PostgresOptions {
         let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.sql.migrate;
         // A schema in the table name overrides all others.
-        let schemas: Vec<_> = if self.sql.table.plain().contains('.') {
+        let schemas: Vec<_> = if self.sql.table.unquoted().contains('.') {
             Vec::new()
         } else {
-            ignored(url, &[], &["currentschema", "schema", "searchpath"]).collect()
+            ignored_values(url, &[], &["currentschema", "schema", "searchpath"]).collect()
         };
-        let store = self.open_with(Settings::Url(target));
-        let location = store.0.pool.login.addresses();
+        let store = self.open_with(SettingsSource::Url(target));
+        let location = store.0.pool.connector.addresses();
         for schemas in &schemas {
             let checked = store.0.check_schema(schemas).await;
             checked.map_err(|source| LockError::store_error(&location, Step::Connect, "postgres", source))?;
@@ -157,10 +157,10 @@ impl PostgresOptions {
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<Target<PgConnectOptions>, String> {
+    pub(crate) fn read(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
         let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and the \
                         driver's own, such as `sslmode=`";
-        url::read(&self.sql.apply(url, Some(&mut self.notify), accepted)?, &self.sql.table)
+        url::read(&self.sql.apply_url(url, Some(&mut self.notify), accepted)?, &self.sql.table)
     }
 }
 

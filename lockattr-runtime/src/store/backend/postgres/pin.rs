@@ -8,7 +8,7 @@ use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease};
 use crate::store::contract::pin::PinStore;
 use crate::store::dispatch::Priority;
-use crate::store::support::sql::Server as _;
+use crate::store::support::sql::SqlDriver as _;
 
 impl PinStore for PostgresStore {
     type Connection = PgConnection;
@@ -21,14 +21,17 @@ impl PinStore for PostgresStore {
             query = query.bind(&*lease.key).bind(lease.owner.as_uuid().as_bytes().as_slice());
         }
         match transaction.fetch_one(query).await {
-            Ok(row) => row.try_get("is_held").map_err(Postgres::unreadable),
+            Ok(row) => row.try_get("is_held").map_err(Postgres::decode_error),
             Err(error) => error::of_pin(error, &self.0.table).map_or(Ok(false), Err),
         }
     }
 
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let rows = Priority::Renewal.scope(self.0.run(queries::is_kept(&self.0.table, leases))).await?;
-        rows.first().ok_or_else(Postgres::unexpected)?.try_get("is_kept").map_err(Postgres::unreadable)
+        rows.first()
+            .ok_or_else(Postgres::unexpected_response)?
+            .try_get("is_kept")
+            .map_err(Postgres::decode_error)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::lease::{FencingToken, Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{Table, hexadecimal, micros};
+use crate::store::support::sql::{TableName, hexadecimal, micros};
 
 pub(super) const ALONE: &str =
     "set transaction isolation level read committed; set local lock_timeout = 2000; ";
@@ -33,7 +33,7 @@ encode(convert_to(l.host, 'UTF8'), 'hex') as host, l.pid, encode(convert_to(l.la
 (extract(epoch from clock_timestamp()) * 1000000)::bigint as at_us";
 
 /// Creates the table. Error messages also show this statement for users to run.
-pub(super) fn ddl(table: &Table) -> String {
+pub(super) fn ddl(table: &TableName) -> String {
     let table = table.quoted();
     format!(
         "create table if not exists {table} (\n  \
@@ -55,7 +55,7 @@ pub(super) fn ddl(table: &Table) -> String {
 
 /// Creates the table, and its schema if that is missing. `create schema if not exists` would need the privilege even if
 /// the schema exists.
-pub(super) fn migrate(table: &Table) -> String {
+pub(super) fn migrate(table: &TableName) -> String {
     let Some((schema, _)) = table.quoted().split_once('.') else { return ddl(table) };
     format!(
         "do $$ begin if to_regnamespace('{schema}') is null then create schema {schema}; end if; end $$; {}",
@@ -64,7 +64,7 @@ pub(super) fn migrate(table: &Table) -> String {
 }
 
 /// Fails if the table is missing, incompatible or not readable.
-pub(super) fn check(table: &Table) -> String {
+pub(super) fn check(table: &TableName) -> String {
     format!("{ALONE}select {COLUMNS} from {} l limit 0", table.quoted())
 }
 
@@ -81,7 +81,7 @@ select source in ('client', 'database user', 'user') as is_of_user from pg_setti
 where name = 'default_transaction_read_only'";
 
 /// The schema that contains the table, or in which it would be created.
-pub(super) fn schema(table: &Table) -> String {
+pub(super) fn schema(table: &TableName) -> String {
     format!(
         "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
          where c.oid = to_regclass('{}')), current_schema(), '')::text as schema",
@@ -114,7 +114,7 @@ fn after(micros: i64) -> String {
 ///
 /// Returns the last token in `granted`. With `returns_record`, it always returns a row, which also contains the
 /// previous record. That saves a request if the key is held, but is 25% slower.
-pub(super) fn take(table: &Table, lease: &Lease, returns_record: bool) -> String {
+pub(super) fn take(table: &TableName, lease: &Lease, returns_record: bool) -> String {
     let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
     let (table, key, owner, end) = (table.quoted(), text(&lease.key), uuid(lease.owner), after(ttl));
     let is_free = format!(
@@ -152,7 +152,7 @@ pub(super) fn take(table: &Table, lease: &Lease, returns_record: bool) -> String
 }
 
 /// Moves the expiry of a live lease forward. Returns a row if it did.
-pub(super) fn prolong(table: &Table, lease: &Lease) -> String {
+pub(super) fn prolong(table: &TableName, lease: &Lease) -> String {
     let ttl = micros(lease.ttl);
     format!(
         "{begin}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
@@ -174,7 +174,7 @@ const CHANNEL: &str = "lockattr:";
 pub(super) const MARK: &str = "lockattr.listens";
 
 /// Selects the table's channel as `channel`, and whether the session has `LISTENER_SETTING` as `is_own`.
-pub(super) fn channel(table: &Table) -> String {
+pub(super) fn channel(table: &TableName) -> String {
     format!(
         "select '{CHANNEL}' || '{}'::regclass::oid as channel, \
          coalesce(current_setting('{MARK}', true), '') = 'on' as is_own",
@@ -189,7 +189,7 @@ pub(super) fn told(notifies: bool) -> String {
 }
 
 /// Releases a lease. Returns a row if it did.
-pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String {
+pub(super) fn give_back(table: &TableName, lease: &Lease, notifies: bool) -> String {
     format!(
         "{ALONE}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
          where l.lock_key = {} and l.owner = {} returning 1 as done{}",
@@ -205,7 +205,7 @@ pub(super) fn give_back(table: &Table, lease: &Lease, notifies: bool) -> String 
 ///
 /// Locking may take a while, so the clock is read afterwards: the planner never inlines a locking subquery into the
 /// outer query. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
-fn kept(table: &Table, held: &str, count: usize) -> String {
+fn kept(table: &TableName, held: &str, count: usize) -> String {
     format!(
         "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
          select count(*) filter (where expires_at > {CLOCK}) = {count} as is_held from kept",
@@ -215,14 +215,14 @@ fn kept(table: &Table, held: &str, count: usize) -> String {
 
 /// Whether the owners `$2`, `$4`, … hold the keys `$1`, `$3`, …. They are parameters because the application may log
 /// the text of the statement.
-pub(super) fn pin(table: &Table, count: usize) -> String {
+pub(super) fn pin(table: &TableName, count: usize) -> String {
     let is_own = |n: usize| format!("l.lock_key = ${} and uuid_send(l.owner) = ${}", 2 * n + 1, 2 * n + 2);
     kept(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
 }
 
 /// Fails unless each key is held by the lease with the given last token. The SQL contains tokens rather than owners,
 /// since a token cannot release a lock.
-pub(super) fn pin_or_fail(table: &Table, keys: &[(&str, FencingToken)]) -> String {
+pub(super) fn pin_or_fail(table: &TableName, keys: &[(&str, FencingToken)]) -> String {
     let is_own = |(key, token): &(&str, FencingToken)| {
         format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text(key))
     };
@@ -236,7 +236,7 @@ pub(super) fn pin_or_fail(table: &Table, keys: &[(&str, FencingToken)]) -> Strin
 
 /// Whether the records of all `leases` still have their owners, and another transaction has locked one of them. It
 /// waits for no lock and changes nothing, so the server need not wait for its disk or a replica.
-pub(super) fn is_kept(table: &Table, leases: &[Lease]) -> String {
+pub(super) fn is_kept(table: &TableName, leases: &[Lease]) -> String {
     let is_own =
         |lease: &Lease| format!("l.lock_key = {} and l.owner = {}", text(&lease.key), uuid(lease.owner));
     let own = leases.iter().map(is_own).collect::<Vec<_>>().join(" or ");
@@ -252,7 +252,7 @@ pub(super) fn is_kept(table: &Table, leases: &[Lease]) -> String {
 
 /// Lists held records. Index scans are off because they would fetch a page for every free record, whereas other scans
 /// read each page once.
-pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usize) -> String {
+pub(super) fn page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text(after)));
     format!(
         "{ALONE}set local enable_indexscan = off; select {COLUMNS} from {} l where l.expires_at is not null \
@@ -263,7 +263,7 @@ pub(super) fn page(table: &Table, prefix: &str, after: Option<&str>, limit: usiz
     )
 }
 
-pub(super) fn collect(table: &Table, retention: Duration, limit: usize) -> String {
+pub(super) fn collect(table: &TableName, retention: Duration, limit: usize) -> String {
     let table = table.quoted();
     format!(
         "{ALONE}delete from {table} where lock_key in (select l.lock_key from {table} l \
@@ -283,7 +283,7 @@ and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') a
 (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
 
 /// `replicas` is the SQL expression that counts the replicas.
-pub(super) fn audit(table: &Table, replicas: &str) -> String {
+pub(super) fn audit(table: &TableName, replicas: &str) -> String {
     format!(
         "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
          current_setting('full_page_writes') as full_page_writes, \
@@ -295,7 +295,7 @@ pub(super) fn audit(table: &Table, replicas: &str) -> String {
          and o.oid <> t.oid and o.relkind in ('r', 'p') and o.relpersistence <> 't') as other_schema \
          from pg_class t where t.oid = '{}'::regclass",
         table.quoted(),
-        is_unqualified = !table.plain().contains('.'),
+        is_unqualified = !table.unquoted().contains('.'),
     )
 }
 
@@ -306,7 +306,7 @@ mod tests {
     /// `materialized` needs PostgreSQL 12, and 11 is supported.
     #[test]
     fn no_pin_uses_a_word_that_older_servers_do_not_know() {
-        let table = Table::default('"');
+        let table = TableName::default('"');
         let texts = [pin(&table, 2), pin_or_fail(&table, &[("k", FencingToken::new(7))])];
         assert!(texts.iter().all(|text| !text.contains("materialized")), "{texts:?}");
     }

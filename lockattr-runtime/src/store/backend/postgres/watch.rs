@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::queries;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
-use crate::store::support::sql::{Pool, Server, Table};
+use crate::store::support::sql::{Pool, SqlDriver, TableName};
 
 /// Applies to connecting, and to each request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,19 +21,19 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Receives notifications until that fails, and returns the reason.
-pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: Table, wakes: Broadcast) -> StoreError {
-    let options = match pool.login.options().await {
+pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: Broadcast) -> StoreError {
+    let options = match pool.connector.primary_options().await {
         Ok(options) => options,
         Err(why) => return StoreError::refused(why),
     };
     let address = Postgres::address(&options);
     StoreError::refused(match receive(options, &table, &wakes).await {
         Ok(()) => "the `LISTEN` connection was lost".to_owned(),
-        Err(error) => Postgres::explain_connect(&error, &address).0,
+        Err(error) => Postgres::explain_connect_error(&error, &address).0,
     })
 }
 
-async fn receive(options: PgConnectOptions, table: &Table, wakes: &Broadcast) -> Result<(), Error> {
+async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast) -> Result<(), Error> {
     // The driver's listener accepts only a connection from a pool.
     let pool = PgPoolOptions::new()
         .max_connections(1)
@@ -61,12 +61,12 @@ async fn receive(options: PgConnectOptions, table: &Table, wakes: &Broadcast) ->
             timeout(TIMEOUT, subscribe).await.map_err(|_| timed_out())??;
             subscribed = channel;
             // The server does not repeat earlier notifications. This makes every waiter poll once.
-            wakes.miss();
+            wakes.notify_lagged();
         }
         let next_check = Instant::now() + CHECK_INTERVAL;
         while let Ok(received) = timeout_at(next_check, listener.try_recv()).await {
             let Some(notification) = received? else { return Ok(()) };
-            wakes.send(&Arc::from(notification.payload()));
+            wakes.notify_freed(&Arc::from(notification.payload()));
         }
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
         }
     }
     if connection.endpoint.is_unverified() {
-        all.findings.push(tls::unverified(Level::P2));
+        all.findings.push(tls::unverified_finding(Level::P2));
     }
     Ok(all)
 }

@@ -144,7 +144,7 @@ pub(super) fn is_closed(error: &RedisError) -> bool {
 /// Why connecting failed.
 pub(super) fn of_connecting(error: &RedisError) -> String {
     let text = error.to_string();
-    if let Some(why) = tls::explain(&text) {
+    if let Some(why) = tls::explain_certificate_error(&text) {
         let opt_out = if text.contains("invalid peer certificate") {
             ". As a last resort, `insecure=true` skips verification"
         } else {

@@ -9,7 +9,7 @@ use super::connection::topology::sentinel::Sentinels;
 use super::connection::transport::config::{Config, HOUR, RETENTION};
 use super::{RedisStore, url};
 use crate::error::{LockError, Step};
-use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
 /// Options for a [`RedisStore`].
 ///
@@ -89,7 +89,7 @@ impl RedisOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.config.giver = Some(Giver::new(give));
+        self.config.giver = Some(CredentialsProvider::new(give));
         self
     }
 

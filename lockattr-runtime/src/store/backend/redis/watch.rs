@@ -20,7 +20,7 @@ pub(super) fn watch(connection: &Arc<Connection>) -> Option<Watch> {
     let keeper = node.keeper().ok()?;
     let releaser = Arc::clone(connection);
     // Created first, so that it is notified when the subscription starts.
-    let watch = node.hints.watch_turns(move |queue_grant| Arc::clone(&releaser).give_back(queue_grant));
+    let watch = node.hints.watch_with_grants(move |queue_grant| Arc::clone(&releaser).give_back(queue_grant));
     node.subscribe(keeper, Arc::<Connection>::downgrade(connection));
     Some(watch)
 }

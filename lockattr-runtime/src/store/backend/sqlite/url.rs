@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::SqliteOptions;
 use super::connection::path::has_drive;
-use crate::store::support::url::{decoded, split, unknown};
+use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
 
 /// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
 const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
@@ -48,7 +48,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
                 ));
             }
             _ => {
-                return Err(unknown(
+                return Err(unknown_parameter_error(
                     rest,
                     name,
                     "`allow_network_file_system=true` or `=false`, and `busy_timeout=` in seconds",
@@ -56,7 +56,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
             }
         };
     }
-    let path = decoded(path)
+    let path = percent_decode(path)
         .ok_or("the `sqlite:` path is not correctly percent-encoded; write a literal `%` as `%25`")?;
     // In `sqlite:///C:/locks.db`, the third slash is not part of the path.
     let path = path.strip_prefix('/').filter(|rest| has_drive(rest)).unwrap_or(&path);
@@ -68,5 +68,5 @@ fn has_login(path: &str, query: &str) -> bool {
     let first = path.split('/').next().unwrap_or_default();
     // A `/` or `?` in the password moves the `@` further back. An existing directory, such as `C:`, is not a login.
     let is_cut = first.contains(':') && (path.contains('@') || query.contains('@'));
-    first.contains('@') || is_cut && !decoded(first).is_some_and(|first| Path::new(&first).is_dir())
+    first.contains('@') || is_cut && !percent_decode(first).is_some_and(|first| Path::new(&first).is_dir())
 }

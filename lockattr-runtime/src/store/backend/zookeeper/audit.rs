@@ -5,7 +5,7 @@ use zookeeper_client::{Client, Error};
 use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::audit::FEW_MEMBERS;
+use crate::store::support::audit::FEW_MEMBERS_FINDING;
 
 pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
     let members = members(connection).await?;
@@ -15,7 +15,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
         findings.push(Finding::new(Level::P2, text));
     }
     if members.is_some_and(|members| members < 3) {
-        findings.push(Finding::new(Level::P2, FEW_MEMBERS));
+        findings.push(Finding::new(Level::P2, FEW_MEMBERS_FINDING));
     }
     Ok(Audit::new(Level::P2, findings))
 }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::store::support::url::decoded;
+use crate::store::support::url::percent_decode;
 
 /// Builds the paths below the store's root.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ impl Codec {
 
 /// Decodes the last segment of a path into a key.
 pub(super) fn key(name: &str) -> Option<String> {
-    decoded(name)
+    percent_decode(name)
 }
 
 fn encoded(key: &str) -> String {

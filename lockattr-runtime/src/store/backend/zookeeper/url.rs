@@ -21,7 +21,7 @@ impl ZooKeeperOptions {
             if name != "backup" || address.add_hosts(&value, PORT).is_none() {
                 return Err(format!(
                     "{} is unsupported or invalid; ZooKeeper accepts `ca=`, `cert=`, `key=` and `backup=host:port`",
-                    split::describe(split::at_query(url).1, &name)
+                    split::describe_parameter(split::at_query(url).1, &name)
                 ));
             }
         }

@@ -23,7 +23,7 @@ pub(super) async fn listen(records: Arc<Records>, wakeups: Broadcast) -> StoreEr
         Err(error) => return StoreError::refused(error),
     };
     // The watch does not report earlier releases. This makes every waiter poll once.
-    wakeups.miss();
+    wakeups.notify_lagged();
     loop {
         let event = watch.changed().await;
         match event.event_type {
@@ -31,7 +31,7 @@ pub(super) async fn listen(records: Arc<Records>, wakeups: Broadcast) -> StoreEr
             EventType::NodeDeleted => {
                 let name = event.path.strip_prefix(&marks).and_then(|path| path.strip_prefix('/'));
                 if let Some(key) = name.and_then(codec::key) {
-                    wakeups.send(&key.into());
+                    wakeups.notify_freed(&key.into());
                 }
             }
             _ => {}

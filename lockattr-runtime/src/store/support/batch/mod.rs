@@ -5,7 +5,7 @@
 //!
 //! Invariants: those of `dispatch` hold for each request in a batch.
 
-mod lane;
+mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
-pub(crate) use self::lane::Batch;
-use self::lane::Lane;
+pub(crate) use self::queue::Batch;
+use self::queue::BatchQueue;
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Released};
 use crate::store::dispatch;
@@ -26,7 +26,7 @@ use crate::store::dispatch;
 const MAX_HOLDER_BYTES: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub(crate) enum BatchKind {
     Acquire,
     Renew,
     Release,
@@ -49,27 +49,27 @@ impl Applied {
         Self { last_token, remaining, is_not_held: false }
     }
 
-    pub(crate) fn grant(self, lease: &Lease) -> Acquired {
+    pub(crate) fn into_grant(self, lease: &Lease) -> Acquired {
         let first = self.last_token.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
         Acquired::Granted { token: FencingToken::new(first), remaining: self.remaining }
     }
 }
 
 /// The applied requests, by their index in [`Batch::leases`]. The others have had no effect.
-pub(crate) type Response = Result<Vec<(usize, Applied)>, StoreError>;
+pub(crate) type BatchResult = Result<Vec<(usize, Applied)>, StoreError>;
 
 /// What a backend provides for batching.
-pub(crate) trait Backend: Clone + Send + Sync + 'static {
+pub(crate) trait BatchBackend: Clone + Send + Sync + 'static {
     /// The maximum number of requests in a batch.
     const MAX_SIZE: usize = 256;
 
     fn batcher(&self) -> &Batcher;
 
     /// Sends a batch. An error goes to all its requests, so one that a single key may have caused must not be returned.
-    fn send(&self, batch: Arc<Batch>) -> impl Future<Output = Response> + Send;
+    fn send(&self, batch: Arc<Batch>) -> impl Future<Output = BatchResult> + Send;
 
     /// Releases one lease, and returns whether it was this owner's.
-    fn release_alone(&self, lease: &Lease) -> impl Future<Output = Result<bool, StoreError>> + Send;
+    fn release_unbatched(&self, lease: &Lease) -> impl Future<Output = Result<bool, StoreError>> + Send;
 
     /// Copies a batch's error for one of its requests.
     fn copy_error(error: &StoreError) -> StoreError {
@@ -85,7 +85,7 @@ pub(crate) fn copy_error(error: &StoreError) -> StoreError {
 
 /// The batching state of one store.
 pub(crate) struct Batcher {
-    lanes: [Arc<Lane>; 3],
+    queues: [Arc<BatchQueue>; 3],
     in_progress: AtomicUsize,
     threshold: AtomicUsize,
     /// Skipped releases may wait for pinned rows, and must leave a connection to later batches.
@@ -96,7 +96,7 @@ impl Batcher {
     /// Batches a request if `threshold` others are in progress.
     pub(crate) fn new(threshold: usize) -> Self {
         Self {
-            lanes: Default::default(),
+            queues: Default::default(),
             in_progress: AtomicUsize::new(0),
             threshold: AtomicUsize::new(threshold),
             skipped_releases: Semaphore::new(threshold.div_ceil(2)),
@@ -109,20 +109,20 @@ impl Batcher {
     }
 
     /// Counts a request, and returns whether to batch it.
-    fn enter(&self, lease: &Lease) -> (InProgress<'_>, bool) {
+    fn begin_request(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
         let others = self.in_progress.fetch_add(1, Ordering::Relaxed);
         let is_batched = others >= self.threshold.load(Ordering::Relaxed)
             && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
             // An operation that holds a dispatcher slot while it waits for a batch could leave no slot for that batch.
             && !dispatch::has_slot();
-        (InProgress(&self.in_progress), is_batched)
+        (InProgressGuard(&self.in_progress), is_batched)
     }
 }
 
 /// Counts a request as in progress until it is dropped.
-pub(crate) struct InProgress<'a>(&'a AtomicUsize);
+pub(crate) struct InProgressGuard<'a>(&'a AtomicUsize);
 
-impl Drop for InProgress<'_> {
+impl Drop for InProgressGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -131,38 +131,41 @@ impl Drop for InProgress<'_> {
 pub(crate) enum Route<'a> {
     Batched(Applied),
     /// The caller sends the request itself, and keeps the guard meanwhile.
-    Alone(InProgress<'a>),
+    Unbatched(InProgressGuard<'a>),
 }
 
 /// Sends an acquisition or a renewal in a batch, if the store is busy.
 pub(crate) async fn route<'a>(
-    store: &'a impl Backend,
-    kind: Verb,
+    store: &'a impl BatchBackend,
+    kind: BatchKind,
     lease: &Lease,
 ) -> Result<Route<'a>, StoreError> {
-    let (in_progress, is_batched) = store.batcher().enter(lease);
+    let (in_progress, is_batched) = store.batcher().begin_request(lease);
     if !is_batched {
-        return Ok(Route::Alone(in_progress));
+        return Ok(Route::Unbatched(in_progress));
     }
-    Ok(submit(store, kind, lease).await?.map_or(Route::Alone(in_progress), Route::Batched))
+    Ok(submit(store, kind, lease).await?.map_or(Route::Unbatched(in_progress), Route::Batched))
 }
 
 /// Releases a lease, in a batch if the store is busy. Returns `None` if the record has to be read.
-pub(crate) async fn release(store: &impl Backend, lease: &Lease) -> Result<Option<Released>, StoreError> {
-    let (_in_progress, is_batched) = store.batcher().enter(lease);
+pub(crate) async fn release(
+    store: &impl BatchBackend,
+    lease: &Lease,
+) -> Result<Option<Released>, StoreError> {
+    let (_in_progress, is_batched) = store.batcher().begin_request(lease);
     let _permit = if is_batched {
-        if let Some(applied) = submit(store, Verb::Release, lease).await? {
+        if let Some(applied) = submit(store, BatchKind::Release, lease).await? {
             return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));
         }
         dispatch::wait_in_queue(store.batcher().skipped_releases.acquire()).await?.ok()
     } else {
         None
     };
-    Ok(store.release_alone(lease).await?.then_some(Released::Released))
+    Ok(store.release_unbatched(lease).await?.then_some(Released::Released))
 }
 
-async fn submit(store: &impl Backend, kind: Verb, lease: &Lease) -> lane::Outcome {
-    let outcome = store.batcher().lanes[kind as usize].request(store, kind, lease.clone()).await;
+async fn submit(store: &impl BatchBackend, kind: BatchKind, lease: &Lease) -> queue::Outcome {
+    let outcome = store.batcher().queues[kind as usize].request(store, kind, lease.clone()).await;
     if matches!(outcome, Ok(Some(_))) {
         dispatch::mark_started();
     }

@@ -14,7 +14,7 @@ use crate::store::dispatch::{Dispatcher, Limits, Priority};
 const STALL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fate {
+enum RequestState {
     InFlight,
     Applied,
     Skipped,
@@ -22,124 +22,137 @@ enum Fate {
 }
 
 #[derive(Default)]
-struct Ledger {
-    random: u64,
-    fates: HashMap<(Owner, usize), Fate>,
-    gone: HashSet<Owner>,
-    largest: usize,
+struct History {
+    rng_state: u64,
+    states: HashMap<(Owner, usize), RequestState>,
+    cancelled: HashSet<Owner>,
+    largest_batch: usize,
     /// A panic in a spawned task would look like an unknown outcome.
     violations: Vec<&'static str>,
 }
 
 #[derive(Clone)]
-struct Simulated(Arc<Batcher>, Arc<Mutex<Ledger>>, Dispatcher);
+struct SimulatedBackend(Arc<Batcher>, Arc<Mutex<History>>, Dispatcher);
 
-impl Simulated {
+impl SimulatedBackend {
     fn new(random: u64) -> Self {
-        let ledger = Ledger { random, ..Ledger::default() };
+        let ledger = History { rng_state: random, ..History::default() };
         let batcher = Batcher { threshold: AtomicUsize::new(0), ..Batcher::new(2) };
         Self(Arc::new(batcher), Arc::new(Mutex::new(ledger)), Dispatcher::simulated(Limits::MULTIPLEXED))
     }
 
     /// Sends a request through a batch, as one operation.
-    async fn submit(&self, kind: Verb, lease: &Lease) -> lane::Outcome {
+    async fn submit(&self, kind: BatchKind, lease: &Lease) -> queue::Outcome {
         let priority = match kind {
-            Verb::Acquire => Priority::Acquisition(lease.owner),
-            Verb::Renew => Priority::Renewal,
-            Verb::Release => Priority::Release(lease.owner),
+            BatchKind::Acquire => Priority::Acquisition(lease.owner),
+            BatchKind::Renew => Priority::Renewal,
+            BatchKind::Release => Priority::Release(lease.owner),
         };
         let (store, lease) = (self.clone(), lease.clone());
         let work = async move {
             match kind {
-                Verb::Release => Ok(release(&store, &lease).await?.map(|_| Applied::default())),
+                BatchKind::Release => Ok(release(&store, &lease).await?.map(|_| Applied::default())),
                 _ => submit(&store, kind, &lease).await,
             }
         };
         self.2.run(priority, work).await
     }
 
-    fn below(&self, limit: u64) -> u64 {
-        random::next(&mut self.1.lock().random) % limit
+    fn random_below(&self, limit: u64) -> u64 {
+        random::next(&mut self.1.lock().rng_state) % limit
     }
 
-    fn millis(&self, limit: u64) -> Duration {
-        Duration::from_millis(self.below(limit))
+    fn random_delay(&self, limit: u64) -> Duration {
+        Duration::from_millis(self.random_below(limit))
     }
 
-    fn fate(&self, lease: &Lease, kind: Verb) -> Option<Fate> {
-        self.1.lock().fates.get(&(lease.owner, kind as usize)).copied()
+    fn request_state(&self, lease: &Lease, kind: BatchKind) -> Option<RequestState> {
+        self.1.lock().states.get(&(lease.owner, kind as usize)).copied()
     }
 
-    fn record(&self, lease: &Lease, kind: Verb, fate: Fate) -> Option<Fate> {
-        self.1.lock().fates.insert((lease.owner, kind as usize), fate)
+    fn record(&self, lease: &Lease, kind: BatchKind, fate: RequestState) -> Option<RequestState> {
+        self.1.lock().states.insert((lease.owner, kind as usize), fate)
     }
 
-    fn forbid(&self, happened: bool, what: &'static str) {
+    fn record_violation_if(&self, happened: bool, what: &'static str) {
         self.1.lock().violations.extend(happened.then_some(what));
     }
 
-    async fn call(self, lease: Lease) {
-        for kind in [Verb::Acquire, Verb::Renew, Verb::Release] {
-            if kind == Verb::Renew && self.1.lock().gone.contains(&lease.owner) {
+    async fn run_lifecycle(self, lease: Lease) {
+        for kind in [BatchKind::Acquire, BatchKind::Renew, BatchKind::Release] {
+            if kind == BatchKind::Renew && self.1.lock().cancelled.contains(&lease.owner) {
                 continue;
             }
-            let limit = if self.below(3) == 0 { self.millis(30) } else { Duration::from_secs(1) };
+            let limit =
+                if self.random_below(3) == 0 { self.random_delay(30) } else { Duration::from_secs(1) };
             let outcome = timeout(limit, self.submit(kind, &lease)).await;
-            match (outcome, self.fate(&lease, kind)) {
-                (Ok(Ok(Some(applied))), Some(Fate::Applied)) => {
-                    assert!(kind == Verb::Release || applied.remaining == lease.ttl, "another's response");
+            match (outcome, self.request_state(&lease, kind)) {
+                (Ok(Ok(Some(applied))), Some(RequestState::Applied)) => {
+                    assert!(
+                        kind == BatchKind::Release || applied.remaining == lease.ttl,
+                        "another's response"
+                    );
                 }
-                (Ok(Ok(None)), None | Some(Fate::Skipped)) => {}
-                (Ok(Err(error)), fate @ (None | Some(Fate::Unknown))) => {
+                (Ok(Ok(None)), None | Some(RequestState::Skipped)) => {}
+                (Ok(Err(error)), fate @ (None | Some(RequestState::Unknown))) => {
                     assert_eq!(error.is_unknown(), fate.is_some());
                 }
-                (Err(_), _) => drop(self.1.lock().gone.insert(lease.owner)),
+                (Err(_), _) => drop(self.1.lock().cancelled.insert(lease.owner)),
                 mismatch => panic!("{mismatch:?}"),
             }
         }
         sleep(3 * STALL).await;
         assert!(
-            matches!(self.fate(&lease, Verb::Release), Some(Fate::Applied | Fate::Unknown)),
+            matches!(
+                self.request_state(&lease, BatchKind::Release),
+                Some(RequestState::Applied | RequestState::Unknown)
+            ),
             "not released"
         );
     }
 }
 
-impl Backend for Simulated {
+impl BatchBackend for SimulatedBackend {
     fn batcher(&self) -> &Batcher {
         &self.0
     }
 
-    async fn send(&self, batch: Arc<Batch>) -> Response {
-        let kind = batch.verb;
-        sleep(if self.below(20) == 0 { STALL } else { self.millis(10) }).await;
-        if kind != Verb::Release && self.below(10) == 0 {
+    async fn send(&self, batch: Arc<Batch>) -> BatchResult {
+        let kind = batch.kind;
+        sleep(if self.random_below(20) == 0 { STALL } else { self.random_delay(10) }).await;
+        if kind != BatchKind::Release && self.random_below(10) == 0 {
             return Err(StoreError::refused("no connection"));
         }
         let leases = batch.leases();
-        self.forbid(!leases.is_sorted_by(|a, b| a.key < b.key), "keys are repeated or unsorted");
-        let largest = self.1.lock().largest.max(leases.len());
-        self.1.lock().largest = largest;
+        self.record_violation_if(!leases.is_sorted_by(|a, b| a.key < b.key), "keys are repeated or unsorted");
+        let largest = self.1.lock().largest_batch.max(leases.len());
+        self.1.lock().largest_batch = largest;
         for lease in leases {
-            let is_cancelled = self.1.lock().gone.contains(&lease.owner);
-            self.forbid(kind != Verb::Release && is_cancelled, "sent without a caller");
-            self.forbid(self.fate(lease, Verb::Acquire) == Some(Fate::InFlight), "overtook its acquisition");
-            self.forbid(self.record(lease, kind, Fate::InFlight).is_some(), "sent twice");
+            let is_cancelled = self.1.lock().cancelled.contains(&lease.owner);
+            self.record_violation_if(kind != BatchKind::Release && is_cancelled, "sent without a caller");
+            self.record_violation_if(
+                self.request_state(lease, BatchKind::Acquire) == Some(RequestState::InFlight),
+                "overtook its acquisition",
+            );
+            self.record_violation_if(
+                self.record(lease, kind, RequestState::InFlight).is_some(),
+                "sent twice",
+            );
         }
-        sleep(if self.below(10) == 0 { STALL } else { self.millis(40) }).await;
-        let (is_lost, mut applied) = (self.below(10) == 0, Vec::new());
+        sleep(if self.random_below(10) == 0 { STALL } else { self.random_delay(40) }).await;
+        let (is_lost, mut applied) = (self.random_below(10) == 0, Vec::new());
         for (index, lease) in leases.iter().enumerate() {
-            let fate = if self.below(5) == 0 { Fate::Skipped } else { Fate::Applied };
-            self.record(lease, kind, if is_lost { Fate::Unknown } else { fate });
-            applied.extend((fate == Fate::Applied).then_some((index, Applied::new(1, lease.ttl))));
+            let fate = if self.random_below(5) == 0 { RequestState::Skipped } else { RequestState::Applied };
+            self.record(lease, kind, if is_lost { RequestState::Unknown } else { fate });
+            applied.extend((fate == RequestState::Applied).then_some((index, Applied::new(1, lease.ttl))));
         }
         if is_lost { Err(StoreError::unknown("no response")) } else { Ok(applied) }
     }
 
-    async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
-        sleep(self.millis(10)).await;
-        let before = self.record(lease, Verb::Release, Fate::Applied);
-        self.forbid(!matches!(before, None | Some(Fate::Skipped)), "released twice");
+    async fn release_unbatched(&self, lease: &Lease) -> Result<bool, StoreError> {
+        sleep(self.random_delay(10)).await;
+        let before = self.record(lease, BatchKind::Release, RequestState::Applied);
+        self.record_violation_if(!matches!(before, None | Some(RequestState::Skipped)), "released twice");
         Ok(true)
     }
 }
@@ -149,33 +162,35 @@ fn lease(key: u64, seconds: u64) -> Lease {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_request_learns_its_own_outcome_under_faults() {
+async fn every_request_gets_its_own_outcome_under_faults() {
     let mut largest = 0;
     for seed in 0..20 {
         eprintln!("seed {seed}");
-        let (store, mut calls) = (Simulated::new(seed), JoinSet::new());
+        let (store, mut calls) = (SimulatedBackend::new(seed), JoinSet::new());
         for n in 0..600 {
-            calls.spawn(store.clone().call(lease(store.below(1000), n)));
-            if store.below(1 + seed * seed) == 0 {
-                sleep(store.millis(20)).await;
+            calls.spawn(store.clone().run_lifecycle(lease(store.random_below(1000), n)));
+            if store.random_below(1 + seed * seed) == 0 {
+                sleep(store.random_delay(20)).await;
             }
         }
         calls.join_all().await;
         assert_eq!(store.1.lock().violations.first(), None);
         assert_eq!(Arc::strong_count(&store.0), 1, "a task keeps the idle store alive");
-        largest = largest.max(store.1.lock().largest);
+        largest = largest.max(store.1.lock().largest_batch);
     }
-    assert_eq!(largest, Simulated::MAX_SIZE);
+    assert_eq!(largest, SimulatedBackend::MAX_SIZE);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_batch_does_not_hold_up_the_next() {
-    let store = Simulated::new(1);
+    let store = SimulatedBackend::new(1);
     let started = Instant::now();
     for key in 0..200 {
         let lease = lease(key, 1);
-        let outcome = timeout(STALL / 4, store.submit(Verb::Renew, &lease)).await;
-        assert!(outcome.is_ok() || store.fate(&lease, Verb::Renew) == Some(Fate::InFlight));
+        let outcome = timeout(STALL / 4, store.submit(BatchKind::Renew, &lease)).await;
+        assert!(
+            outcome.is_ok() || store.request_state(&lease, BatchKind::Renew) == Some(RequestState::InFlight)
+        );
     }
     assert!(started.elapsed() > 4 * STALL, "too few batches stalled");
 }
@@ -184,7 +199,7 @@ async fn a_stalled_batch_does_not_hold_up_the_next() {
 fn requests_are_batched_only_while_others_are_in_progress() {
     let (batcher, lease) = (Batcher::new(2), lease(0, 1));
     for _ in 0..2 {
-        let entered = [(); 3].map(|()| batcher.enter(&lease));
+        let entered = [(); 3].map(|()| batcher.begin_request(&lease));
         assert_eq!(entered.map(|(_, is_batched)| is_batched), [false, false, true]);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Failed, Row, Server, SqlStore, Table};
+use super::{QueryError, RecordRow, SqlDriver, SqlStore, TableName};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Released};
 use crate::store::adapter::cas::{FastAcquire, Snapshot};
@@ -11,43 +11,43 @@ use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Batch, Response};
+use crate::store::support::batch::{Batch, BatchResult};
 
 /// `None` if the key has no row. Otherwise the value that a conditional write compares besides the row's fields.
 pub(crate) type Version = Option<String>;
-pub(crate) type Reply<T> = Result<T, StoreError>;
+pub(crate) type StoreResult<T> = Result<T, StoreError>;
 
 /// The statements and record operations that differ between PostgreSQL and MySQL.
-pub(crate) trait Dialect: Server {
+pub(crate) trait Dialect: SqlDriver {
     const STORE_NAME: &'static str;
     const MAX_BATCH: usize = 256;
 
-    const DDL: fn(&Table) -> String;
+    const DDL: fn(&TableName) -> String;
     /// A statement that fails if the table is missing, incompatible or not readable.
-    const PROBE: fn(&Table) -> String;
-    const PAGE: fn(&Table, &str, Option<&str>, usize) -> String;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String;
     /// Whether another transaction has locked the row or the table.
-    const IS_LOCKED: fn(&Failed) -> bool;
+    const IS_LOCKED: fn(&QueryError) -> bool;
     /// Whether the server has aborted the statement in favour of a concurrent one.
-    const IS_CONFLICT: fn(&Failed) -> bool;
-    const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError;
+    const IS_CONFLICT: fn(&QueryError) -> bool;
+    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError;
 
     /// Statements that return a row for each key, with the server's time.
-    fn read(table: &Table, keys: &[&str]) -> String;
-    fn decode(row: &Self::Row) -> Reply<Row>;
-    fn version(row: &Self::Row, decoded: &Row) -> Reply<Version>;
+    fn read_query(table: &TableName, keys: &[&str]) -> String;
+    fn decode(row: &Self::Row) -> StoreResult<RecordRow>;
+    fn version(row: &Self::Row, decoded: &RecordRow) -> StoreResult<Version>;
 
-    fn explain(store: &SqlStore<Self>, failed: Failed) -> impl Future<Output = StoreError> + Send;
+    fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> impl Future<Output = StoreError> + Send;
 
     /// Checks that the server accepts writes and has a compatible table.
-    fn check(store: &SqlStore<Self>) -> impl Future<Output = Reply<()>> + Send;
-    fn audit(store: &SqlStore<Self>) -> impl Future<Output = Reply<Audit>> + Send;
+    fn check(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;
+    fn audit(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<Audit>> + Send;
     fn location(store: &SqlStore<Self>) -> Option<String>;
     fn collect(
         store: &SqlStore<Self>,
         retention: Duration,
         limit: usize,
-    ) -> impl Future<Output = Reply<usize>> + Send;
+    ) -> impl Future<Output = StoreResult<usize>> + Send;
 
     /// This method and the next four implement their counterparts in `CasBackend` and `BatchBackend`.
     fn replace(
@@ -56,14 +56,20 @@ pub(crate) trait Dialect: Server {
         snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> impl Future<Output = Result<bool, Failed>> + Send;
-    fn acquire_alone(
+    ) -> impl Future<Output = Result<bool, QueryError>> + Send;
+    fn acquire_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,
-    ) -> impl Future<Output = Reply<FastAcquire<Version>>> + Send;
-    fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> impl Future<Output = Reply<bool>> + Send;
-    fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> impl Future<Output = Reply<bool>> + Send;
-    fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> impl Future<Output = Response> + Send;
+    ) -> impl Future<Output = StoreResult<FastAcquire<Version>>> + Send;
+    fn renew_unbatched(
+        store: &SqlStore<Self>,
+        lease: &Lease,
+    ) -> impl Future<Output = StoreResult<bool>> + Send;
+    fn release_unbatched(
+        store: &SqlStore<Self>,
+        lease: &Lease,
+    ) -> impl Future<Output = StoreResult<bool>> + Send;
+    fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> impl Future<Output = BatchResult> + Send;
 
     fn supports(_store: &SqlStore<Self>, feature: Feature) -> bool {
         feature.is_supported_by_rules()
@@ -77,14 +83,14 @@ pub(crate) trait Dialect: Server {
         store: &SqlStore<Self>,
         lease: &Lease,
         request: WaitlistRequest,
-    ) -> impl Future<Output = Reply<WaitlistStatus>> + Send {
+    ) -> impl Future<Output = StoreResult<WaitlistStatus>> + Send {
         store.update_waitlist(lease, request)
     }
 
     fn acquire_many(
         store: &SqlStore<Self>,
         leases: &[Lease],
-    ) -> impl Future<Output = Reply<AcquiredMany>> + Send {
+    ) -> impl Future<Output = StoreResult<AcquiredMany>> + Send {
         dispatched::acquire_many(store, leases)
     }
 
@@ -92,7 +98,7 @@ pub(crate) trait Dialect: Server {
         store: &SqlStore<Self>,
         leases: &[Lease],
         keep: Option<Duration>,
-    ) -> impl Future<Output = Reply<Vec<Released>>> + Send {
+    ) -> impl Future<Output = StoreResult<Vec<Released>>> + Send {
         dispatched::release_many(store, leases, keep)
     }
 }

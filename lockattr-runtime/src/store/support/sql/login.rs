@@ -8,30 +8,30 @@ use std::time::Duration;
 use sqlx::{ConnectOptions as _, Connection as _, Database, Pool};
 use tokio::time::timeout;
 
-use super::server::{Failed, Options, Server};
+use super::driver::{Options, QueryError, SqlDriver};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::credentials::Giver;
+use crate::store::support::credentials::CredentialsProvider;
 use crate::store::support::tls;
 
 /// Applies to each host. A login over TLS takes up to nine round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-const ANY_PUBLIC_CERTIFICATE: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
+const ANY_PUBLIC_CERTIFICATE_WARNING: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
     system's CAs, so it accepts any host's public certificate; use `sslmode=verify-full`";
-const SYSTEM_CAS: &str = "the system's CAs are trusted in addition to the configured one";
+const SYSTEM_CAS_FINDING: &str = "the system's CAs are trusted in addition to the configured one";
 
 /// Where the settings come from.
-pub(crate) enum Settings<DB: Database> {
-    Own(Options<DB>),
-    Url(Target<Options<DB>>),
+pub(crate) enum SettingsSource<DB: Database> {
+    Explicit(Options<DB>),
+    Url(ParsedUrl<Options<DB>>),
     /// The application may change its pool's settings, for example to rotate a password.
     Pool(Pool<DB>),
 }
 
 /// A parsed URL.
 #[cfg_attr(test, derive(Debug))]
-pub(crate) struct Target<O> {
+pub(crate) struct ParsedUrl<O> {
     /// Never empty.
     pub(crate) hosts: Vec<O>,
     /// Whether the URL opts out of certificate verification, or names a CA that is not used.
@@ -42,49 +42,49 @@ pub(crate) struct Target<O> {
     pub(crate) warnings: Vec<String>,
 }
 
-pub(crate) struct Login<DB: Database> {
-    settings: Settings<DB>,
-    giver: Option<Giver>,
+pub(crate) struct Connector<DB: Database> {
+    settings: SettingsSource<DB>,
+    provider: Option<CredentialsProvider>,
     /// The index of the last known primary.
     primary: AtomicUsize,
 }
 
-pub(super) struct NotConnected {
-    pub(super) why: Failed,
+pub(super) struct ConnectError {
+    pub(super) error: QueryError,
     /// Whether a server responded with an error, so that open connections may still work.
     pub(super) is_from_server: bool,
 }
 
-impl From<String> for NotConnected {
+impl From<String> for ConnectError {
     fn from(why: String) -> Self {
-        Self { why: StoreError::refused(why).into(), is_from_server: false }
+        Self { error: StoreError::refused(why).into(), is_from_server: false }
     }
 }
 
-impl<DB: Server> Login<DB> {
-    pub(crate) fn new(settings: Settings<DB>, provider: Option<Giver>) -> Self {
-        let login = Self { settings, giver: provider, primary: AtomicUsize::new(0) };
+impl<DB: SqlDriver> Connector<DB> {
+    pub(crate) fn new(settings: SettingsSource<DB>, provider: Option<CredentialsProvider>) -> Self {
+        let login = Self { settings, provider, primary: AtomicUsize::new(0) };
         for warning in login.warnings() {
             tracing::warn!("{warning}");
         }
         login
     }
 
-    fn target(&self) -> Option<&Target<Options<DB>>> {
+    fn parsed_url(&self) -> Option<&ParsedUrl<Options<DB>>> {
         match &self.settings {
-            Settings::Url(target) => Some(target),
-            Settings::Own(_) | Settings::Pool(_) => None,
+            SettingsSource::Url(target) => Some(target),
+            SettingsSource::Explicit(_) | SettingsSource::Pool(_) => None,
         }
     }
 
     fn warnings(&self) -> Vec<&str> {
         let mut warnings = Vec::new();
-        if let Some(target) = self.target() {
-            warnings.extend(target.is_unverified.then_some(tls::UNVERIFIED));
+        if let Some(target) = self.parsed_url() {
+            warnings.extend(target.is_unverified.then_some(tls::UNVERIFIED_WARNING));
             warnings.extend(target.warnings.iter().map(String::as_str));
         }
         if self.hosts().iter().any(DB::skips_hostname_check) {
-            warnings.push(ANY_PUBLIC_CERTIFICATE);
+            warnings.push(ANY_PUBLIC_CERTIFICATE_WARNING);
         }
         warnings
     }
@@ -92,12 +92,12 @@ impl<DB: Server> Login<DB> {
     /// The settings for each host, without credentials from the provider.
     pub(crate) fn hosts(&self) -> Vec<Options<DB>> {
         let hosts = match &self.settings {
-            Settings::Own(options) => vec![options.clone()],
-            Settings::Url(target) => target.hosts.clone(),
-            Settings::Pool(pool) => vec![(*pool.connect_options()).clone()],
+            SettingsSource::Explicit(options) => vec![options.clone()],
+            SettingsSource::Url(target) => target.hosts.clone(),
+            SettingsSource::Pool(pool) => vec![(*pool.connect_options()).clone()],
         };
         // The driver would log the statements, and they contain owners.
-        hosts.into_iter().map(|options| DB::adapt(options).disable_statement_logging()).collect()
+        hosts.into_iter().map(|options| DB::adjust_options(options).disable_statement_logging()).collect()
     }
 
     pub(crate) fn addresses(&self) -> String {
@@ -107,36 +107,36 @@ impl<DB: Server> Login<DB> {
     /// Adds the findings about the connection settings.
     pub(crate) fn audit(&self, mut audit: Audit) -> Audit {
         let warnings = self.warnings();
-        if warnings.is_empty() && self.target().is_some_and(|target| target.has_ca) {
-            audit.findings.push(Finding::new(Level::P2, SYSTEM_CAS));
+        if warnings.is_empty() && self.parsed_url().is_some_and(|target| target.has_ca) {
+            audit.findings.push(Finding::new(Level::P2, SYSTEM_CAS_FINDING));
         }
         audit.findings.extend(warnings.into_iter().map(|text| Finding::new(audit.level, text).urgent()));
         audit
     }
 
     /// The current settings for the last known primary.
-    pub(crate) async fn options(&self) -> Result<Options<DB>, String> {
-        Ok(self.with_credentials().await?.swap_remove(self.primary.load(Ordering::Relaxed)))
+    pub(crate) async fn primary_options(&self) -> Result<Options<DB>, String> {
+        Ok(self.hosts_with_credentials().await?.swap_remove(self.primary.load(Ordering::Relaxed)))
     }
 
-    async fn with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
-        let Some(provider) = &self.giver else { return Ok(self.hosts()) };
-        let credentials = provider.ask().await?;
+    async fn hosts_with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
+        let Some(provider) = &self.provider else { return Ok(self.hosts()) };
+        let credentials = provider.fetch().await?;
         let (user, password) = credentials.parts();
-        Ok(self.hosts().into_iter().map(|options| DB::log_in(options, user, password)).collect())
+        Ok(self.hosts().into_iter().map(|options| DB::with_credentials(options, user, password)).collect())
     }
 
     /// Leaks the application's pool, which a forked child does not own and must never drop.
-    pub(super) fn forget(&self) {
-        if let Settings::Pool(pool) = &self.settings {
+    pub(super) fn leak_pool(&self) {
+        if let SettingsSource::Pool(pool) = &self.settings {
             std::mem::forget(pool.clone());
         }
     }
 
     /// Connects to the only host, or to the first that accepts writes. It starts at the last known primary, so that
     /// an unreachable host delays only the failover.
-    pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, NotConnected> {
-        let hosts = self.with_credentials().await?;
+    pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, ConnectError> {
+        let hosts = self.hosts_with_credentials().await?;
         let first = self.primary.load(Ordering::Relaxed);
         let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
@@ -154,14 +154,17 @@ impl<DB: Server> Login<DB> {
                     "read-only".to_owned()
                 }
                 Ok(Err(error)) => {
-                    let (reason, is_permanent) = DB::explain_connect(&error, &address);
+                    let (reason, is_permanent) = DB::explain_connect_error(&error, &address);
                     is_rejected |= is_permanent;
                     has_tls_failed |= is_tls_failure(&error);
                     is_from_server |= error.as_database_error().is_some();
                     reason
                 }
                 Err(_) => {
-                    format!("connecting to the {} server timed out after {CONNECT_TIMEOUT:?}", DB::PRODUCT)
+                    format!(
+                        "connecting to the {} server timed out after {CONNECT_TIMEOUT:?}",
+                        DB::PRODUCT_NAME
+                    )
                 }
             };
             reasons.push(if hosts.len() > 1 { format!("{address}: {reason}") } else { reason });
@@ -170,12 +173,12 @@ impl<DB: Server> Login<DB> {
         if hosts.len() > 1 {
             why = format!("found no primary among the hosts ({why})");
         }
-        if let Some(target) = self.target().filter(|_| has_tls_failed) {
+        if let Some(target) = self.parsed_url().filter(|_| has_tls_failed) {
             why.extend(target.verification_notes.iter().flat_map(|note| [". ", note.as_str()]));
         }
         // A standby that accepts the login may yet be promoted.
         let why = StoreError::refused(why).not_retryable_if(is_rejected && !has_logged_in).into();
-        Err(NotConnected { why, is_from_server })
+        Err(ConnectError { error: why, is_from_server })
     }
 
     /// Returns `None` if the host must be writable and is not.
@@ -184,13 +187,13 @@ impl<DB: Server> Login<DB> {
         must_be_writable: bool,
     ) -> Result<Option<DB::Connection>, sqlx::Error> {
         let mut connection = DB::Connection::connect_with(options).await?;
-        if let Some(setup) = DB::GREETING
+        if let Some(setup) = DB::SESSION_SETUP
             && let Err(error) = DB::fetch(&mut connection, setup.to_owned()).await
-            && !error.as_database_error().is_some_and(DB::is_greeted)
+            && !error.as_database_error().is_some_and(DB::is_harmless_setup_error)
         {
             return Err(error);
         }
-        if let Some(query) = DB::IS_WRITABLE.filter(|_| must_be_writable)
+        if let Some(query) = DB::IS_WRITABLE_QUERY.filter(|_| must_be_writable)
             && DB::fetch(&mut connection, query.to_owned()).await?.is_empty()
         {
             connection.close().await.ok();

@@ -6,26 +6,26 @@
 //!
 //! Invariant: a user's text appears in a statement only as hexadecimal digits.
 
-mod commits;
 mod dialect;
+mod driver;
 mod login;
 mod options;
 mod pool;
 mod rows;
-mod server;
 mod store;
+mod stuck_commits;
 mod table;
 mod tls;
 pub(crate) mod url;
 
-pub(crate) use self::dialect::{Dialect, Reply, Version};
-pub(crate) use self::login::{Settings, Target};
+pub(crate) use self::dialect::{Dialect, StoreResult, Version};
+pub(crate) use self::driver::{QueryError, SqlDriver};
+pub(crate) use self::login::{ParsedUrl, SettingsSource};
 pub(crate) use self::options::SqlOptions;
 pub(crate) use self::pool::Pool;
-pub(crate) use self::rows::{Row, clock_us, hexadecimal, micros};
-pub(crate) use self::server::{Failed, Server};
+pub(crate) use self::rows::{RecordRow, clock_us, hexadecimal, micros};
 pub(crate) use self::store::SqlStore;
-pub(crate) use self::table::Table;
-pub(crate) use self::tls::{Mode, Resolved, channel_binding_note};
-pub(crate) use super::url::ignored;
-pub(crate) use super::url::{Place, check_places};
+pub(crate) use self::table::TableName;
+pub(crate) use self::tls::{SslMode, TlsConfig, channel_binding_note};
+pub(crate) use super::url::ignored_values;
+pub(crate) use super::url::{UrlComponent, check_components};

@@ -1,43 +1,43 @@
 //! The options that both dialects have.
 
-use super::Table;
-use crate::store::support::credentials::Giver;
+use super::TableName;
+use crate::store::support::credentials::CredentialsProvider;
 use crate::store::support::scheme::normalize;
-use crate::store::support::url::{parameters, unknown};
+use crate::store::support::url::{extract_lockattr_parameters, unknown_parameter_error};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SqlOptions {
-    pub(crate) table: Table,
+    pub(crate) table: TableName,
     pub(crate) migrate: bool,
-    pub(crate) credentials: Option<Giver>,
+    pub(crate) credentials: Option<CredentialsProvider>,
     quote: char,
 }
 
 impl SqlOptions {
     pub(crate) fn new(quote: char) -> Self {
-        Self { table: Table::default(quote), migrate: false, credentials: None, quote }
+        Self { table: TableName::default(quote), migrate: false, credentials: None, quote }
     }
 
     pub(crate) fn set_table(&mut self, name: &str) -> Result<(), String> {
-        self.table = Table::new(name, self.quote)?;
+        self.table = TableName::new(name, self.quote)?;
         Ok(())
     }
 
     /// Applies the URL's `lockattr_` parameters, and returns the URL without them. `notify` is `None` if the dialect
     /// has no notifications. `accepted` lists the valid parameters, for error messages.
-    pub(crate) fn apply(
+    pub(crate) fn apply_url(
         &mut self,
         url: &str,
         mut notify: Option<&mut bool>,
         accepted: &str,
     ) -> Result<String, String> {
-        let (for_driver, ours) = parameters(&normalize(url))?;
+        let (for_driver, ours) = extract_lockattr_parameters(&normalize(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.parse(), &mut notify) {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
                 ("lockattr_notify", Ok(flag), Some(notify)) => **notify = flag,
                 ("lockattr_table", ..) => self.set_table(&value)?,
-                _ => return Err(unknown(url, &name, accepted)),
+                _ => return Err(unknown_parameter_error(url, &name, accepted)),
             }
         }
         Ok(for_driver)

@@ -15,16 +15,16 @@ use crate::time::Moment;
 
 /// One record, and the time when it was read.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct RecordRow {
     pub(crate) key: Arc<str>,
-    pub(crate) entry: RecordData,
+    pub(crate) record: RecordData,
     pub(crate) at: ClockReading,
 }
 
-impl Row {
+impl RecordRow {
     /// Decodes the columns `lock_key`, `owner`, `last_owner`, `token`, `expires_us`, `ttl_us`, `granted_us`,
     /// `window_us`, `idle_us`, `host`, `pid`, `label` and `at_us`. Keys, owners, hosts and labels are hex-encoded.
-    pub(crate) fn read<R>(row: &R) -> Result<Self, StoreError>
+    pub(crate) fn decode<R>(row: &R) -> Result<Self, StoreError>
     where
         R: sqlx::Row,
         for<'a> &'a str: ColumnIndex<R>,
@@ -34,19 +34,22 @@ impl Row {
         i64: Type<R::Database>,
         R::Database: Database<Row = R>,
     {
-        let number = |column: &str| row.try_get::<Option<i64>, _>(column).map_err(damaged);
+        let number = |column: &str| row.try_get::<Option<i64>, _>(column).map_err(corrupt_record_error);
         let bytes = |column: &str| -> Result<Option<Vec<u8>>, StoreError> {
-            let Some(digits) = row.try_get::<Option<&str>, _>(column).map_err(damaged)? else {
+            let Some(digits) = row.try_get::<Option<&str>, _>(column).map_err(corrupt_record_error)? else {
                 return Ok(None);
             };
-            data_encoding::HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).map(Some).map_err(damaged)
+            data_encoding::HEXLOWER_PERMISSIVE
+                .decode(digits.as_bytes())
+                .map(Some)
+                .map_err(corrupt_record_error)
         };
         let text = |column: &str| -> Result<String, StoreError> {
-            String::from_utf8(bytes(column)?.unwrap_or_default()).map_err(damaged)
+            String::from_utf8(bytes(column)?.unwrap_or_default()).map_err(corrupt_record_error)
         };
         let owner = |column: &str| -> Result<Option<Owner>, StoreError> {
             let owner = bytes(column)?.map(|bytes| Uuid::from_slice(&bytes).map(Owner::from_uuid));
-            owner.transpose().map_err(damaged)
+            owner.transpose().map_err(corrupt_record_error)
         };
         let span = |column: &str| number(column).map(|micros| duration(micros.unwrap_or_default()));
         let key = text("lock_key")?;
@@ -54,13 +57,13 @@ impl Row {
         let required: &[&str] = if key.is_empty() { &["at_us"] } else { &["at_us", "token", "ttl_us"] };
         for column in required {
             if number(column)?.is_none_or(i64::is_negative) {
-                return Err(damaged(format_args!("`{column}` is null or negative")));
+                return Err(corrupt_record_error(format_args!("`{column}` is null or negative")));
             }
         }
         let entry = RecordData {
             owner: owner("owner")?,
             last_owner: owner("last_owner")?,
-            token: unsigned(number("token")?.unwrap_or_default()),
+            token: to_unsigned(number("token")?.unwrap_or_default()),
             expires: number("expires_us")?.map(moment),
             ttl: span("ttl_us")?,
             granted: moment(number("granted_us")?.unwrap_or_default()),
@@ -75,7 +78,7 @@ impl Row {
             queue: GrantQueue::default(),
         };
         let at = number("at_us")?.unwrap_or_default();
-        Ok(Self { key: key.into(), entry, at: ClockReading { now: moment(at), wall: duration(at) } })
+        Ok(Self { key: key.into(), record: entry, at: ClockReading { now: moment(at), wall: duration(at) } })
     }
 
     /// Whether there is a record. If there is none, some statements still return a row with the time.
@@ -84,20 +87,20 @@ impl Row {
     }
 
     pub(crate) fn into_record(self) -> Record {
-        self.entry.to_record(self.key, self.at)
+        self.record.to_record(self.key, self.at)
     }
 }
 
-fn damaged(error: impl std::fmt::Display) -> StoreError {
+fn corrupt_record_error(error: impl std::fmt::Display) -> StoreError {
     StoreError::refused(format!("a record of the table cannot be read: {error}")).not_retryable()
 }
 
-fn unsigned(number: i64) -> u64 {
+fn to_unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or_default()
 }
 
 fn duration(micros: i64) -> Duration {
-    Duration::from_micros(unsigned(micros))
+    Duration::from_micros(to_unsigned(micros))
 }
 
 fn moment(micros: i64) -> Moment {
@@ -106,8 +109,8 @@ fn moment(micros: i64) -> Moment {
 
 /// Whole microseconds for a statement. At most a millennium, which both servers can add to their time.
 pub(crate) fn micros(span: Duration) -> i64 {
-    const MOST: i64 = 1000 * 365 * 24 * 60 * 60 * 1_000_000;
-    i64::try_from(span.as_micros()).unwrap_or(MOST).min(MOST)
+    const MAX_MICROS: i64 = 1000 * 365 * 24 * 60 * 60 * 1_000_000;
+    i64::try_from(span.as_micros()).unwrap_or(MAX_MICROS).min(MAX_MICROS)
 }
 
 /// Converts to the server's microseconds since 1970, as in [`RecordRow`], rounding up.

@@ -5,9 +5,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::login::Login;
-use super::pool::MOST;
-use super::{Dialect, Failed, Pool, Reply, Row, Server, Settings, SqlOptions, Table, Version};
+use super::login::Connector;
+use super::pool::MAX_CONNECTIONS;
+use super::{
+    Dialect, Pool, QueryError, RecordRow, SettingsSource, SqlDriver, SqlOptions, StoreResult, TableName,
+    Version,
+};
 use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
@@ -19,28 +22,28 @@ use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistSta
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::ops::{DependsOn, Event};
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{self, Backend, Batch, Batcher, Response, Route, Verb};
+use crate::store::support::batch::{self, Batch, BatchBackend, BatchKind, BatchResult, Batcher, Route};
 
-pub(crate) struct SqlStore<D: Server>(Arc<Shared<D>>);
+pub(crate) struct SqlStore<D: SqlDriver>(Arc<SqlStoreInner<D>>);
 
-pub(crate) struct Shared<D: Server> {
+pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) pool: Arc<Pool<D>>,
-    pub(crate) table: Table,
+    pub(crate) table: TableName,
     pub(crate) state: D::State,
     pub(crate) batcher: Batcher,
-    groups: StripedMutex,
+    key_locks: StripedMutex,
 }
 
 impl<D: Dialect> SqlStore<D> {
     /// Does not connect yet.
-    pub(crate) fn new(options: SqlOptions, settings: Settings<D>, state: D::State) -> Self {
-        let pool = Arc::new(Pool::new(Login::new(settings, options.credentials)));
-        Self(Arc::new(Shared {
+    pub(crate) fn new(options: SqlOptions, settings: SettingsSource<D>, state: D::State) -> Self {
+        let pool = Arc::new(Pool::new(Connector::new(settings, options.credentials)));
+        Self(Arc::new(SqlStoreInner {
             pool,
             table: options.table,
             state,
-            batcher: Batcher::new(MOST),
-            groups: StripedMutex::default(),
+            batcher: Batcher::new(MAX_CONNECTIONS),
+            key_locks: StripedMutex::default(),
         }))
     }
 
@@ -48,9 +51,9 @@ impl<D: Dialect> SqlStore<D> {
     pub(crate) async fn prepare(&self, migrate: bool, location: &str) -> Result<(), LockError> {
         let prepared = async {
             if migrate {
-                self.create().await?;
+                self.create_table().await?;
             }
-            self.table.show();
+            self.table.show_ddl_again();
             D::check(self).await
         };
         prepared
@@ -58,75 +61,83 @@ impl<D: Dialect> SqlStore<D> {
             .map_err(|source| LockError::store_error(location, Step::Connect, D::STORE_NAME, source))
     }
 
-    async fn create(&self) -> Reply<()> {
+    async fn create_table(&self) -> StoreResult<()> {
         self.table.mark_migrated();
         // Check first: a user without the privilege to create tables may use an existing one.
-        let Err(failed) = self.ask(D::PROBE(&self.table)).await else { return Ok(()) };
+        let Err(failed) = self.query(D::CHECK_TABLE_QUERY(&self.table)).await else { return Ok(()) };
         if D::IS_LOCKED(&failed) {
-            return Err(D::explain(self, failed).await);
+            return Err(D::to_store_error(self, failed).await);
         }
-        let Err(failed) = self.ask(D::DDL(&self.table)).await else { return Ok(()) };
+        let Err(failed) = self.query(D::DDL(&self.table)).await else { return Ok(()) };
         // If two processes create the table at once, one of them fails although the table now exists.
-        self.ask(D::PROBE(&self.table)).await.map(drop).map_err(|_| D::EXPLAIN_CREATION(failed, &self.table))
+        self.query(D::CHECK_TABLE_QUERY(&self.table))
+            .await
+            .map(drop)
+            .map_err(|_| D::CREATE_TABLE_ERROR(failed, &self.table))
     }
 
-    pub(crate) async fn ask(&self, statements: String) -> Result<Vec<D::Row>, Failed> {
+    pub(crate) async fn query(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
         self.pool.send(|| Some(statements)).await
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
-    pub(crate) async fn run(&self, statements: String) -> Reply<Vec<D::Row>> {
-        match self.ask(statements).await {
+    pub(crate) async fn run(&self, statements: String) -> StoreResult<Vec<D::Row>> {
+        match self.query(statements).await {
             Ok(rows) => Ok(rows),
-            Err(failed) => Err(D::explain(self, failed).await),
+            Err(failed) => Err(D::to_store_error(self, failed).await),
         }
     }
 
     /// Interprets the result of a conditional write.
-    pub(crate) async fn replaced(&self, has_matched: Result<bool, Failed>) -> Reply<CasResult> {
+    pub(crate) async fn to_cas_result(
+        &self,
+        has_matched: Result<bool, QueryError>,
+    ) -> StoreResult<CasResult> {
         match has_matched {
             Ok(true) => Ok(CasResult::Written),
             Ok(false) => Ok(CasResult::Conflict),
             Err(failed) if D::IS_CONFLICT(&failed) => Ok(CasResult::Conflict),
-            Err(failed) if D::IS_LOCKED(&failed) => Ok(CasResult::Pinned(D::explain(self, failed).await)),
-            Err(failed) => Err(D::explain(self, failed).await),
+            Err(failed) if D::IS_LOCKED(&failed) => {
+                Ok(CasResult::Pinned(D::to_store_error(self, failed).await))
+            }
+            Err(failed) => Err(D::to_store_error(self, failed).await),
         }
     }
 
     /// Fills `batch` once there is a connection for it, and sends its statements unless it is empty.
-    pub(crate) async fn ask_batch(
+    pub(crate) async fn query_batch(
         &self,
         batch: &Arc<Batch>,
-        statements: fn(&Self, Verb, &[Lease]) -> String,
-    ) -> Result<Vec<D::Row>, Failed> {
+        statements: fn(&Self, BatchKind, &[Lease]) -> String,
+    ) -> Result<Vec<D::Row>, QueryError> {
         let (store, batch) = (self.clone(), Arc::clone(batch));
         self.pool
             .send(move || {
-                (!batch.leases().is_empty()).then(|| statements(&store, batch.verb, batch.leases()))
+                (!batch.leases().is_empty()).then(|| statements(&store, batch.kind, batch.leases()))
             })
             .await
     }
 
     /// The records of `keys`, in this order.
-    pub(crate) async fn read_all(&self, keys: &[&str]) -> Reply<Vec<Snapshot<Version>>> {
+    pub(crate) async fn read_all(&self, keys: &[&str]) -> StoreResult<Vec<Snapshot<Version>>> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        self.run(D::read(&self.table, keys)).await?.iter().map(Self::seen).collect()
+        self.run(D::read_query(&self.table, keys)).await?.iter().map(Self::decode_snapshot).collect()
     }
 
     pub(crate) async fn update_waitlist(
         &self,
         lease: &Lease,
         request: WaitlistRequest,
-    ) -> Reply<WaitlistStatus> {
+    ) -> StoreResult<WaitlistStatus> {
         let snapshots = self.read_all(&[&lease.key, &waitlist::record_key(&lease.key)]).await?;
         waitlist::update(self, lease, request, snapshots).await
     }
 
-    pub(crate) fn seen(row: &D::Row) -> Reply<Snapshot<Version>> {
+    pub(crate) fn decode_snapshot(row: &D::Row) -> StoreResult<Snapshot<Version>> {
         let decoded = D::decode(row)?;
-        Ok(Snapshot { version: D::version(row, &decoded)?, record: decoded.entry, at: decoded.at })
+        Ok(Snapshot { version: D::version(row, &decoded)?, record: decoded.record, at: decoded.at })
     }
 }
 
@@ -136,7 +147,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
     fn key_locks(&self) -> &StripedMutex {
-        &self.groups
+        &self.key_locks
     }
 
     /// A repeated grant is written again: the first write may not have reached the synchronous replicas, and the second
@@ -145,8 +156,8 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         depends_on == DependsOn::Clock
     }
 
-    async fn read(&self, key: &str) -> Reply<Snapshot<Version>> {
-        self.read_all(&[key]).await?.pop().ok_or_else(D::unexpected)
+    async fn read(&self, key: &str) -> StoreResult<Snapshot<Version>> {
+        self.read_all(&[key]).await?.pop().ok_or_else(D::unexpected_response)
     }
 
     async fn replace(
@@ -155,42 +166,42 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> Reply<CasResult> {
-        self.replaced(D::replace(self, key, snapshot, after, event).await).await
+    ) -> StoreResult<CasResult> {
+        self.to_cas_result(D::replace(self, key, snapshot, after, event).await).await
     }
 
-    async fn try_acquire(&self, lease: &Lease) -> Reply<FastAcquire<Version>> {
-        match batch::route(self, Verb::Acquire, lease).await? {
-            Route::Batched(applied) => Ok(Ok(applied.grant(lease))),
-            Route::Alone(_in_progress) => D::acquire_alone(self, lease).await,
+    async fn try_acquire(&self, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
+        match batch::route(self, BatchKind::Acquire, lease).await? {
+            Route::Batched(applied) => Ok(Ok(applied.into_grant(lease))),
+            Route::Unbatched(_in_progress) => D::acquire_unbatched(self, lease).await,
         }
     }
 
-    async fn try_renew(&self, lease: &Lease) -> Reply<Option<Duration>> {
-        match batch::route(self, Verb::Renew, lease).await? {
+    async fn try_renew(&self, lease: &Lease) -> StoreResult<Option<Duration>> {
+        match batch::route(self, BatchKind::Renew, lease).await? {
             Route::Batched(applied) => Ok(Some(applied.remaining)),
-            Route::Alone(_in_progress) => Ok(D::renew_alone(self, lease).await?.then_some(lease.ttl)),
+            Route::Unbatched(_in_progress) => Ok(D::renew_unbatched(self, lease).await?.then_some(lease.ttl)),
         }
     }
 
-    async fn try_release(&self, lease: &Lease) -> Reply<Option<Released>> {
+    async fn try_release(&self, lease: &Lease) -> StoreResult<Option<Released>> {
         batch::release(self, lease).await
     }
 }
 
-impl<D: Dialect> Backend for SqlStore<D> {
+impl<D: Dialect> BatchBackend for SqlStore<D> {
     const MAX_SIZE: usize = D::MAX_BATCH;
 
     fn batcher(&self) -> &Batcher {
         &self.batcher
     }
 
-    async fn send(&self, batch: Arc<Batch>) -> Response {
+    async fn send(&self, batch: Arc<Batch>) -> BatchResult {
         D::send_batch(self, batch).await
     }
 
-    async fn release_alone(&self, lease: &Lease) -> Reply<bool> {
-        D::release_alone(self, lease).await
+    async fn release_unbatched(&self, lease: &Lease) -> StoreResult<bool> {
+        D::release_unbatched(self, lease).await
     }
 }
 
@@ -229,51 +240,51 @@ impl<D: Dialect> Store for SqlStore<D> {
         true
     }
 
-    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Reply<WaitlistStatus> {
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> StoreResult<WaitlistStatus> {
         let (priority, lease) = (waitlist::priority(lease, request), lease.clone());
         dispatched::run(self, priority, |store| async move { D::waitlist(&store, &lease, request).await })
             .await
     }
 
-    async fn acquire(&self, lease: &Lease) -> Reply<Acquired> {
+    async fn acquire(&self, lease: &Lease) -> StoreResult<Acquired> {
         dispatched::acquire(self, lease).await
     }
 
-    async fn renew(&self, lease: &Lease) -> Reply<Renewed> {
+    async fn renew(&self, lease: &Lease) -> StoreResult<Renewed> {
         dispatched::renew(self, lease).await
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Reply<Released> {
+    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> StoreResult<Released> {
         dispatched::release(self, lease, keep).await
     }
 
-    async fn acquire_many(&self, leases: &[Lease]) -> Reply<AcquiredMany> {
+    async fn acquire_many(&self, leases: &[Lease]) -> StoreResult<AcquiredMany> {
         D::acquire_many(self, leases).await
     }
 
-    async fn release_many(&self, leases: &[Lease], keep: Option<Duration>) -> Reply<Vec<Released>> {
+    async fn release_many(&self, leases: &[Lease], keep: Option<Duration>) -> StoreResult<Vec<Released>> {
         D::release_many(self, leases, keep).await
     }
 
-    async fn inspect(&self, key: &str) -> Reply<Option<Record>> {
+    async fn inspect(&self, key: &str) -> StoreResult<Option<Record>> {
         let snapshot = self.read(key).await?;
         Ok(snapshot.version.is_some().then(|| snapshot.record.to_record(key.into(), snapshot.at)))
     }
 
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Reply<Vec<Record>> {
-        let rows = self.run(D::PAGE(&self.table, prefix, after, limit)).await?;
-        rows.iter().map(|row| D::decode(row).map(Row::into_record)).collect()
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> StoreResult<Vec<Record>> {
+        let rows = self.run(D::LIST_QUERY(&self.table, prefix, after, limit)).await?;
+        rows.iter().map(|row| D::decode(row).map(RecordRow::into_record)).collect()
     }
 
-    async fn force_release(&self, key: &str, token: FencingToken) -> Reply<Forced> {
+    async fn force_release(&self, key: &str, token: FencingToken) -> StoreResult<Forced> {
         dispatched::force_release(self, key, token).await
     }
 
-    async fn reopen(&self, key: &str, token: FencingToken) -> Reply<Reopened> {
+    async fn reopen(&self, key: &str, token: FencingToken) -> StoreResult<Reopened> {
         dispatched::reopen(self, key, token).await
     }
 
-    async fn collect(&self, retention: Duration, limit: usize) -> Reply<usize> {
+    async fn collect(&self, retention: Duration, limit: usize) -> StoreResult<usize> {
         D::collect(self, retention, limit).await
     }
 
@@ -281,26 +292,26 @@ impl<D: Dialect> Store for SqlStore<D> {
         D::watch(self)
     }
 
-    async fn audit(&self) -> Reply<Audit> {
-        Ok(self.pool.login.audit(D::audit(self).await?))
+    async fn audit(&self) -> StoreResult<Audit> {
+        Ok(self.pool.connector.audit(D::audit(self).await?))
     }
 }
 
-impl<D: Server> Clone for SqlStore<D> {
+impl<D: SqlDriver> Clone for SqlStore<D> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<D: Server> Deref for SqlStore<D> {
-    type Target = Shared<D>;
+impl<D: SqlDriver> Deref for SqlStore<D> {
+    type Target = SqlStoreInner<D>;
 
-    fn deref(&self) -> &Shared<D> {
+    fn deref(&self) -> &SqlStoreInner<D> {
         &self.0
     }
 }
 
-impl<D: Server> fmt::Debug for SqlStore<D> {
+impl<D: SqlDriver> fmt::Debug for SqlStore<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SqlStore")
             .field("table", &self.table)

@@ -4,45 +4,45 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The table's name, unless the options set another.
-const DEFAULT: &str = "lockattr_lock";
+const DEFAULT_NAME: &str = "lockattr_lock";
 /// PostgreSQL's limit. MySQL allows one character more.
-const LONGEST: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 
 /// A table's name, with and without quotes.
 #[derive(Clone, Debug)]
-pub(crate) struct Table {
+pub(crate) struct TableName {
     quoted: Box<str>,
-    plain: Box<str>,
+    unquoted: Box<str>,
     /// Whether an error has already included the `create table` statement.
-    is_shown: Arc<AtomicBool>,
+    is_ddl_shown: Arc<AtomicBool>,
     /// Whether the store was configured to create the table.
     is_migrated: Arc<AtomicBool>,
 }
 
-impl Table {
+impl TableName {
     /// Validates `name`, which may have a `schema.` or `database.` prefix.
     pub(crate) fn new(name: &str, quote: char) -> Result<Self, String> {
         let parts: Vec<_> = name.split('.').collect();
-        if parts.len() > 2 || !parts.iter().all(|part| is_name(part)) {
+        if parts.len() > 2 || !parts.iter().all(|part| is_identifier(part)) {
             return Err(format!(
-                "invalid table name; use at most {LONGEST} letters, digits and underscores, not starting \
-                 with a digit, and optionally a schema, as in `locks.{DEFAULT}`"
+                "invalid table name; use at most {MAX_NAME_LEN} letters, digits and underscores, not starting \
+                 with a digit, and optionally a schema, as in `locks.{DEFAULT_NAME}`"
             ));
         }
         let quoted: Vec<_> = parts.iter().map(|part| format!("{quote}{part}{quote}")).collect();
         Ok(Self {
             quoted: quoted.join(".").into(),
-            plain: name.into(),
-            is_shown: Arc::default(),
+            unquoted: name.into(),
+            is_ddl_shown: Arc::default(),
             is_migrated: Arc::default(),
         })
     }
 
     pub(crate) fn default(quote: char) -> Self {
         Self {
-            quoted: format!("{quote}{DEFAULT}{quote}").into(),
-            plain: DEFAULT.into(),
-            is_shown: Arc::default(),
+            quoted: format!("{quote}{DEFAULT_NAME}{quote}").into(),
+            unquoted: DEFAULT_NAME.into(),
+            is_ddl_shown: Arc::default(),
             is_migrated: Arc::default(),
         }
     }
@@ -58,17 +58,17 @@ impl Table {
 
     /// The advice that ends an error about a missing table. Only the first such error includes the `create table`
     /// statement.
-    pub(crate) fn remedy(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
+    pub(crate) fn missing_table_advice(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
         let advice = if !self.is_migrated.load(Ordering::Relaxed) {
             format!("create it with `{store}::migrate` or `lockattr_migrate=true` in the URL")
-        } else if self.plain.contains('.') {
+        } else if self.unquoted.contains('.') {
             "restart to create it again".to_owned()
         } else {
             "if a migration tool has dropped it, set `lockattr_table=SCHEMA.TABLE` to keep it apart; restart to \
              create it"
                 .to_owned()
         };
-        if self.is_shown.swap(true, Ordering::Relaxed) {
+        if self.is_ddl_shown.swap(true, Ordering::Relaxed) {
             advice
         } else {
             format!("{advice}, or run:\n{}", ddl(self))
@@ -77,8 +77,8 @@ impl Table {
 
     /// The advice that ends an error about a user who may not create the table. It includes a `grant`, since the table
     /// may exist without this user having any privileges on it.
-    pub(crate) fn for_administrator(&self, ddl: impl FnOnce(&Self) -> String) -> String {
-        let name = &self.plain;
+    pub(crate) fn create_denied_advice(&self, ddl: impl FnOnce(&Self) -> String) -> String {
+        let name = &self.unquoted;
         let privileges = "select, insert, update, delete";
         format!(
             "have an administrator run `grant {privileges} on {name}` for this user, after creating the table:\n{}",
@@ -88,19 +88,21 @@ impl Table {
 
     /// Makes the next error about a missing table include the statement again, for an explicit check whose error will
     /// be read.
-    pub(crate) fn show(&self) {
-        self.is_shown.store(false, Ordering::Relaxed);
+    pub(crate) fn show_ddl_again(&self) {
+        self.is_ddl_shown.store(false, Ordering::Relaxed);
     }
 
     /// The name for use in messages.
-    pub(crate) fn plain(&self) -> &str {
-        &self.plain
+    pub(crate) fn unquoted(&self) -> &str {
+        &self.unquoted
     }
 }
 
-fn is_name(part: &str) -> bool {
+fn is_identifier(part: &str) -> bool {
     let begins = |c: char| c.is_ascii_alphabetic() || c == '_';
-    part.len() <= LONGEST && part.starts_with(begins) && part.chars().all(|c| begins(c) || c.is_ascii_digit())
+    part.len() <= MAX_NAME_LEN
+        && part.starts_with(begins)
+        && part.chars().all(|c| begins(c) || c.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -115,11 +117,11 @@ mod tests {
             ("app.locks", false, &["lockattr_migrate"]),
             ("app.locks", true, &[]),
         ] {
-            let table = Table::new(name, '"').unwrap();
+            let table = TableName::new(name, '"').unwrap();
             if is_migrated {
                 table.mark_migrated();
             }
-            let remedy = table.remedy("PostgresStore", |_| String::new());
+            let remedy = table.missing_table_advice("PostgresStore", |_| String::new());
             for option in ["lockattr_migrate", "lockattr_table"] {
                 assert_eq!(remedy.contains(option), suggested.contains(&option), "{remedy}");
             }
@@ -127,12 +129,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_quoted_and_nothing_else_gets_through() {
-        assert_eq!(Table::new("locks.Job_2", '"').unwrap().quoted(), "\"locks\".\"Job_2\"");
-        assert_eq!(Table::default('`').quoted(), "`lockattr_lock`");
-        let long = "x".repeat(LONGEST + 1);
+    fn valid_names_are_quoted_and_invalid_ones_rejected() {
+        assert_eq!(TableName::new("locks.Job_2", '"').unwrap().quoted(), "\"locks\".\"Job_2\"");
+        assert_eq!(TableName::default('`').quoted(), "`lockattr_lock`");
+        let long = "x".repeat(MAX_NAME_LEN + 1);
         for name in ["", ".", "a.", ".a", "a.b.c", "2a", "a b", "a\"b", "a`b", "a;b", "é", &long] {
-            assert!(Table::new(name, '"').is_err(), "{name}");
+            assert!(TableName::new(name, '"').is_err(), "{name}");
         }
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Invariant: no parameter lowers an explicit `sslmode`. Where clients disagree on a spelling, the strictest meaning applies.
 
-use crate::store::support::tls::{Tls, flag};
+use crate::store::support::tls::{Tls, parse_flag};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Mode {
+pub(crate) enum SslMode {
     Disable,
     Allow,
     Prefer,
@@ -17,30 +17,30 @@ pub(crate) enum Mode {
 /// The TLS parameters of a URL. Paths stay percent-encoded.
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
-pub(super) struct Parameters {
+pub(super) struct TlsParameters {
     files: Tls,
-    mode: Option<Mode>,
+    mode: Option<SslMode>,
     /// The name of a parameter such as `ssl=true`, which enables TLS without choosing a mode.
     enabled_by: Option<String>,
     /// The highest mode that a parameter requires, and its name.
-    minimum: Option<(Mode, String)>,
-    opts_out: bool,
+    min_mode: Option<(SslMode, String)>,
+    skips_verification: bool,
     /// sqlx's own names for the CA do not enable verification, and existing URLs depend on that.
-    ca_verifies: bool,
+    ca_enables_verification: bool,
     /// Without a key, `sslcert` is Prisma's name for the CA.
     cert_may_be_ca: bool,
     uses_system_ca: bool,
     channel_binding: Option<bool>,
 }
 
-pub(crate) struct Resolved {
+pub(crate) struct TlsConfig {
     /// `None` means the driver's default.
-    pub(crate) mode: Option<Mode>,
+    pub(crate) mode: Option<SslMode>,
     /// Whether the URL has `sslmode` itself.
     pub(crate) is_mode_explicit: bool,
     pub(crate) files: Tls,
     /// Whether the URL explicitly disables certificate verification.
-    pub(crate) opts_out: bool,
+    pub(crate) skips_verification: bool,
     pub(crate) uses_system_ca: bool,
     pub(crate) channel_binding: Option<bool>,
 }
@@ -53,15 +53,15 @@ pub(crate) fn channel_binding_note(setting: &str) -> String {
     )
 }
 
-impl Resolved {
+impl TlsConfig {
     /// Explains the verification that the URL's `channel_binding` implies.
-    pub(crate) fn notes(&self) -> Vec<String> {
+    pub(crate) fn verification_notes(&self) -> Vec<String> {
         let binds = self.channel_binding == Some(true);
         binds.then(|| channel_binding_note("channel_binding=require")).into_iter().collect()
     }
 }
 
-impl Mode {
+impl SslMode {
     pub(crate) fn parse(value: &str) -> Option<Self> {
         Some(match &*value.to_ascii_lowercase().replace(['-', '_', ' '], "") {
             "disable" | "disabled" => Self::Disable,
@@ -75,16 +75,16 @@ impl Mode {
     }
 }
 
-impl Parameters {
+impl TlsParameters {
     /// Applies a parameter, given its normalized name and its decoded value in lower case. Returns `false` if it is not
     /// a TLS setting.
-    pub(super) fn take(
+    pub(super) fn apply_parameter(
         &mut self,
         (name, raw): (&str, &str),
         normalized: &str,
         value: &str,
     ) -> Result<bool, String> {
-        let is_on = || !matches!(value, "off" | "none") && flag(name, value) != Ok(false);
+        let is_on = || !matches!(value, "off" | "none") && parse_flag(name, value) != Ok(false);
         match (normalized, value) {
             ("sslmode", _) => {
                 self.mode = Some(self.parse_mode(value).ok_or_else(|| {
@@ -92,15 +92,15 @@ impl Parameters {
                 })?);
             }
             ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode(value) {
-                Some(mode) if mode >= Mode::Require => self.require(mode, name),
+                Some(mode) if mode >= SslMode::Require => self.require_mode(mode, name),
                 None if is_on() => self.enabled_by = Some(name.to_owned()),
                 _ => {}
             },
             ("channelbinding", _) => self.channel_binding = Some(!matches!(value, "disable" | "prefer")),
             ("sslaccept", "accept_invalid_certs")
-            | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.opts_out = true,
+            | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.skips_verification = true,
             ("sslaccept", _) | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => {
-                self.verify(true, name);
+                self.set_verification(true, name);
             }
             (
                 "verifyservercertificate"
@@ -110,26 +110,27 @@ impl Parameters {
                 | "sslverifyservercert",
                 _,
             ) => {
-                self.verify(is_on(), name);
+                self.set_verification(is_on(), name);
             }
             ("sslrootcert" | "sslca", "system") => {
                 self.uses_system_ca = true;
-                self.verify(true, "sslrootcert");
+                self.set_verification(true, "sslrootcert");
             }
-            ("trustservercertificate", _) => self.opts_out |= flag(name, value)?,
-            _ => return self.take_common(name, normalized, raw),
+            ("trustservercertificate", _) => self.skips_verification |= parse_flag(name, value)?,
+            _ => return self.apply_common_parameter(name, normalized, raw),
         }
         Ok(true)
     }
 
     /// Applies the spellings that all stores accept. As in sqlx, the last of a repeated parameter wins.
-    fn take_common(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
+    fn apply_common_parameter(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
         let mut one = Tls::default();
-        let is_applied = one.take(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
+        let is_applied = one.apply_parameter(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
         if let Some(verify) = one.verify {
-            self.verify(verify, name);
+            self.set_verification(verify, name);
         } else if one.ca.is_some() {
-            (self.files.ca, self.ca_verifies) = (one.ca, !matches!(normalized, "sslrootcert" | "sslca"));
+            (self.files.ca, self.ca_enables_verification) =
+                (one.ca, !matches!(normalized, "sslrootcert" | "sslca"));
         } else if one.cert.is_some() {
             (self.files.cert, self.cert_may_be_ca) = (one.cert, name == "sslcert");
         } else if one.key.is_some() {
@@ -138,67 +139,67 @@ impl Parameters {
         Ok(is_applied)
     }
 
-    fn parse_mode(&mut self, value: &str) -> Option<Mode> {
+    fn parse_mode(&mut self, value: &str) -> Option<SslMode> {
         let opts_out = matches!(
             &*value.replace(['-', '_', ' '], ""),
             "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"#
         );
-        self.opts_out |= opts_out;
-        if opts_out { Some(Mode::Require) } else { Mode::parse(value) }
+        self.skips_verification |= opts_out;
+        if opts_out { Some(SslMode::Require) } else { SslMode::parse(value) }
     }
 
-    fn verify(&mut self, verify: bool, name: &str) {
+    fn set_verification(&mut self, verify: bool, name: &str) {
         if verify {
-            self.require(Mode::VerifyFull, name);
+            self.require_mode(SslMode::VerifyFull, name);
         } else {
-            self.opts_out = true;
+            self.skips_verification = true;
         }
     }
 
-    fn require(&mut self, mode: Mode, name: &str) {
-        self.minimum = self.minimum.take().max(Some((mode, name.to_owned())));
+    fn require_mode(&mut self, mode: SslMode, name: &str) {
+        self.min_mode = self.min_mode.take().max(Some((mode, name.to_owned())));
     }
 
     /// `has_default_key` is whether the driver finds a private key in the environment.
-    pub(super) fn resolve(mut self, has_default_key: bool) -> Result<Resolved, String> {
+    pub(super) fn resolve(mut self, has_default_key: bool) -> Result<TlsConfig, String> {
         if self.files.cert.is_some() && self.files.key.is_none() && !has_default_key {
             if self.cert_may_be_ca && self.files.ca.is_none() {
-                (self.files.ca, self.ca_verifies) = (self.files.cert.take(), true);
+                (self.files.ca, self.ca_enables_verification) = (self.files.cert.take(), true);
             } else {
                 self.files.key.clone_from(&self.files.cert);
             }
         }
-        let is_disabled = self.mode == Some(Mode::Disable);
-        let implied = if self.opts_out { Mode::Require } else { Mode::VerifyFull };
-        if let Some(name) = self.enabled_by.take().filter(|_| self.mode < Some(Mode::Require)) {
-            self.require(implied, &name);
+        let is_disabled = self.mode == Some(SslMode::Disable);
+        let implied = if self.skips_verification { SslMode::Require } else { SslMode::VerifyFull };
+        if let Some(name) = self.enabled_by.take().filter(|_| self.mode < Some(SslMode::Require)) {
+            self.require_mode(implied, &name);
         }
-        if self.ca_verifies && !is_disabled && self.mode < Some(Mode::VerifyCa) {
-            self.require(implied, "ca");
+        if self.ca_enables_verification && !is_disabled && self.mode < Some(SslMode::VerifyCa) {
+            self.require_mode(implied, "ca");
         }
         if self.channel_binding == Some(true) {
             // sqlx has no channel binding, and sends the password to any server that requests it.
-            self.require(Mode::VerifyFull, "channel_binding");
+            self.require_mode(SslMode::VerifyFull, "channel_binding");
         }
         // `sslrootcert=system` overrides every mode, and existing URLs depend on that.
         if let Some((_, name)) =
-            self.minimum.as_ref().filter(|(_, name)| is_disabled && name != "sslrootcert")
+            self.min_mode.as_ref().filter(|(_, name)| is_disabled && name != "sslrootcert")
         {
             return Err(format!(
                 "`{name}=` requires TLS, but the URL's SSL mode disables it; remove the SSL mode"
             ));
         }
-        let mode = self.mode.max(self.minimum.map(|(mode, _)| mode));
+        let mode = self.mode.max(self.min_mode.map(|(mode, _)| mode));
         // On PostgreSQL, a CA would turn verification back on.
-        if self.ca_verifies && self.opts_out && mode == Some(Mode::Require) {
+        if self.ca_enables_verification && self.skips_verification && mode == Some(SslMode::Require) {
             self.files.ca = None;
         }
-        let Self { files, opts_out, uses_system_ca, channel_binding, .. } = self;
-        Ok(Resolved {
+        let Self { files, skips_verification: opts_out, uses_system_ca, channel_binding, .. } = self;
+        Ok(TlsConfig {
             mode,
             is_mode_explicit: self.mode.is_some(),
             files,
-            opts_out,
+            skips_verification: opts_out,
             uses_system_ca,
             channel_binding,
         })

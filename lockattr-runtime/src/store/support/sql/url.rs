@@ -2,62 +2,65 @@
 
 use std::iter::repeat;
 
-use super::tls::{self, Mode, Resolved};
-use crate::store::support::url::{decoded, name_of, plain, split, tell_ignored};
+use super::tls::{self, SslMode, TlsConfig};
+use crate::store::support::url::{decode_name, normalize_name, percent_decode, split, warn_ignored};
 
 /// Describes the URL parameters of an sqlx driver.
-pub(crate) struct Driver {
+pub(crate) struct DriverParameters {
     /// The names that the driver reads, spelled exactly. One that ends in `[` is a prefix.
-    pub(crate) reads: &'static [&'static str],
+    pub(crate) supported: &'static [&'static str],
     /// The driver's name for each [`SslMode`].
-    pub(crate) modes: [&'static str; 6],
+    pub(crate) mode_names: [&'static str; 6],
     /// The environment variable from which the driver reads a private key's path.
     pub(crate) key_variable: Option<&'static str>,
-    pub(crate) others: &'static [Other],
+    pub(crate) unsupported: &'static [UnsupportedParameter],
 }
 
 /// Parameters that request a guarantee about the connection, but that the driver does not read.
-pub(crate) struct Other {
+pub(crate) struct UnsupportedParameter {
     /// Their normalized names.
     pub(crate) names: &'static [&'static str],
     /// The values that request no extra guarantee.
-    pub(crate) harmless: &'static [&'static str],
+    pub(crate) harmless_values: &'static [&'static str],
     /// The lowest mode that gives the same guarantee.
-    pub(crate) implied_by: Option<Mode>,
+    pub(crate) implied_by: Option<SslMode>,
     /// The error's advice, which follows "the URL's `name=` ".
     pub(crate) advice: &'static str,
 }
 
-const KEY_STORES: Other = Other {
+const KEY_STORE_PARAMETERS: UnsupportedParameter = UnsupportedParameter {
     names: &["sslidentity", "sslpassword"],
-    harmless: &[],
+    harmless_values: &[],
     implied_by: None,
     advice: "is not supported; pass unencrypted PEM files as `cert=` and `key=`",
 };
 
 /// A URL with only the parameters that sqlx reads.
-pub(crate) struct Rewritten {
+pub(crate) struct DriverUrl {
     pub(crate) url: String,
-    pub(crate) tls: Resolved,
+    pub(crate) tls: TlsConfig,
 }
 
 /// Applies or rejects each security parameter, and drops other unknown parameters with a warning.
-pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
+pub(crate) fn rewrite(driver: &DriverParameters, url: &str) -> Result<DriverUrl, String> {
     // sqlx drops what follows a `#`, and psql does not. Honouring a `host=` there would move existing locks to another
     // server, so only the security parameters are applied.
     let (visible, fragment) = url.split_once('#').unwrap_or((url, ""));
     let hidden = split::pairs(fragment.split_once(['?', '&']).unwrap_or_default().1);
     let (base, rest) = (split::at_query(visible).0, split::at_query(url).1);
     let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
-    let mut tls = tls::Parameters::default();
-    for ((name, raw), is_visible) in pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
-        let (name, normalized) = (name_of(name), plain(name));
-        let value = decoded(raw).unwrap_or_default().to_ascii_lowercase();
-        if tls.take((&name, raw), &normalized, &value)? {
+    let mut tls = tls::TlsParameters::default();
+    for ((name, raw), is_visible) in query_pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
+        let (name, normalized) = (decode_name(name), normalize_name(name));
+        let value = percent_decode(raw).unwrap_or_default().to_ascii_lowercase();
+        if tls.apply_parameter((&name, raw), &normalized, &value)? {
             continue;
         }
-        let mut others = driver.others.iter().chain([&KEY_STORES]);
-        if driver.reads.iter().any(|known| *known == name || known.ends_with('[') && name.starts_with(known))
+        let mut others = driver.unsupported.iter().chain([&KEY_STORE_PARAMETERS]);
+        if driver
+            .supported
+            .iter()
+            .any(|known| *known == name || known.ends_with('[') && name.starts_with(known))
         {
             if is_visible {
                 read.push(format!("{name}={raw}"));
@@ -65,11 +68,11 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
                 ignored.push(name);
             }
         } else if let Some(other) = others.find(|other| other.names.contains(&&*normalized)) {
-            if !other.harmless.contains(&&*value) {
+            if !other.harmless_values.contains(&&*value) {
                 unsupported.push((name, other));
             }
         } else if normalized.contains("ssl") || normalized.contains("tls") {
-            let name = split::quote(rest, &name);
+            let name = split::quote_parameter(rest, &name);
             return Err(format!(
                 "unknown TLS parameter{name} in the URL; use `sslmode=`, `ca=`, `cert=` and `key=`"
             ));
@@ -83,20 +86,20 @@ pub(crate) fn rewrite(driver: &Driver, url: &str) -> Result<Rewritten, String> {
             return Err(format!("the URL's `{name}=` {}", other.advice));
         }
     }
-    tell_ignored(rest, ignored.iter().map(String::as_str));
+    warn_ignored(rest, ignored.iter().map(String::as_str));
     let files = [("ca", &tls.files.ca), ("cert", &tls.files.cert), ("key", &tls.files.key)];
-    read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.modes[mode as usize])));
+    read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.mode_names[mode as usize])));
     read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));
-    Ok(Rewritten { url: format!("{base}?{}", read.join("&")), tls })
+    Ok(DriverUrl { url: format!("{base}?{}", read.join("&")), tls })
 }
 
 /// The parameters of `url`, undecoded.
-pub(crate) fn pairs(url: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+pub(crate) fn query_pairs(url: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
     split::pairs(split::at_query(url).1.split('#').next().unwrap_or_default())
 }
 
 /// Splits `url` into the scheme with the login, the hosts, and the rest.
-pub(crate) fn around_hosts(url: &str) -> (&str, &str, &str) {
+pub(crate) fn split_at_hosts(url: &str) -> (&str, &str, &str) {
     let Some(begin) = url.find("://").map(|at| at + 3) else { return ("", "", url) };
     let end = url[begin..].find(['/', '?', '#']).map_or(url.len(), |at| begin + at);
     let begin = url[begin..end].rfind('@').map_or(begin, |at| begin + at + 1);
@@ -107,14 +110,14 @@ pub(crate) fn around_hosts(url: &str) -> (&str, &str, &str) {
 mod tests {
     use super::*;
 
-    const DRIVER: Driver = Driver {
-        reads: &["host", "options["],
-        modes: ["off", "allow", "prefer", "on", "ca", "full"],
+    const DRIVER: DriverParameters = DriverParameters {
+        supported: &["host", "options["],
+        mode_names: ["off", "allow", "prefer", "on", "ca", "full"],
         key_variable: None,
-        others: &[Other {
+        unsupported: &[UnsupportedParameter {
             names: &["bind"],
-            harmless: &["no"],
-            implied_by: Some(Mode::VerifyFull),
+            harmless_values: &["no"],
+            implied_by: Some(SslMode::VerifyFull),
             advice: "is bad",
         }],
     };

@@ -2,8 +2,8 @@
 //!
 //! Invariant: no message repeats any part of a URL, since any part may be the password.
 
-use super::{decoded, split};
-use crate::store::support::tls::{Tls, flag};
+use super::{percent_decode, split};
+use crate::store::support::tls::{Tls, parse_flag};
 
 /// The percent-decoded parts of a cluster's URL.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -28,16 +28,16 @@ impl Address {
             return None;
         }
         let user = match login.strip_suffix('@') {
-            Some(user) => Some(pair(user.split_once(':')?)?),
+            Some(user) => Some(decode_pair(user.split_once(':')?)?),
             None => None,
         };
         let has_directory = !directory.trim_matches('/').is_empty();
         let parameters = split::parameters(query);
         Some(Self {
-            hosts: hosts.map(|host| with_port(host, port)).collect::<Option<_>>()?,
+            hosts: hosts.map(|host| with_default_port(host, port)).collect::<Option<_>>()?,
             user,
-            directory: if has_directory { Some(decoded(directory)?) } else { None },
-            parameters: parameters.map(|(name, value)| pair((name, value?))).collect::<Option<_>>()?,
+            directory: if has_directory { Some(percent_decode(directory)?) } else { None },
+            parameters: parameters.map(|(name, value)| decode_pair((name, value?))).collect::<Option<_>>()?,
         })
     }
 
@@ -47,11 +47,11 @@ impl Address {
         let (mut enabled, mut tls) = (scheme.eq_ignore_ascii_case(secure).then_some(true), Tls::default());
         for (name, value) in std::mem::take(&mut self.parameters) {
             if matches!(&*name, "tls" | "ssl" | "use_ssl") {
-                let value = flag(&name, &value)?;
+                let value = parse_flag(&name, &value)?;
                 if enabled.replace(value) == Some(!value) {
                     return Err(format!("`{name}=` contradicts the rest of the URL; remove it"));
                 }
-            } else if !tls.take(&name, &value)? {
+            } else if !tls.apply_parameter(&name, &value)? {
                 self.parameters.push((name, value));
             }
         }
@@ -67,18 +67,18 @@ impl Address {
     /// Appends a comma-separated list of hosts. Returns `None` if one is invalid.
     pub(crate) fn add_hosts(&mut self, hosts: &str, port: &str) -> Option<()> {
         for host in hosts.split(',') {
-            self.hosts.push(with_port(host, port)?);
+            self.hosts.push(with_default_port(host, port)?);
         }
         Some(())
     }
 }
 
-fn pair((name, value): (&str, &str)) -> Option<(String, String)> {
-    Some((decoded(name)?, decoded(value)?))
+fn decode_pair((name, value): (&str, &str)) -> Option<(String, String)> {
+    Some((percent_decode(name)?, percent_decode(value)?))
 }
 
 /// Adds the default `port` unless `host` has one. `None` if the host or the port is invalid.
-fn with_port(host: &str, port: &str) -> Option<String> {
+fn with_default_port(host: &str, port: &str) -> Option<String> {
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => (name, port),
         _ => (host, port),
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_read_with_its_codes() {
+    fn a_url_is_parsed_and_percent_decoded() {
         let read = |url| Address::read(url, "7").unwrap();
         let address = read("x://ann:p%40ss@one:7000,two,[::1],[::2]:9/app/locks?ca=%2Fetc%2Fca.pem&b=c");
         assert_eq!(address.hosts, ["one:7000", "two:7", "[::1]:7", "[::2]:9"]);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_url_is_not_read() {
+    fn malformed_urls_are_rejected() {
         for url in [
             "x:one", "x://", "x://ann@one", "x://a:b@c:port", "x://a:b%@one", "x://one,,two", "x://one?a",
             "x://a:20/b@one", "x://a:b@c/d@one",

@@ -6,18 +6,18 @@
 //! Invariant: a URL is rejected if it names a server, database, table or security setting that would not be used.
 //! Errors and logs show parameter names, never values.
 
-mod clients;
+mod client_parameters;
 mod hosts;
 pub(crate) mod split;
 
-pub(crate) use self::clients::leave_out;
+pub(crate) use self::client_parameters::strip_parameters;
 pub(crate) use self::hosts::Address;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///
 /// The driver ignores unknown parameters, so a misspelt lockattr parameter must not reach it.
-pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
-    check_user(url)?;
+pub(crate) fn extract_lockattr_parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
+    check_userinfo(url)?;
     let (location, query) = split::at_query(url);
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for (name, value) in split::parameters(query) {
@@ -34,7 +34,7 @@ pub(crate) fn parameters(url: &str) -> Result<(String, Vec<(String, String)>), S
 
 /// Rejects a URL whose password has an unencoded `/` or `#`. The user would be parsed as the host, and the password's
 /// leading digits as the port, which errors show. A database name may contain an `@`, but no `/` or `:` after it.
-pub(crate) fn check_user(url: &str) -> Result<(), String> {
+pub(crate) fn check_userinfo(url: &str) -> Result<(), String> {
     let (_, location) = url.split_once("://").unwrap_or_default();
     let (location, _) = split::at_query(location);
     let (host, rest) = location.split_at(location.find(['/', '#']).unwrap_or(location.len()));
@@ -52,14 +52,19 @@ pub(crate) fn check_user(url: &str) -> Result<(), String> {
 
 /// A component of a URL, such as the port: its description, the value that the driver parsed, and the normalized names
 /// of the parameters that other clients use for it.
-pub(crate) type Place<'a> = (&'a str, &'a str, &'a [&'a str]);
+pub(crate) type UrlComponent<'a> = (&'a str, &'a str, &'a [&'a str]);
 
 /// Rejects a parameter that contradicts a component in `used`. The driver ignores such a parameter, and honouring it
 /// now would allow a second holder while older processes still run. `reads` lists the names that the driver honours,
 /// and `form` is the URL format to suggest.
-pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: &str) -> Result<(), String> {
+pub(crate) fn check_components(
+    url: &str,
+    reads: &[&str],
+    used: &[UrlComponent<'_>],
+    form: &str,
+) -> Result<(), String> {
     for (what, value, names) in used {
-        if ignored(url, reads, names).any(|named| named != *value) {
+        if ignored_values(url, reads, names).any(|named| named != *value) {
             return Err(format!(
                 "an unsupported URL parameter names another {what}; remove it to keep the locks where they are, or stop \
                  all processes and move them by setting the {what} as in {form}"
@@ -70,7 +75,7 @@ pub(crate) fn check_places(url: &str, reads: &[&str], used: &[Place<'_>], form: 
 }
 
 /// The values of the parameters whose normalized name is in `names`, except those spelled exactly as in `reads`.
-pub(crate) fn ignored<'a>(
+pub(crate) fn ignored_values<'a>(
     url: &'a str,
     reads: &'a [&'a str],
     names: &'a [&'a str],
@@ -78,20 +83,20 @@ pub(crate) fn ignored<'a>(
     let (_, query) = split::at_query(url);
     let query = query.split('#').next().unwrap_or_default();
     split::pairs(query).filter_map(|(name, value)| {
-        let normalized = plain(name);
-        let is_ignored = names.contains(&&*normalized) && !reads.contains(&&*name_of(name));
-        is_ignored.then(|| decoded(value).unwrap_or_default())
+        let normalized = normalize_name(name);
+        let is_ignored = names.contains(&&*normalized) && !reads.contains(&&*decode_name(name));
+        is_ignored.then(|| percent_decode(value).unwrap_or_default())
     })
 }
 
 /// The error for the parameter `name` of `url`, if the store does not know it or its value is invalid.
-pub(crate) fn unknown(url: &str, name: &str, takes: &str) -> String {
-    let parameter = split::describe(split::at_query(url).1, name);
+pub(crate) fn unknown_parameter_error(url: &str, name: &str, takes: &str) -> String {
+    let parameter = split::describe_parameter(split::at_query(url).1, name);
     format!("{parameter} is unknown or has an invalid value; the store takes {takes}")
 }
 
 /// Logs the names of the parameters of `query` that are not used.
-pub(crate) fn tell_ignored<'a>(query: &str, names: impl Iterator<Item = &'a str>) {
+pub(crate) fn warn_ignored<'a>(query: &str, names: impl Iterator<Item = &'a str>) {
     let parameters = names.filter(|name| !split::may_be_password(query, name)).collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() {
         tracing::warn!(parameters, "ignoring URL parameters that have no effect on locks");
@@ -99,17 +104,17 @@ pub(crate) fn tell_ignored<'a>(query: &str, names: impl Iterator<Item = &'a str>
 }
 
 /// Percent-decodes a parameter's name, as the drivers do.
-pub(crate) fn name_of(name: &str) -> String {
-    decoded(name).unwrap_or_else(|| name.to_owned())
+pub(crate) fn decode_name(name: &str) -> String {
+    percent_decode(name).unwrap_or_else(|| name.to_owned())
 }
 
 /// A parameter's name in lower case and without `-` and `_`, since clients spell names differently.
-pub(crate) fn plain(name: &str) -> String {
-    name_of(name).to_ascii_lowercase().replace(['-', '_'], "")
+pub(crate) fn normalize_name(name: &str) -> String {
+    decode_name(name).to_ascii_lowercase().replace(['-', '_'], "")
 }
 
 /// `None` if a `%` is not followed by two hexadecimal digits, or if the result is not UTF-8.
-pub(crate) fn decoded(text: &str) -> Option<String> {
+pub(crate) fn percent_decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -128,17 +133,17 @@ mod tests {
 
     #[test]
     fn values_are_decoded() {
-        assert_eq!(decoded("a%3Fb%23c%25%C3%A9").as_deref(), Some("a?b#c%é"));
-        assert_eq!(decoded("a%+1"), None);
-        assert_eq!(decoded("%FF"), None);
+        assert_eq!(percent_decode("a%3Fb%23c%25%C3%A9").as_deref(), Some("a?b#c%é"));
+        assert_eq!(percent_decode("a%+1"), None);
+        assert_eq!(percent_decode("%FF"), None);
     }
 
     #[test]
-    fn only_a_parameter_that_names_another_place_is_refused() {
+    fn only_a_parameter_that_contradicts_the_url_is_rejected() {
         let check = |url: &str| {
-            let used: [Place<'_>; 2] =
+            let used: [UrlComponent<'_>; 2] =
                 [("server", "db/1", &["host", "socketpath"]), ("port", "7", &["port"])];
-            check_places(url, &["host"], &used, "`x://host:port`")
+            check_components(url, &["host"], &used, "`x://host:port`")
         };
         for url in
             ["x://y", "x://y?", "x://y?host=z&other=a", "x://y?port=7&socket-path=db%2F1", "x://y?a=b#port=8"]
@@ -152,31 +157,32 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_would_be_taken_for_a_port_is_refused() {
+    fn a_password_that_would_parse_as_a_port_is_rejected() {
         for url in [
             "x://ann:12/34@host/app", "x://ann:12/34@host:5432", "x://ann:12#34@host",
             "x://ann:12#3/4@host/app?a=b", "x://ann:p@ss/12@host/app",
         ] {
-            let why = check_user(url).unwrap_err();
+            let why = check_userinfo(url).unwrap_err();
             assert!(why.contains("%2F") && !why.contains("12"), "{url}: {why}");
         }
         for url in
             ["x://host:1/my@app", "x://ann:pw@/run/a@b/c", "x:///run/a@b/c", "x://host/a?b=/c@d/", "x://"]
         {
-            assert_eq!(check_user(url), Ok(()), "{url}");
+            assert_eq!(check_userinfo(url), Ok(()), "{url}");
         }
     }
 
     #[test]
     fn the_end_of_a_password_is_not_shown_as_a_parameter() {
-        let why = unknown("x://ann:a?lockattr_hunter2@host=1", "lockattr_hunter2@host", "nothing");
+        let why =
+            unknown_parameter_error("x://ann:a?lockattr_hunter2@host=1", "lockattr_hunter2@host", "nothing");
         assert!(!why.contains("hunter2"), "{why}");
     }
 
     #[test]
-    fn a_parameter_of_ours_is_known_however_it_is_written() {
-        let (url, ours) = parameters("x://y?a=b&LOCKATTR_table=c&lockattr_table=d").unwrap();
+    fn lockattr_parameters_are_recognised_in_any_case() {
+        let (url, ours) = extract_lockattr_parameters("x://y?a=b&LOCKATTR_table=c&lockattr_table=d").unwrap();
         assert_eq!((&*url, ours.len()), ("x://y?a=b", 2));
-        assert!(parameters("x://y?a").is_err());
+        assert!(extract_lockattr_parameters("x://y?a").is_err());
     }
 }

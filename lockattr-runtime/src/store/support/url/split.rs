@@ -18,17 +18,17 @@ pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, 
 pub(crate) fn may_be_password(query: &str, name: &str) -> bool {
     let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
     query.find(name).is_none_or(|at| query[at..].contains('@'))
-        || earlier.any(|other| super::plain(other).contains("pass"))
+        || earlier.any(|other| super::normalize_name(other).contains("pass"))
 }
 
 /// Returns `` `name=` `` after a space, or nothing if it may be part of a password.
-pub(crate) fn quote(query: &str, name: &str) -> String {
+pub(crate) fn quote_parameter(query: &str, name: &str) -> String {
     if may_be_password(query, name) { String::new() } else { format!(" `{}=`", name.escape_debug()) }
 }
 
 /// Names a parameter of `query` for an error, unless it may be part of a password.
-pub(crate) fn describe(query: &str, name: &str) -> String {
-    match quote(query, name) {
+pub(crate) fn describe_parameter(query: &str, name: &str) -> String {
+    match quote_parameter(query, name) {
         quoted if quoted.is_empty() => "a URL parameter".to_owned(),
         quoted => format!("the URL parameter{quoted}"),
     }

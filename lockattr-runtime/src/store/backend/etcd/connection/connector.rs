@@ -52,7 +52,7 @@ impl Connector {
     fn with_tls(mut self, tls: &Tls) -> Result<Self, String> {
         use etcd_client::{Certificate, Identity, TlsOptions};
 
-        let (pem, mut options) = (tls.read()?, TlsOptions::new());
+        let (pem, mut options) = (tls.read_files()?, TlsOptions::new());
         if let Some((cert, key)) = pem.identity {
             options = options.identity(Identity::from_pem(cert, key));
         }

@@ -13,7 +13,7 @@ use super::seeds::Seeds;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::backend::mongodb::error::{self, BadLogin};
-use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
@@ -27,7 +27,7 @@ type Answer = (Moment, Result<Credentials, String>);
 pub(crate) struct ClientCache {
     settings: ClientOptions,
     seeds: Seeds,
-    giver: Option<Giver>,
+    giver: Option<CredentialsProvider>,
     made: Mutex<Option<Arc<Made>>>,
     /// Whether the application supplied the client.
     is_borrowed: bool,
@@ -45,7 +45,11 @@ pub(crate) struct Made {
 
 impl ClientCache {
     /// Does not create a client yet. `client` is the application's own, if it supplied one.
-    pub(crate) fn new(settings: ClientOptions, provider: Option<Giver>, client: Option<Client>) -> Self {
+    pub(crate) fn new(
+        settings: ClientOptions,
+        provider: Option<CredentialsProvider>,
+        client: Option<Client>,
+    ) -> Self {
         let cached = client
             .map(|client| Arc::new(Made { client, stalls: Arc::default(), login: None, at: Moment::now() }));
         Self {
@@ -149,7 +153,7 @@ impl ClientCache {
         let Some(provider) = &self.giver else { return Ok(None) };
         let fetched = match last.take() {
             Some((called_at, fetched)) if called_at > sent => (called_at, fetched),
-            _ => (Moment::now(), provider.ask().await),
+            _ => (Moment::now(), provider.fetch().await),
         };
         last.insert(fetched).1.clone().map(Some).map_err(StoreError::refused)
     }
@@ -198,7 +202,7 @@ mod tests {
     async fn requests_that_wait_together_share_an_answer() {
         let calls = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&calls);
-        let provider = Giver::new(move || {
+        let provider = CredentialsProvider::new(move || {
             counted.fetch_add(1, Ordering::Relaxed);
             async {
                 tokio::task::yield_now().await;

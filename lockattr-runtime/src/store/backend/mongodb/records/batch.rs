@@ -14,33 +14,35 @@ use crate::store::backend::mongodb::codec::Found;
 use crate::store::backend::mongodb::connection::until_elected;
 use crate::store::backend::mongodb::queries::{self, Args};
 use crate::store::backend::mongodb::{MAX_TIME, MongoDbStore, documents, error};
-use crate::store::support::batch::{self, Applied, Backend, Batch, Batcher, Response, Route, Verb};
+use crate::store::support::batch::{
+    self, Applied, Batch, BatchBackend, BatchKind, BatchResult, Batcher, Route,
+};
 
 type Records = Collection<Document>;
 
-impl Backend for MongoDbStore {
+impl BatchBackend for MongoDbStore {
     fn batcher(&self) -> &Batcher {
         &self.connection.batcher
     }
 
-    async fn send(&self, batch: Arc<Batch>) -> Response {
-        let kind = batch.verb;
+    async fn send(&self, batch: Arc<Batch>) -> BatchResult {
+        let kind = batch.kind;
         let work = move |records: Records| async move {
             match (kind, batch.leases()) {
                 (_, []) => Ok(Vec::new()),
-                (Verb::Acquire, leases) => acquire(&records, leases).await,
-                (Verb::Renew, leases) => renew(&records, leases).await,
-                (Verb::Release, leases) => release(&records, leases).await,
+                (BatchKind::Acquire, leases) => acquire(&records, leases).await,
+                (BatchKind::Renew, leases) => renew(&records, leases).await,
+                (BatchKind::Release, leases) => release(&records, leases).await,
             }
         };
         match kind {
-            Verb::Release => self.connection.ask(work).await,
+            BatchKind::Release => self.connection.ask(work).await,
             // `route` retries these, unless their callers have gone.
-            Verb::Acquire | Verb::Renew => self.connection.ask_once(work).await,
+            BatchKind::Acquire | BatchKind::Renew => self.connection.ask_once(work).await,
         }
     }
 
-    async fn release_alone(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn release_unbatched(&self, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
         let pipeline = move || queries::for_one(&owned, queries::give_back);
         let before = self.step(&lease.key, pipeline, ReturnDocument::Before).await?;
@@ -56,13 +58,13 @@ impl Backend for MongoDbStore {
 /// [`batch::route`], retried during an election. Also returns whether an earlier attempt may have had an effect.
 pub(super) async fn route<'a>(
     store: &'a MongoDbStore,
-    kind: Verb,
+    kind: BatchKind,
     lease: &Lease,
 ) -> Result<(Route<'a>, bool), StoreError> {
     until_elected(|| batch::route(store, kind, lease), |_| true).await
 }
 
-async fn acquire(records: &Records, leases: &[Lease]) -> Response {
+async fn acquire(records: &Records, leases: &[Lease]) -> BatchResult {
     let acquire_statement = || statement(leases, queries::take);
     if update(records, vec![acquire_statement()], "n").await? < leases.len() {
         let statements = leases.iter().map(create).chain([acquire_statement()]).collect();
@@ -71,7 +73,7 @@ async fn acquire(records: &Records, leases: &[Lease]) -> Response {
     live(records, leases).await
 }
 
-async fn renew(records: &Records, leases: &[Lease]) -> Response {
+async fn renew(records: &Records, leases: &[Lease]) -> BatchResult {
     // A rejected document stops the statement, and the leases after it would look live without having been renewed.
     if update(records, vec![statement(leases, queries::prolong)], "n").await? == 0 {
         return Ok(Vec::new());
@@ -80,7 +82,7 @@ async fn renew(records: &Records, leases: &[Lease]) -> Response {
 }
 
 /// Reads before writing: afterwards, the next holder may already have overwritten the evidence of who held the lease.
-async fn release(records: &Records, leases: &[Lease]) -> Response {
+async fn release(records: &Records, leases: &[Lease]) -> BatchResult {
     // A grant that has not yet reached a majority must be released too.
     let found = read(records, leases, ReadConcern::local()).await?;
     let (mut held, mut others): (Vec<_>, Vec<_>) =
@@ -98,7 +100,7 @@ async fn release(records: &Records, leases: &[Lease]) -> Response {
 }
 
 /// The leases that are live after a write.
-async fn live(records: &Records, leases: &[Lease]) -> Response {
+async fn live(records: &Records, leases: &[Lease]) -> BatchResult {
     let applied =
         |(index, found): (usize, Found)| Some((index, Applied::new(found.entry.token, found.left()?)));
     Ok(owned(records, leases).await.map_err(error::after_write)?.into_iter().filter_map(applied).collect())

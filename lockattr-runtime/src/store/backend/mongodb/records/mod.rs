@@ -17,7 +17,7 @@ use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Applied, Route, Verb, release};
+use crate::store::support::batch::{Applied, BatchKind, Route, release};
 use crate::time::Moment;
 
 /// The field with the time at which a permit was last released while other holders kept theirs. The change stream
@@ -75,7 +75,7 @@ impl CasBackend for MongoDbStore {
     }
 
     async fn try_acquire(&self, lease: &Lease) -> Result<FastAcquire<()>, StoreError> {
-        let Some(applied) = own(self, Verb::Acquire, lease, queries::take).await? else {
+        let Some(applied) = own(self, BatchKind::Acquire, lease, queries::take).await? else {
             // The reason for a rejection is only advisory, so it may come from data that has not reached a majority.
             let found = self.look(&lease.key, ReadConcern::local()).await?;
             let is_held_by_other =
@@ -83,11 +83,11 @@ impl CasBackend for MongoDbStore {
             let to_snapshot = |found: Found| Snapshot { record: found.entry, version: (), at: found.at };
             return Ok(Err(found.filter(is_held_by_other).map(to_snapshot)));
         };
-        Ok(Ok(applied.grant(lease)))
+        Ok(Ok(applied.into_grant(lease)))
     }
 
     async fn try_renew(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        Ok(own(self, Verb::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
+        Ok(own(self, BatchKind::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
     }
 
     async fn try_release(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
@@ -99,13 +99,13 @@ impl CasBackend for MongoDbStore {
 /// token, and the time remaining on the lease.
 async fn own(
     store: &MongoDbStore,
-    kind: Verb,
+    kind: BatchKind,
     lease: &Lease,
     body: fn(Args) -> Bson,
 ) -> Result<Option<Applied>, StoreError> {
     let (_in_progress, is_unknown) = match batch::route(store, kind, lease).await? {
         (Route::Batched(applied), _) => return Ok(Some(applied)),
-        (Route::Alone(in_progress), is_unknown) => (in_progress, is_unknown),
+        (Route::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
     };
     let owned = lease.clone();
     let pipeline = move || queries::for_one(&owned, body);

@@ -9,19 +9,19 @@ use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::keeper::Keeper;
-use crate::store::support::url::{parameters, split, unknown};
+use crate::store::support::url::{extract_lockattr_parameters, split, unknown_parameter_error};
 
 impl MongoDbOptions {
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn read(&mut self, url: &str) -> Result<ConnectionString, String> {
-        let (for_driver, ours) = parameters(url)?;
+        let (for_driver, ours) = extract_lockattr_parameters(url)?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
                 ("lockattr_collection", name) if is_plain(name) => name.clone_into(&mut self.collection),
                 ("lockattr_notify", "true") => self.notify = true,
                 ("lockattr_notify", "false") => self.notify = false,
                 _ => {
-                    return Err(unknown(
+                    return Err(unknown_parameter_error(
                         url,
                         &name,
                         "`lockattr_collection=` with a name of letters, digits and underscores, `lockattr_notify=true` \

@@ -2,8 +2,8 @@
 
 use mongodb::options::ConnectionString;
 
-use crate::store::support::tls::{Tls, flag};
-use crate::store::support::url::{plain, split, tell_ignored};
+use crate::store::support::tls::{Tls, parse_flag};
+use crate::store::support::url::{normalize_name, split, warn_ignored};
 
 /// Parameters that affect neither where locks are stored nor how they are protected.
 const IGNORED: &[&str] = &[
@@ -20,12 +20,12 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
     let (base, query) = split::at_query(url);
     let (mut kept, mut ignored, mut tls) = (Vec::new(), Vec::new(), Tls::default());
     for (name, value) in split::parameters(query) {
-        let (key, value) = (plain(name), value.unwrap_or_default());
+        let (key, value) = (normalize_name(name), value.unwrap_or_default());
         let unsupported = || {
             format!(
                 "{} is not supported by the MongoDB driver, or has an invalid value; correct or remove it, \
                  and percent-encode each special character in the credentials",
-                split::describe(query, name)
+                split::describe_parameter(query, name)
             )
         };
         let lowercase = value.to_ascii_lowercase();
@@ -51,16 +51,17 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
             // Ignoring these only makes verification stricter.
             "tlsallowinvalidhostnames" | "sslinvalidhostnameallowed" => {
                 ignored.push(name);
-                if !split::parameters(query).any(|(name, _)| matches!(&*plain(name), "tls" | "ssl")) {
+                if !split::parameters(query).any(|(name, _)| matches!(&*normalize_name(name), "tls" | "ssl"))
+                {
                     kept.push("tls=true".to_owned());
                 }
             }
-            "sslvalidate" => kept.push(format!("tlsinsecure={}", !flag(name, value)?)),
+            "sslvalidate" => kept.push(format!("tlsinsecure={}", !parse_flag(name, value)?)),
             "sslpemkeyfile" | "sslclientcertificatekeyfile" => {
                 kept.push(format!("tlscertificatekeyfile={value}"));
             }
             "sslcertificateauthorityfile" => kept.push(format!("tlscafile={value}")),
-            _ if tls.take(name, value)? => {}
+            _ if tls.apply_parameter(name, value)? => {}
             _ => return Err(unsupported()),
         }
     }
@@ -74,7 +75,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
     kept.extend(tls.ca.map(|path| format!("tlscafile={path}")));
     kept.extend(tls.cert.map(|path| format!("tlscertificatekeyfile={path}")));
     kept.extend(tls.verify.map(|verify| format!("tlsinsecure={}", !verify)));
-    tell_ignored(query, ignored.into_iter());
+    warn_ignored(query, ignored.into_iter());
     Ok(if kept.is_empty() { base.to_owned() } else { format!("{base}?{}", kept.join("&")) })
 }
 

@@ -14,34 +14,34 @@ use crate::lease::Lease;
 use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes, since_1970, uuid};
 use crate::store::backend::mysql::{done, error};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::batch::{Applied, Batch, Response, Verb};
-use crate::store::support::sql::{Server as _, SqlStore, Table, micros};
+use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, micros};
 
 /// MySQL's `field()` searches linearly, so a larger batch costs more per key.
 pub(super) const MAX_SIZE: usize = 96;
 const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
-pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> Response {
+pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchResult {
     let rows =
-        match store.ask_batch(batch, |store, kind, leases| statements(&store.table, kind, leases)).await {
+        match store.query_batch(batch, |store, kind, leases| statements(&store.table, kind, leases)).await {
             Ok(rows) => rows,
             Err(failed) => {
                 // Before MySQL 8.0 and MariaDB 10.6 there is no `skip locked`, and a pin would stall its batch.
                 if error::is_syntax(&failed) {
                     store.batcher.disable();
                 }
-                return failed.of_batch(|failed| error::of_request(failed, &store.table));
+                return failed.into_batch_result(|failed| error::of_request(failed, &store.table));
             }
         };
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
-    let log: &str = row.try_get("applied").map_err(MySql::unreadable)?;
+    let log: &str = row.try_get("applied").map_err(MySql::decode_error)?;
     // Variables survive a rollback, so the log of an `update` that the server has retried proves nothing.
     if usize::try_from(done(&rows, "changed")?) != Ok(log.matches(',').count()) {
         return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
     }
-    let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::unreadable)?;
+    let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::decode_error)?;
     let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
-    entries.map(|entry| applied(entry, batch.leases()).ok_or_else(MySql::unexpected)).collect()
+    entries.map(|entry| applied(entry, batch.leases()).ok_or_else(MySql::unexpected_response)).collect()
 }
 
 fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
@@ -54,7 +54,7 @@ fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
 
 /// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns `position:token,` for each
 /// changed row, and the positions of the releases that have nothing to release.
-fn statements(table: &Table, kind: Verb, leases: &[Lease]) -> String {
+fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
@@ -75,7 +75,7 @@ fn statements(table: &Table, kind: Verb, leases: &[Lease]) -> String {
     let rows = format!("{} force index (primary)", table.quoted());
     let (mut prepare, mut candidates) = (String::new(), all.clone());
     let (condition, changes) = match kind {
-        Verb::Acquire => {
+        BatchKind::Acquire => {
             // Rows that others hold must not be locked even briefly, since that would fail their renewals.
             candidates = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_held),null,{key})"));
             prepare = format!(
@@ -103,17 +103,17 @@ fn statements(table: &Table, kind: Verb, leases: &[Lease]) -> String {
                 ),
             )
         }
-        Verb::Renew => (
+        BatchKind::Renew => (
             format!("owner = {owner} and expires_at > {CLOCK} and expires_at < {end}"),
             format!("ttl_us = {ttl}, expires_at = {end}"),
         ),
-        Verb::Release => {
+        BatchKind::Release => {
             (format!("owner = {owner}"), "last_owner = owner, expires_at = null, owner = null".to_owned())
         }
     };
     let not_held = match kind {
-        Verb::Release => format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
-        Verb::Acquire | Verb::Renew => "null".to_owned(),
+        BatchKind::Release => format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
+        BatchKind::Acquire | BatchKind::Renew => "null".to_owned(),
     };
     // Without a column outside the key, such as `token`, MySQL scans a small table's index and locks all of it.
     format!(

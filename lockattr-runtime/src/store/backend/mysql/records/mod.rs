@@ -16,44 +16,45 @@ use crate::store::adapter::cas::{FastAcquire, Snapshot};
 use crate::store::contract::Audit;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Applied, Batch, Response};
+use crate::store::support::batch::{Applied, Batch, BatchResult};
 use crate::store::support::sql::{
-    Dialect, Failed, Reply, Row, Server as _, SqlStore, Table, Version, clock_us, micros,
+    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, clock_us,
+    micros,
 };
 
 impl Dialect for MySql {
     const STORE_NAME: &'static str = "mysql";
     const MAX_BATCH: usize = batch::MAX_SIZE;
-    const DDL: fn(&Table) -> String = queries::ddl;
-    const PROBE: fn(&Table) -> String = queries::check;
-    const PAGE: fn(&Table, &str, Option<&str>, usize) -> String = queries::page;
-    const IS_LOCKED: fn(&Failed) -> bool = error::is_locked;
-    const IS_CONFLICT: fn(&Failed) -> bool = error::is_deadlock;
-    const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError = error::of_creating;
+    const DDL: fn(&TableName) -> String = queries::ddl;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::page;
+    const IS_LOCKED: fn(&QueryError) -> bool = error::is_locked;
+    const IS_CONFLICT: fn(&QueryError) -> bool = error::is_deadlock;
+    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::of_creating;
 
-    fn read(table: &Table, keys: &[&str]) -> String {
+    fn read_query(table: &TableName, keys: &[&str]) -> String {
         keys.iter().map(|key| read(table, key)).collect::<Vec<_>>().join("; ")
     }
 
-    fn decode(row: &MySqlRow) -> Reply<Row> {
-        Row::read(row)
+    fn decode(row: &MySqlRow) -> StoreResult<RecordRow> {
+        RecordRow::decode(row)
     }
 
     /// There is no version column: `replace` compares the row's fields instead.
-    fn version(_: &MySqlRow, decoded: &Row) -> Reply<Version> {
+    fn version(_: &MySqlRow, decoded: &RecordRow) -> StoreResult<Version> {
         Ok(decoded.exists().then(String::new))
     }
 
-    async fn explain(store: &SqlStore<Self>, failed: Failed) -> StoreError {
+    async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
         error::of_request(failed, &store.table)
     }
 
-    async fn check(store: &SqlStore<Self>) -> Reply<()> {
+    async fn check(store: &SqlStore<Self>) -> StoreResult<()> {
         audit::check(store).await
     }
 
-    async fn audit(store: &SqlStore<Self>) -> Reply<Audit> {
-        match store.ask(queries::AUDIT.to_owned()).await {
+    async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
+        match store.query(queries::AUDIT.to_owned()).await {
             Ok(rows) => Ok(audit::Server::read(&rows)?.audit()),
             Err(failed) if error::is_forbidden(&failed) => Ok(audit::forbidden()),
             Err(failed) => Err(error::of_request(failed, &store.table)),
@@ -61,17 +62,17 @@ impl Dialect for MySql {
     }
 
     fn location(store: &SqlStore<Self>) -> Option<String> {
-        let (login, table) = (&store.pool.login, store.table.plain());
+        let (login, table) = (&store.pool.connector, store.table.unquoted());
         let options = login.hosts().pop()?;
         let (database, table) =
             table.split_once('.').unwrap_or((options.get_database().unwrap_or_default(), table));
         Some(format!("mysql://{}/{database} (table {table})", login.addresses()))
     }
 
-    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> Reply<usize> {
+    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> StoreResult<usize> {
         let rows = store.run(queries::idle(&store.table, retention, limit)).await?;
         let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get("lock_key")).collect();
-        let keys = keys.map_err(Self::unreadable)?;
+        let keys = keys.map_err(Self::decode_error)?;
         if keys.is_empty() {
             return Ok(0);
         }
@@ -85,17 +86,17 @@ impl Dialect for MySql {
         snapshot: &Snapshot<Version>,
         after: &RecordData,
         _: Option<&Event>,
-    ) -> Result<bool, Failed> {
+    ) -> Result<bool, QueryError> {
         let table = &store.table;
         // The previous owner's lease has expired, but a long transaction may still pin it, so fail rather than wait.
         let takes_over =
             snapshot.record.owner.is_some() && after.owner.is_some() && after.owner != snapshot.record.owner;
         let locked = if takes_over { lock(table, std::iter::once(key)) } else { String::new() };
-        Ok(done(&store.ask(locked + &replace(table, key, snapshot, after)).await?, "done")? > 0)
+        Ok(done(&store.query(locked + &replace(table, key, snapshot, after)).await?, "done")? > 0)
     }
 
-    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<FastAcquire<Version>> {
-        let rows = match store.ask(queries::take(&store.table, lease)).await {
+    async fn acquire_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
+        let rows = match store.query(queries::take(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.
             Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
@@ -103,28 +104,29 @@ impl Dialect for MySql {
         };
         let last = done(&rows, "granted")?;
         if last > 0 {
-            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
+            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
         let [row, _] = &rows[..] else { return Ok(Err(None)) };
         // If the record was free, another caller won the race, and this snapshot is stale.
-        Ok(Err(Some(SqlStore::<Self>::seen(row)?).filter(|snapshot| snapshot.record.expires.is_some())))
+        Ok(Err(Some(SqlStore::<Self>::decode_snapshot(row)?)
+            .filter(|snapshot| snapshot.record.expires.is_some())))
     }
 
-    async fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+    async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
         Ok(done(&store.run(queries::prolong(&store.table, lease)).await?, "done")? > 0)
     }
 
-    async fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+    async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
         Ok(done(&store.run(queries::give_back(&store.table, lease)).await?, "done")? > 0)
     }
 
-    async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> Response {
+    async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> BatchResult {
         batch::send(store, &batch).await
     }
 }
 
 /// The record and the server's time. If there is no record, the row has only the time.
-fn read(table: &Table, key: &str) -> String {
+fn read(table: &TableName, key: &str) -> String {
     format!(
         "select {} from (select 1) one left join {} on lock_key = {}",
         columns(),
@@ -135,7 +137,7 @@ fn read(table: &Table, key: &str) -> String {
 
 /// Replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has changed in the
 /// meantime. If there was no record, a free one is created first, as for an acquisition.
-fn replace(table: &Table, key: &str, snapshot: &Snapshot<Version>, after: &RecordData) -> String {
+fn replace(table: &TableName, key: &str, snapshot: &Snapshot<Version>, after: &RecordData) -> String {
     let before = &snapshot.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");

@@ -13,26 +13,28 @@ use crate::lease::Lease;
 use crate::store::backend::postgres::error;
 use crate::store::backend::postgres::queries::{self, CLOCK, LONGEST_WAIT_TO_RENEW};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::batch::{Applied, Batch, Response, Verb};
-use crate::store::support::sql::{Server as _, SqlStore, Table, hexadecimal, micros};
+use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, hexadecimal, micros};
 
 /// The statistics of a lock table are often stale, and the planner would then scan it for every batch.
 const BY_INDEX: &str = "set local enable_seqscan = off; set local enable_hashjoin = off; \
                         set local enable_mergejoin = off; set local jit = off; ";
 
-pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> Response {
-    let sent = store
-        .ask_batch(batch, |store, kind, leases| statement(&store.table, kind, leases, store.state.notifies));
+pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> BatchResult {
+    let sent = store.query_batch(batch, |store, kind, leases| {
+        statement(&store.table, kind, leases, store.state.notifies)
+    });
     match sent.await {
         Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
-        Err(failed) => failed.of_batch(|failed| error::of_request(failed, &store.table)),
+        Err(failed) => failed.into_batch_result(|failed| error::of_request(failed, &store.table)),
     }
 }
 
 fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
-    let key: &str = row.try_get(0).map_err(Postgres::unreadable)?;
-    let token: Option<i64> = row.try_get(1).map_err(Postgres::unreadable)?;
-    let index = leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| Postgres::unexpected())?;
+    let key: &str = row.try_get(0).map_err(Postgres::decode_error)?;
+    let token: Option<i64> = row.try_get(1).map_err(Postgres::decode_error)?;
+    let index =
+        leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| Postgres::unexpected_response())?;
     let Some(token) = token else { return Ok((index, Applied::NOT_HELD)) };
     Ok((index, Applied::new(u64::try_from(token).unwrap_or_default(), leases[index].ttl)))
 }
@@ -50,7 +52,7 @@ fn texts(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
 
 /// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns the key and token of each
 /// changed row, and only the key for a release that has nothing to release.
-fn statement(table: &Table, kind: Verb, leases: &[Lease], notifies: bool) -> String {
+fn statement(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: bool) -> String {
     let table = table.quoted();
     let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
     let mut columns = vec![
@@ -60,7 +62,7 @@ fn statement(table: &Table, kind: Verb, leases: &[Lease], notifies: bool) -> Str
     ];
     let mut others = String::new();
     let (condition, changes) = match kind {
-        Verb::Acquire => {
+        BatchKind::Acquire => {
             columns.extend([
                 array(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
                 texts(leases, |lease| &lease.holder.host) + " as host",
@@ -87,11 +89,11 @@ fn statement(table: &Table, kind: Verb, leases: &[Lease], notifies: bool) -> Str
                 ),
             )
         }
-        Verb::Renew => (
+        BatchKind::Renew => (
             format!("l.owner = a.owner and l.expires_at > {CLOCK} and l.expires_at <= {end}"),
             format!("expires_at = {end}, idle_since = {end}, ttl_us = a.ttl"),
         ),
-        Verb::Release => {
+        BatchKind::Release => {
             others = format!(
                 " select a.lock_key, null::bigint{notify} from \"the batch\" a where not exists (select from {table} l \
                  where l.lock_key = a.lock_key and a.owner in (l.owner, l.last_owner) offset 0) union all",
@@ -112,6 +114,6 @@ fn statement(table: &Table, kind: Verb, leases: &[Lease], notifies: bool) -> Str
            returning l.lock_key, l.token{notify}){others} select * from \"updated rows\"",
         begin = queries::alone(LONGEST_WAIT_TO_RENEW),
         columns = columns.join(", "),
-        notify = queries::told(notifies && kind == Verb::Release),
+        notify = queries::told(notifies && kind == BatchKind::Release),
     )
 }

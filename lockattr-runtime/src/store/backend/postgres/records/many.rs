@@ -52,7 +52,7 @@ impl SqlStore<Postgres> {
                 return Ok(response);
             }
             let text = statements.into_values().fold(patient(), |message, text| message + &text);
-            match self.replaced(self.ask(text).await.map(|rows| !rows.is_empty())).await? {
+            match self.to_cas_result(self.query(text).await.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
                 CasResult::Conflict => {}
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),

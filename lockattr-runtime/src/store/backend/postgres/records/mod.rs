@@ -23,34 +23,35 @@ use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Wa
 use crate::store::dispatch::Priority;
 use crate::store::rules::ops::{self, Event};
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Applied, Batch, Response};
+use crate::store::support::batch::{Applied, Batch, BatchResult};
 use crate::store::support::sql::{
-    Dialect, Failed, Reply, Row, Server as _, SqlStore, Table, Version, clock_us, micros,
+    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, clock_us,
+    micros,
 };
 
 impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
-    const DDL: fn(&Table) -> String = queries::migrate;
-    const PROBE: fn(&Table) -> String = queries::check;
-    const PAGE: fn(&Table, &str, Option<&str>, usize) -> String = queries::page;
-    const IS_LOCKED: fn(&Failed) -> bool = error::is_locked;
-    const IS_CONFLICT: fn(&Failed) -> bool = error::is_overtaken;
-    const EXPLAIN_CREATION: fn(Failed, &Table) -> StoreError = error::of_creating;
+    const DDL: fn(&TableName) -> String = queries::migrate;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::page;
+    const IS_LOCKED: fn(&QueryError) -> bool = error::is_locked;
+    const IS_CONFLICT: fn(&QueryError) -> bool = error::is_overtaken;
+    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::of_creating;
 
-    fn read(table: &Table, keys: &[&str]) -> String {
+    fn read_query(table: &TableName, keys: &[&str]) -> String {
         // Without a lock timeout, a table locked for maintenance would block the connection indefinitely.
         patient() + &read(table, keys)
     }
 
-    fn decode(row: &PgRow) -> Reply<Row> {
-        Row::read(row)
+    fn decode(row: &PgRow) -> StoreResult<RecordRow> {
+        RecordRow::decode(row)
     }
 
-    fn version(row: &PgRow, _: &Row) -> Reply<Version> {
-        row.try_get("version").map_err(Self::unreadable)
+    fn version(row: &PgRow, _: &RecordRow) -> StoreResult<Version> {
+        row.try_get("version").map_err(Self::decode_error)
     }
 
-    async fn explain(store: &SqlStore<Self>, failed: Failed) -> StoreError {
+    async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
         let is_read_only = error::is_read_only(&failed);
         let error = error::of_request(failed, &store.table);
         if !is_read_only {
@@ -58,7 +59,7 @@ impl Dialect for Postgres {
         }
         // The connection that got the error is closed, so this query reaches the current primary.
         let text = format!("{}; {}", queries::SERVER, queries::READ_ONLY_SOURCE);
-        let server = store.ask(text).await.ok();
+        let server = store.query(text).await.ok();
         let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
         match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
             (Some(false), Some(true), Some(true)) => error::of_read_only_user(),
@@ -67,23 +68,27 @@ impl Dialect for Postgres {
         }
     }
 
-    async fn check(store: &SqlStore<Self>) -> Reply<()> {
+    async fn check(store: &SqlStore<Self>) -> StoreResult<()> {
         store.check().await
     }
 
-    async fn audit(store: &SqlStore<Self>) -> Reply<Audit> {
+    async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
         store.audit_settings().await
     }
 
     fn location(store: &SqlStore<Self>) -> Option<String> {
-        let login = &store.pool.login;
+        let login = &store.pool.connector;
         let options = login.hosts().pop()?;
         let database = options.get_database().unwrap_or(options.get_username());
         let schema = store.state.schema.get().map_or(String::new(), |schema| format!("{schema}."));
-        Some(format!("postgres://{}/{database} (table {schema}{})", login.addresses(), store.table.plain()))
+        Some(format!(
+            "postgres://{}/{database} (table {schema}{})",
+            login.addresses(),
+            store.table.unquoted()
+        ))
     }
 
-    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> Reply<usize> {
+    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> StoreResult<usize> {
         Ok(store.run(queries::collect(&store.table, retention, limit)).await?.len())
     }
 
@@ -93,29 +98,29 @@ impl Dialect for Postgres {
         snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
-    ) -> Result<bool, Failed> {
+    ) -> Result<bool, QueryError> {
         let notifies = store.state.notifies && matches!(event, Some(Event::Freed(_)));
-        Ok(!store.ask(patient() + &replace(&store.table, key, snapshot, after, notifies)).await?.is_empty())
+        Ok(!store.query(patient() + &replace(&store.table, key, snapshot, after, notifies)).await?.is_empty())
     }
 
-    async fn acquire_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<FastAcquire<Version>> {
+    async fn acquire_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
         let returns_record = store.state.expect_rejection(&lease.key, true);
         let rows = store.run(queries::take(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
-        if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::unreadable)? {
+        if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::decode_error)? {
             store.state.expect_rejection(&lease.key, false);
-            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).grant(lease)));
+            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
         // If the record was free or missing, another caller won the race, and the record must be read again.
-        let expires: Option<i64> = row.try_get("expires_us").map_err(Self::unreadable)?;
-        Ok(Err(expires.map(|_| SqlStore::<Self>::seen(row)).transpose()?))
+        let expires: Option<i64> = row.try_get("expires_us").map_err(Self::decode_error)?;
+        Ok(Err(expires.map(|_| SqlStore::<Self>::decode_snapshot(row)).transpose()?))
     }
 
-    async fn renew_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+    async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
         Ok(!store.run(queries::prolong(&store.table, lease)).await?.is_empty())
     }
 
-    async fn release_alone(store: &SqlStore<Self>, lease: &Lease) -> Reply<bool> {
+    async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
         Ok(!store.run(queries::give_back(&store.table, lease, store.state.notifies)).await?.is_empty())
     }
 
@@ -123,11 +128,11 @@ impl Dialect for Postgres {
         store: &SqlStore<Self>,
         lease: &Lease,
         request: WaitlistRequest,
-    ) -> Reply<WaitlistStatus> {
+    ) -> StoreResult<WaitlistStatus> {
         waitlist::update(store, lease, request).await
     }
 
-    async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> Response {
+    async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> BatchResult {
         batch::send(store, &batch).await
     }
 
@@ -147,7 +152,7 @@ impl Dialect for Postgres {
         store.state.listener.watch(move |wakes| watch::listen(Arc::clone(&pool), table.clone(), wakes))
     }
 
-    async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> Reply<AcquiredMany> {
+    async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> StoreResult<AcquiredMany> {
         let (priority, this, leases) = (Priority::Acquisition(owner(leases)), store.clone(), leases.to_vec());
         store.pool.dispatcher.acquire_many(priority, async move { this.acquire_all(&leases).await }).await
     }
@@ -156,7 +161,7 @@ impl Dialect for Postgres {
         store: &SqlStore<Self>,
         leases: &[Lease],
         keep: Option<Duration>,
-    ) -> Reply<Vec<Released>> {
+    ) -> StoreResult<Vec<Released>> {
         let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
         let release = |store: SqlStore<Self>| async move {
             let rule = |records: &mut [RecordData], at| ops::release_many(records, &leases, keep, at);
@@ -176,7 +181,7 @@ fn patient() -> String {
 }
 
 /// Reads a row for each key, with the server's time. If a key has no record, its row has only the time.
-fn read(table: &Table, keys: &[&str]) -> String {
+fn read(table: &TableName, keys: &[&str]) -> String {
     let rows: Vec<_> = keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text(key))).collect();
     format!(
         "select {COLUMNS}, l.xmin::text as version from (values {}) a (n, asked) \
@@ -188,7 +193,7 @@ fn read(table: &Table, keys: &[&str]) -> String {
 
 /// Replaces the record in `snapshot` with `after`. Returns a row unless the record has changed in the meantime.
 fn replace(
-    table: &Table,
+    table: &TableName,
     key: &str,
     snapshot: &Snapshot<Version>,
     after: &RecordData,

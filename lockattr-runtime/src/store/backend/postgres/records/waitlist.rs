@@ -11,7 +11,7 @@ use crate::lease::{Lease, Mode};
 use crate::store::adapter::waitlist::{self, MAX_WAITLIST_ENTRIES, WAITLIST_ENTRY_TTL};
 use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text};
 use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
-use crate::store::support::sql::{Reply, SqlStore, Table, micros};
+use crate::store::support::sql::{SqlStore, StoreResult, TableName, micros};
 
 /// The length of an entry in the waitlist's `label` column, with its separator.
 const PLACE_BYTES: usize = 47;
@@ -22,7 +22,7 @@ pub(super) async fn update(
     store: &SqlStore<Postgres>,
     lease: &Lease,
     request: WaitlistRequest,
-) -> Reply<WaitlistStatus> {
+) -> StoreResult<WaitlistStatus> {
     if request.is_contended || request.arrival.is_some() {
         store.state.expect_rejection(&lease.key, true);
     }
@@ -32,12 +32,17 @@ pub(super) async fn update(
         message += &append(&store.table, &list, lease.mode, request);
     }
     message += &read(&store.table, &[&lease.key, &list]);
-    let snapshots = store.run(message).await?.iter().map(SqlStore::<Postgres>::seen).collect::<Reply<_>>()?;
+    let snapshots = store
+        .run(message)
+        .await?
+        .iter()
+        .map(SqlStore::<Postgres>::decode_snapshot)
+        .collect::<StoreResult<_>>()?;
     waitlist::update(store, lease, request, snapshots).await
 }
 
 /// Appends an entry without reading the list, so that concurrent arrivals do not conflict.
-fn append(table: &Table, list: &str, mode: Mode, request: WaitlistRequest) -> String {
+fn append(table: &TableName, list: &str, mode: Mode, request: WaitlistRequest) -> String {
     let id = text(&format!("{:016x}", request.id.0));
     let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",

@@ -6,55 +6,57 @@ use sqlx::postgres::PgConnectOptions;
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
-use crate::store::support::sql::url::{Driver, Other, around_hosts, pairs, rewrite};
-use crate::store::support::sql::{Mode, Place, Table, Target, check_places};
+use crate::store::support::sql::url::{
+    DriverParameters, UnsupportedParameter, query_pairs, rewrite, split_at_hosts,
+};
+use crate::store::support::sql::{ParsedUrl, SslMode, TableName, UrlComponent, check_components};
 use crate::store::support::url::split;
 
 /// The names are those of libpq (PostgreSQL's manual, "Parameter Key Words"), and some of other languages' drivers.
-const DRIVER: Driver = Driver {
-    reads: &[
+const DRIVER: DriverParameters = DriverParameters {
+    supported: &[
         "host", "hostaddr", "port", "dbname", "user", "password", "application_name", "options", "options[",
         "statement-cache-capacity",
     ],
-    modes: ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"],
+    mode_names: ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"],
     key_variable: Some("PGSSLKEY"),
-    others: &[
-        Other {
+    unsupported: &[
+        UnsupportedParameter {
             names: &["requireauth"],
-            harmless: &["disable", "prefer"],
-            implied_by: Some(Mode::VerifyFull),
+            harmless_values: &["disable", "prefer"],
+            implied_by: Some(SslMode::VerifyFull),
             advice: "is not supported; add `sslmode=verify-full` to authenticate the server",
         },
-        Other {
+        UnsupportedParameter {
             names: &["sslcrl", "sslcrldir", "requirepeer"],
-            harmless: &[],
+            harmless_values: &[],
             implied_by: None,
             advice: "is not supported; remove it if you can do without this check",
         },
-        Other {
+        UnsupportedParameter {
             names: &[
                 "sslminprotocolversion", "sslmaxprotocolversion", "sslnegotiation", "sslsni",
                 "sslcompression",
             ],
-            harmless: &["tlsv1", "tlsv1.1", "tlsv1.2", "postgres", "0", "1"],
+            harmless_values: &["tlsv1", "tlsv1.1", "tlsv1.2", "postgres", "0", "1"],
             implied_by: None,
             advice: "is not supported with this value; remove it to negotiate TLS 1.2 or 1.3",
         },
-        Other {
+        UnsupportedParameter {
             names: &["sslcertmode", "gssencmode"],
-            harmless: &["allow", "disable", "prefer"],
+            harmless_values: &["allow", "disable", "prefer"],
             implied_by: None,
             advice: "is not supported with this value; use `sslmode=verify-full`",
         },
-        Other {
+        UnsupportedParameter {
             names: &["targetsessionattrs"],
-            harmless: &["any", "read-write", "primary"],
+            harmless_values: &["any", "read-write", "primary"],
             implied_by: None,
             advice: "selects a standby, but locks need the primary; use `read-write`",
         },
-        Other {
+        UnsupportedParameter {
             names: &["username"],
-            harmless: &[],
+            harmless_values: &[],
             implied_by: None,
             advice: "is not supported; use `user=`",
         },
@@ -67,8 +69,8 @@ const REPEATED_HOST: &str = "the URL repeats `host=`, and only the last one is u
     its standbys, write `host=a,b`";
 
 /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-pub(super) fn read(url: &str, table: &Table) -> Result<Target<PgConnectOptions>, String> {
-    let url = match around_hosts(url) {
+pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectOptions>, String> {
+    let url = match split_at_hosts(url) {
         (before, "", after) if before.ends_with('@') => &with_user_after_path(before, after),
         _ => url,
     };
@@ -81,7 +83,7 @@ pub(super) fn read(url: &str, table: &Table) -> Result<Target<PgConnectOptions>,
     }
     let mut target = tls::apply(&rewritten.tls, hosts)?;
     // Treating repeated `host=` parameters as a list would send existing URLs to a different server.
-    if pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
+    if query_pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
         target.warnings.push(REPEATED_HOST.to_owned());
     }
     Ok(target)
@@ -93,12 +95,12 @@ fn split_hosts(url: &str) -> Result<Vec<String>, String> {
         text.replace("%2C", ",").replace("%2c", ",").split(',').map(str::to_owned).collect()
     };
     let is_list = |name: &str| matches!(name, "host" | "hostaddr" | "port");
-    let (before, hosts, after) = around_hosts(url);
+    let (before, hosts, after) = split_at_hosts(url);
     let mut parts = vec![
         (before.to_owned(), hosts.split(',').map(str::to_owned).collect()),
         (split::at_query(after).0.to_owned(), vec!["?".to_owned()]),
     ];
-    for (name, value) in pairs(after) {
+    for (name, value) in query_pairs(after) {
         parts.push((format!("&{name}="), if is_list(name) { list(value) } else { vec![value.to_owned()] }));
     }
     let lists = || parts.iter().map(|(_, list)| list).filter(|list| list.len() > 1);
@@ -112,20 +114,20 @@ fn split_hosts(url: &str) -> Result<Vec<String>, String> {
     Ok((0..count).map(nth).collect())
 }
 
-fn check_location(url: &str, options: &PgConnectOptions, table: &Table) -> Result<(), String> {
+fn check_location(url: &str, options: &PgConnectOptions, table: &TableName) -> Result<(), String> {
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
     // The database defaults to the username.
     let database = options.get_database().unwrap_or(options.get_username());
-    let used: [Place<'_>; 5] = [
+    let used: [UrlComponent<'_>; 5] = [
         ("server", options.get_host(), &["host", "hostname", "hostaddr", "server", "servername", "service"]),
         ("server", socket, &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"]),
         ("port", &port, &["port"]),
         ("database", database, &["database", "databasename", "db", "dbname"]),
-        ("table", table.plain(), &["table", "tablename"]),
+        ("table", table.unquoted(), &["table", "tablename"]),
     ];
     let form = "`postgres://user:password@host:5432/database?lockattr_table=name`";
-    check_places(url, &["host", "hostaddr", "port", "dbname"], &used, form)
+    check_components(url, &["host", "hostaddr", "port", "dbname"], &used, form)
 }
 
 /// Runs `read` with logging off. Without a password, the driver searches `~/.pgpass` and logs its malformed lines.
@@ -162,12 +164,12 @@ mod tests {
     use super::*;
 
     fn options(url: &str) -> PgConnectOptions {
-        read(url, &Table::default('"')).unwrap().hosts.remove(0)
+        read(url, &TableName::default('"')).unwrap().hosts.remove(0)
     }
 
     #[test]
     fn only_commas_make_a_list_of_hosts() {
-        let read = |rest: &str| read(&format!("postgres://{rest}"), &Table::default('"'));
+        let read = |rest: &str| read(&format!("postgres://{rest}"), &TableName::default('"'));
         for (rest, expected, warns) in [
             ("u:p,q@a:1,b:2/d?options=x,y", "a:1 b:2", false),
             ("u:p@/d?host=a%2Cb&port=1,2", "a:1 b:2", false),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use crate::store::support::sql::{Mode, Resolved, Target, channel_binding_note};
+use crate::store::support::sql::{ParsedUrl, SslMode, TlsConfig, channel_binding_note};
 
 /// Variables for checks that the driver lacks, each with the values that request no check.
 const UNSUPPORTED: [(&str, &[&str]); 7] = [
@@ -50,17 +50,17 @@ fn default_file(name: &str) -> Option<PathBuf> {
     Some(directory.join(name)).filter(|path| path.exists())
 }
 
-fn default_mode() -> Result<Option<Mode>, String> {
+fn default_mode() -> Result<Option<SslMode>, String> {
     let Some(value) = variable("PGSSLMODE") else {
-        return Ok(variable("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| Mode::Require));
+        return Ok(variable("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| SslMode::Require));
     };
     let invalid = "invalid `PGSSLMODE`; use `disable`, `prefer`, `require`, `verify-ca` or `verify-full`";
-    Ok(Some(Mode::parse(&value).ok_or(invalid)?))
+    Ok(Some(SslMode::parse(&value).ok_or(invalid)?))
 }
 
-fn ignored_checks(mode: Mode) -> Vec<String> {
+fn ignored_checks(mode: SslMode) -> Vec<String> {
     let variables = UNSUPPORTED.into_iter().filter(|(name, harmless)| is_set_except(name, harmless));
-    let revocations = default_file("root.crl").filter(|_| mode >= Mode::VerifyCa).map(|_| "root.crl");
+    let revocations = default_file("root.crl").filter(|_| mode >= SslMode::VerifyCa).map(|_| "root.crl");
     let warning = |name| {
         format!(
             "the driver ignores `{name}`, so it may accept a server or certificate that psql would reject"
@@ -74,14 +74,14 @@ fn is_socket(options: &PgConnectOptions) -> bool {
 }
 
 pub(super) fn apply(
-    url: &Resolved,
+    url: &TlsConfig,
     hosts: Vec<PgConnectOptions>,
-) -> Result<Target<PgConnectOptions>, String> {
+) -> Result<ParsedUrl<PgConnectOptions>, String> {
     let default = if url.is_mode_explicit { None } else { default_mode()? };
-    let mut mode = url.mode.max(default).unwrap_or(Mode::Prefer);
-    let names_ca = url.files.ca.is_some() || url.uses_system_ca || url.opts_out;
+    let mut mode = url.mode.max(default).unwrap_or(SslMode::Prefer);
+    let names_ca = url.files.ca.is_some() || url.uses_system_ca || url.skips_verification;
     let (uses_system_ca, default_ca) = match variable("PGSSLROOTCERT") {
-        _ if names_ca || mode == Mode::Disable => (false, None),
+        _ if names_ca || mode == SslMode::Disable => (false, None),
         Some(name) if name == "system" => (true, None),
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
         None => (false, default_file("root.crt")),
@@ -89,27 +89,27 @@ pub(super) fn apply(
     // libpq ignores the mode on a Unix socket, where PostgreSQL offers no TLS. A socket may be a tunnel, though, so
     // TLS is still used if offered, and verification that the URL itself requests is never dropped.
     let mut socket_verifies =
-        url.mode >= Some(Mode::VerifyCa) || url.mode == Some(Mode::Require) && url.files.ca.is_some();
-    let mut verification_notes = url.notes();
-    if mode >= Mode::VerifyCa && url.mode < default {
+        url.mode >= Some(SslMode::VerifyCa) || url.mode == Some(SslMode::Require) && url.files.ca.is_some();
+    let mut verification_notes = url.verification_notes();
+    if mode >= SslMode::VerifyCa && url.mode < default {
         verification_notes.push(turned_on_by("PGSSLMODE"));
     }
     if url.channel_binding.is_none() && is_set_except("PGCHANNELBINDING", &["disable", "prefer"]) {
-        if mode == Mode::Disable {
+        if mode == SslMode::Disable {
             return Err("`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them"
                 .to_owned());
         }
-        (mode, socket_verifies) = (Mode::VerifyFull, true);
+        (mode, socket_verifies) = (SslMode::VerifyFull, true);
         verification_notes.push(channel_binding_note("PGCHANNELBINDING"));
     }
-    if uses_system_ca && mode < Mode::VerifyFull {
-        mode = Mode::VerifyFull;
+    if uses_system_ca && mode < SslMode::VerifyFull {
+        mode = SslMode::VerifyFull;
         verification_notes.push(turned_on_by("PGSSLROOTCERT=system"));
     }
     // With `prefer`, libpq falls back to plain text, so a default CA guarantees nothing.
-    let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= Mode::Require;
-    if has_ca && mode == Mode::Require {
-        mode = Mode::VerifyCa;
+    let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= SslMode::Require;
+    if has_ca && mode == SslMode::Require {
+        mode = SslMode::VerifyCa;
         verification_notes.push(match &default_ca {
             Some(path) => turned_on_by(&ca_source(path)),
             None => TURNED_ON_BY_URL.to_owned(),
@@ -118,7 +118,7 @@ pub(super) fn apply(
         verification_notes.push(format!("The CA certificate comes from `{}`", ca_source(path)));
     }
     let configure = |options: PgConnectOptions| {
-        let mode = if is_socket(&options) && !socket_verifies { mode.min(Mode::Prefer) } else { mode };
+        let mode = if is_socket(&options) && !socket_verifies { mode.min(SslMode::Prefer) } else { mode };
         let options = match &default_ca {
             Some(path) => options.ssl_root_cert(path),
             // The driver would treat `system` as a path.
@@ -126,16 +126,17 @@ pub(super) fn apply(
             None => options,
         };
         options.ssl_mode(match mode {
-            Mode::Disable => PgSslMode::Disable,
-            Mode::Allow => PgSslMode::Allow,
-            Mode::Prefer => PgSslMode::Prefer,
-            Mode::Require => PgSslMode::Require,
-            Mode::VerifyCa => PgSslMode::VerifyCa,
-            Mode::VerifyFull => PgSslMode::VerifyFull,
+            SslMode::Disable => PgSslMode::Disable,
+            SslMode::Allow => PgSslMode::Allow,
+            SslMode::Prefer => PgSslMode::Prefer,
+            SslMode::Require => PgSslMode::Require,
+            SslMode::VerifyCa => PgSslMode::VerifyCa,
+            SslMode::VerifyFull => PgSslMode::VerifyFull,
         })
     };
-    let is_unverified = (url.opts_out || has_ca) && matches!(mode, Mode::Prefer | Mode::Require);
+    let is_unverified =
+        (url.skips_verification || has_ca) && matches!(mode, SslMode::Prefer | SslMode::Require);
     let has_ca = has_ca && (socket_verifies || !hosts.iter().all(is_socket));
     let hosts = hosts.into_iter().map(configure).collect();
-    Ok(Target { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_checks(mode) })
+    Ok(ParsedUrl { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_checks(mode) })
 }

@@ -12,7 +12,7 @@ use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::Config;
 use super::connection::transport::tls;
 use crate::store::support::tls::Tls;
-use crate::store::support::url::{check_user, leave_out, split};
+use crate::store::support::url::{check_userinfo, split, strip_parameters};
 
 const ONE: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
@@ -32,8 +32,8 @@ pub(crate) fn is_ours(scheme: &str) -> bool {
 }
 
 pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> {
-    check_user(url)?;
-    let url = &*leave_out(url, |name| OF_CLIENTS.iter().any(|word| name.contains(word)));
+    check_userinfo(url)?;
+    let url = &*strip_parameters(url, |name| OF_CLIENTS.iter().any(|word| name.contains(word)));
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));

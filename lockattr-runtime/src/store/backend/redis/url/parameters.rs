@@ -1,7 +1,7 @@
 //! The query of a Redis URL, including the spellings of redis-py, go-redis, Lettuce and fred.
 
 use crate::store::backend::redis::connection::transport::config::{Config, HOUR};
-use crate::store::support::tls::{Tls, flag};
+use crate::store::support::tls::{Tls, parse_flag};
 use crate::store::support::url::split;
 
 #[derive(Default)]
@@ -34,7 +34,8 @@ impl Parameters {
             redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
         for (name, value) in url.query_pairs() {
             if !all.take(&name, &value, options)? {
-                let name = if value.is_empty() { String::new() } else { split::quote(query, &name) };
+                let name =
+                    if value.is_empty() { String::new() } else { split::quote_parameter(query, &name) };
                 return Err(format!(
                     "unknown URL parameter{name}; Redis accepts `allow_eviction=`, `retention=`, `replicas=`, `ca=`, \
                      `cert=`, `key=`, `insecure=`, `sentinel_username=` and `sentinel_password=`"
@@ -48,7 +49,7 @@ impl Parameters {
         // An empty credential comes from an unset environment variable.
         let credential = || (!value.is_empty()).then(|| value.to_owned());
         match name {
-            "allow_eviction" => options.allow_eviction = flag(name, value)?,
+            "allow_eviction" => options.allow_eviction = parse_flag(name, value)?,
             "retention" => {
                 let hours = value.parse::<u32>().ok().filter(|hours| (1..=7 * 24).contains(hours));
                 options.retention =
@@ -71,11 +72,13 @@ impl Parameters {
                 return Err(format!("`{name}=` must be `host:port`"));
             }
             "addr" | "node" => self.hosts.push(value.to_owned()),
-            "ssl" | "tls" => self.wants_tls = self.wants_tls.max(Some(flag(name, value)?)),
-            "ssl_check_hostname" if flag(name, value)? => return self.tls.take("insecure", "false"),
+            "ssl" | "tls" => self.wants_tls = self.wants_tls.max(Some(parse_flag(name, value)?)),
+            "ssl_check_hostname" if parse_flag(name, value)? => {
+                return self.tls.apply_parameter("insecure", "false");
+            }
             // The store always uses RESP3, and verifies the hostname whenever it verifies the certificate.
             "protocol" | "ssl_check_hostname" => {}
-            _ => return self.tls.take(name, value),
+            _ => return self.tls.apply_parameter(name, value),
         }
         Ok(true)
     }

@@ -90,7 +90,7 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
         }
     };
     // Keys may have been released before the notifier was created.
-    wakeups.miss();
+    wakeups.notify_lagged();
     loop {
         let is_notified = timeout(LOOK, notifier.rung()).await.is_ok();
         if !notifier.is_at_its_path() {
@@ -110,7 +110,7 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
         }
         for key in free {
             connection.refused.forget(&key);
-            wakeups.send(&key);
+            wakeups.notify_freed(&key);
         }
     }
 }

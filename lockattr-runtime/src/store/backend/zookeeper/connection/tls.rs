@@ -16,7 +16,7 @@ pub(crate) fn configure(connector: Connector, tls: &Tls) -> Result<Connector, St
                 .to_owned(),
         );
     }
-    let pem = tls.read()?;
+    let pem = tls.read_files()?;
     let ca = pem.ca.ok_or(
         "the ZooKeeper driver trusts no CA by default; add `ca=/path/to/ca.pem` to the URL, or use \
          `ZooKeeperOptions::connector`",

@@ -4,24 +4,24 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 
-use super::idle::InUse;
-use super::{MOST, Pool, SLOW_CONNECT};
+use super::idle::PoolConnection;
+use super::{MAX_CONNECTIONS, Pool, SLOW_CONNECT_THRESHOLD};
 use crate::rt::future::race;
-use crate::store::support::sql::login::NotConnected;
-use crate::store::support::sql::server::Server;
+use crate::store::support::sql::driver::SqlDriver;
+use crate::store::support::sql::login::ConnectError;
 
-impl<DB: Server> Pool<DB> {
+impl<DB: SqlDriver> Pool<DB> {
     /// Returns a new connection, or one that another request frees first. The handshake then finishes in the background.
     pub(super) async fn grow(
         self: &Arc<Self>,
         is_urgent: bool,
-    ) -> Result<InUse<DB::Connection>, NotConnected> {
+    ) -> Result<PoolConnection<DB::Connection>, ConnectError> {
         let this = Arc::clone(self);
-        let mut connect = Box::pin(async move { this.login.connect(|| this.idle_list.clear()).await });
+        let mut connect = Box::pin(async move { this.connector.connect(|| this.idle_list.clear()).await });
         let reuse = pin!(async {
-            tokio::time::sleep(SLOW_CONNECT).await;
+            tokio::time::sleep(SLOW_CONNECT_THRESHOLD).await;
             if let Ok(permit) = Arc::clone(&self.handshakes).acquire_owned().await
-                && let Ok(connection) = self.idle_list.next(is_urgent).await
+                && let Ok(connection) = self.idle_list.wait_for_connection(is_urgent).await
             {
                 return (connection, permit);
             }
@@ -34,9 +34,9 @@ impl<DB: Server> Pool<DB> {
         let idle_list = self.idle_list.clone();
         tokio::spawn(async move {
             if let Ok(connection) = connect.await
-                && idle_list.open() < MOST
+                && idle_list.open_count() < MAX_CONNECTIONS
             {
-                idle_list.add(connection).give_back();
+                idle_list.add(connection).return_to_pool();
             }
             drop(permit);
         });

@@ -14,7 +14,7 @@ use crate::time::Moment;
 
 /// A connection that has been idle for this long is not reused. Load balancers silently drop idle connections after a
 /// few minutes, Azure's after four, and the next request would never get a response.
-const LONGEST_IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct IdleList<C>(Arc<Mutex<State<C>>>);
 
@@ -25,103 +25,106 @@ struct State<C> {
     suspects: Vec<(C, Moment)>,
     in_use: usize,
     /// Requests that a held lock depends on. They are served first.
-    urgent: Waiting<C>,
-    others: Waiting<C>,
+    urgent_waiters: Waiters<C>,
+    other_waiters: Waiters<C>,
 }
 
-type Waiting<C> = VecDeque<oneshot::Sender<InUse<C>>>;
+type Waiters<C> = VecDeque<oneshot::Sender<PoolConnection<C>>>;
 
 /// A connection that is checked out of the pool. Dropping it closes the connection.
-pub(crate) struct InUse<C> {
+pub(crate) struct PoolConnection<C> {
     list: IdleList<C>,
     connection: Option<C>,
 }
 
 /// Why waiting for a connection failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NotOpen {
+pub(crate) enum CheckoutError {
     /// No connection is in use, so none will be returned.
-    None,
+    NoneInUse,
     /// A connection was closed, so the server may have room for a new one.
     Closed,
 }
 
 impl<C> IdleList<C> {
     /// Checks out an idle connection, if there is one.
-    pub(crate) fn idle(&self) -> Option<InUse<C>> {
+    pub(crate) fn try_checkout(&self) -> Option<PoolConnection<C>> {
         let (old, connection) = {
             let mut state = self.state();
             let now = Moment::now();
-            let old = state.idle.partition_point(|(_, used)| now.since(*used) >= LONGEST_IDLE);
+            let old = state.idle.partition_point(|(_, used)| now.since(*used) >= IDLE_TIMEOUT);
             (state.idle.drain(..old).collect::<Vec<_>>(), state.take_idle())
         };
         drop(old);
-        Some(self.using(connection?))
+        Some(self.wrap_connection(connection?))
     }
 
     /// Adds a new connection, checked out to the request that opened it, and closes the suspects.
-    pub(crate) fn add(&self, connection: C) -> InUse<C> {
+    pub(crate) fn add(&self, connection: C) -> PoolConnection<C> {
         let suspects = {
             let mut state = self.state();
             state.in_use += 1;
             std::mem::take(&mut state.suspects)
         };
         drop(suspects);
-        self.using(connection)
+        self.wrap_connection(connection)
     }
 
     /// Waits for a connection that another request returns.
-    pub(crate) async fn next(&self, is_urgent: bool) -> Result<InUse<C>, NotOpen> {
+    pub(crate) async fn wait_for_connection(
+        &self,
+        is_urgent: bool,
+    ) -> Result<PoolConnection<C>, CheckoutError> {
         let receiver = {
             let mut state = self.state();
             if let Some(connection) = state.take_idle() {
                 drop(state);
-                return Ok(self.using(connection));
+                return Ok(self.wrap_connection(connection));
             }
             if state.in_use == 0 {
-                return Err(NotOpen::None);
+                return Err(CheckoutError::NoneInUse);
             }
             let (sender, receiver) = oneshot::channel();
-            let waiters = if is_urgent { &mut state.urgent } else { &mut state.others };
+            let waiters = if is_urgent { &mut state.urgent_waiters } else { &mut state.other_waiters };
             waiters.push_back(sender);
             receiver
         };
-        receiver.await.map_err(|_| NotOpen::Closed)
+        receiver.await.map_err(|_| CheckoutError::Closed)
     }
 
     /// The number of connections, idle or in use.
-    pub(super) fn open(&self) -> usize {
+    pub(super) fn open_count(&self) -> usize {
         let state = self.state();
         state.idle.len() + state.in_use
     }
 
     /// Stops handing out the connections that are idle now, but keeps them open.
-    pub(super) fn suspect(&self) {
+    pub(super) fn mark_idle_as_suspect(&self) {
         let State { idle, suspects, .. } = &mut *self.state();
         suspects.append(idle);
     }
 
-    pub(super) fn take_suspects(&self) -> Vec<InUse<C>> {
+    pub(super) fn take_suspects(&self) -> Vec<PoolConnection<C>> {
         let mut state = self.state();
         state.in_use += state.suspects.len();
-        state.suspects.drain(..).map(|(connection, _)| self.using(connection)).collect()
+        state.suspects.drain(..).map(|(connection, _)| self.wrap_connection(connection)).collect()
     }
 
     /// Closes the idle connections and the suspects.
     pub(crate) fn clear(&self) {
-        self.suspect();
+        self.mark_idle_as_suspect();
         let suspects = std::mem::take(&mut self.state().suspects);
         drop(suspects);
     }
 
     /// Leaks the connections, which a forked child does not own and must not close. The mutex may be locked forever
     /// there.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn leak(&self) {
         std::mem::forget(self.clone());
     }
 
-    fn using(&self, connection: C) -> InUse<C> {
-        InUse { list: self.clone(), connection: Some(connection) }
+    fn wrap_connection(&self, connection: C) -> PoolConnection<C> {
+        PoolConnection { list: self.clone(), connection: Some(connection) }
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
@@ -137,20 +140,20 @@ impl<C> State<C> {
     }
 
     /// Removes the next request that is still waiting.
-    fn next(&mut self) -> Option<oneshot::Sender<InUse<C>>> {
-        let Self { urgent, others, .. } = self;
+    fn pop_waiter(&mut self) -> Option<oneshot::Sender<PoolConnection<C>>> {
+        let Self { urgent_waiters: urgent, other_waiters: others, .. } = self;
         std::iter::from_fn(|| urgent.pop_front().or_else(|| others.pop_front()))
             .find(|next| !next.is_closed())
     }
 }
 
-impl<C> InUse<C> {
+impl<C> PoolConnection<C> {
     /// Passes the connection to the next waiting request, or makes it idle.
-    pub(crate) fn give_back(mut self) {
+    pub(crate) fn return_to_pool(mut self) {
         let list = self.list.clone();
         loop {
             let mut state = list.state();
-            let Some(next) = state.next() else {
+            let Some(next) = state.pop_waiter() else {
                 state.in_use -= 1;
                 state.idle.extend(self.connection.take().map(|connection| (connection, Moment::now())));
                 return;
@@ -163,7 +166,7 @@ impl<C> InUse<C> {
     }
 }
 
-impl<C> Deref for InUse<C> {
+impl<C> Deref for PoolConnection<C> {
     type Target = C;
 
     fn deref(&self) -> &C {
@@ -171,13 +174,13 @@ impl<C> Deref for InUse<C> {
     }
 }
 
-impl<C> DerefMut for InUse<C> {
+impl<C> DerefMut for PoolConnection<C> {
     fn deref_mut(&mut self) -> &mut C {
         self.connection.as_mut().expect("only `give_back` and `drop` take it out")
     }
 }
 
-impl<C> Drop for InUse<C> {
+impl<C> Drop for PoolConnection<C> {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take() else { return };
         drop(connection);
@@ -185,7 +188,7 @@ impl<C> Drop for InUse<C> {
         state.in_use -= 1;
         // Wake one waiter, which can open a replacement. If no connection is left in use, wake them all.
         let limit = if state.in_use == 0 { usize::MAX } else { 1 };
-        let woken: Vec<_> = std::iter::from_fn(|| state.next()).take(limit).collect();
+        let woken: Vec<_> = std::iter::from_fn(|| state.pop_waiter()).take(limit).collect();
         drop(state);
         drop(woken);
     }
@@ -204,8 +207,8 @@ impl<C> Default for IdleList<C> {
             idle: Vec::new(),
             suspects: Vec::new(),
             in_use: 0,
-            urgent,
-            others,
+            urgent_waiters: urgent,
+            other_waiters: others,
         })))
     }
 }
@@ -227,54 +230,65 @@ mod tests {
     #[test]
     fn a_connection_goes_to_the_most_urgent_request_that_still_waits() {
         let list = IdleList::default();
-        assert!(list.idle().is_none());
+        assert!(list.try_checkout().is_none());
         let first = list.add(7);
-        let (mut other, mut urgent) = (pin!(list.next(false)), pin!(list.next(true)));
+        let (mut other, mut urgent) =
+            (pin!(list.wait_for_connection(false)), pin!(list.wait_for_connection(true)));
         assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
         {
-            let mut cancelled = Box::pin(list.next(true));
+            let mut cancelled = Box::pin(list.wait_for_connection(true));
             assert!(poll(cancelled.as_mut()).is_none());
         }
-        first.give_back();
-        assert!(list.idle().is_none() && poll(other.as_mut()).is_none());
+        first.return_to_pool();
+        assert!(list.try_checkout().is_none() && poll(other.as_mut()).is_none());
         let Some(Ok(connection)) = poll(urgent.as_mut()) else { panic!("it is its turn") };
         assert_eq!(*connection, 7);
-        connection.give_back();
+        connection.return_to_pool();
         let Some(Ok(connection)) = poll(other.as_mut()) else { panic!("it is its turn") };
-        connection.give_back();
-        assert_eq!(list.idle().as_deref(), Some(&7));
+        connection.return_to_pool();
+        assert_eq!(list.try_checkout().as_deref(), Some(&7));
     }
 
     #[test]
     fn a_connection_that_was_idle_for_long_is_closed() {
         let list = IdleList::default();
         let (old, new) = (list.add(1), list.add(2));
-        old.give_back();
-        new.give_back();
+        old.return_to_pool();
+        new.return_to_pool();
         let age = |by: Duration| {
             let used = &mut list.state().idle[0].1;
             *used = *used - by;
         };
-        age(LONGEST_IDLE / 2);
-        assert_eq!((list.idle().as_deref(), list.state().idle.len()), (Some(&2), 1));
-        age(LONGEST_IDLE / 2);
-        assert!(list.idle().is_none() && list.state().idle.is_empty());
+        age(IDLE_TIMEOUT / 2);
+        assert_eq!((list.try_checkout().as_deref(), list.state().idle.len()), (Some(&2), 1));
+        age(IDLE_TIMEOUT / 2);
+        assert!(list.try_checkout().is_none() && list.state().idle.is_empty());
     }
 
     #[test]
     fn a_request_waits_only_while_a_connection_is_in_use() {
         let list = IdleList::default();
-        assert_eq!(poll(pin!(list.next(true))).and_then(Result::err), Some(NotOpen::None));
+        assert_eq!(
+            poll(pin!(list.wait_for_connection(true))).and_then(Result::err),
+            Some(CheckoutError::NoneInUse)
+        );
         let (one, two) = (list.add(1), list.add(2));
-        let mut waiting = [Box::pin(list.next(true)), Box::pin(list.next(true)), Box::pin(list.next(false))];
+        let mut waiting = [
+            Box::pin(list.wait_for_connection(true)),
+            Box::pin(list.wait_for_connection(true)),
+            Box::pin(list.wait_for_connection(false)),
+        ];
         assert!(waiting.iter_mut().all(|waiting| poll(waiting.as_mut()).is_none()));
         drop(one);
         let woken = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
-        assert_eq!(woken, [Some(NotOpen::Closed), None, None]);
+        assert_eq!(woken, [Some(CheckoutError::Closed), None, None]);
         drop(two);
         for waiting in &mut waiting[1..] {
-            assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(NotOpen::Closed));
+            assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(CheckoutError::Closed));
         }
-        assert_eq!(poll(pin!(list.next(true))).and_then(Result::err), Some(NotOpen::None));
+        assert_eq!(
+            poll(pin!(list.wait_for_connection(true))).and_then(Result::err),
+            Some(CheckoutError::NoneInUse)
+        );
     }
 }

@@ -20,46 +20,47 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::idle::{IdleList, InUse, NotOpen};
-use super::commits::Commits;
-use super::login::{Login, NotConnected};
-use super::server::{Failed, Server};
+use self::idle::{CheckoutError, IdleList, PoolConnection};
+use super::driver::{QueryError, SqlDriver};
+use super::login::{ConnectError, Connector};
+use super::stuck_commits::StuckCommitCheck;
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
 
 /// The limit on working connections. As many again may be open but unresponsive.
-pub(super) const MOST: usize = 4;
+pub(super) const MAX_CONNECTIONS: usize = 4;
 /// Neither acquisitions nor releases can occupy every connection, so a renewal waits behind a few of them at most.
-const LIMITS: Limits = Limits { renewals: 8 * MOST, releases: MOST - 1, others: MOST - 1 };
+const LIMITS: Limits =
+    Limits { renewals: 8 * MAX_CONNECTIONS, releases: MAX_CONNECTIONS - 1, others: MAX_CONNECTIONS - 1 };
 /// After this long, a request that is connecting also accepts a connection that another request frees.
-const SLOW_CONNECT: Duration = Duration::from_millis(250);
+const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_millis(250);
 /// A connection that gets no response for this long may have lost its server. The idle ones then become suspects too.
-const SILENCE: Duration = Duration::from_secs(1);
+const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Longer than the locker's own five-second timeout, so the locker has stopped waiting by then.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) struct Pool<DB: Server> {
-    pub(crate) login: Login<DB>,
+pub(crate) struct Pool<DB: SqlDriver> {
+    pub(crate) connector: Connector<DB>,
     idle_list: IdleList<DB::Connection>,
     pub(crate) dispatcher: Dispatcher,
     in_flight: Semaphore,
-    silent: Semaphore,
+    unresponsive_permits: Semaphore,
     /// Limits the handshakes that outlive their request.
     handshakes: Arc<Semaphore>,
-    commits: Commits,
+    stuck_commit_check: StuckCommitCheck,
 }
 
-impl<DB: Server> Pool<DB> {
+impl<DB: SqlDriver> Pool<DB> {
     /// Does not connect yet.
-    pub(crate) fn new(connector: Login<DB>) -> Self {
+    pub(crate) fn new(connector: Connector<DB>) -> Self {
         Self {
-            login: connector,
+            connector,
             idle_list: IdleList::default(),
             dispatcher: Dispatcher::new(LIMITS),
-            in_flight: Semaphore::new(MOST),
-            silent: Semaphore::new(MOST),
-            handshakes: Arc::new(Semaphore::new(MOST - 1)),
-            commits: Commits::default(),
+            in_flight: Semaphore::new(MAX_CONNECTIONS),
+            unresponsive_permits: Semaphore::new(MAX_CONNECTIONS),
+            handshakes: Arc::new(Semaphore::new(MAX_CONNECTIONS - 1)),
+            stuck_commit_check: StuckCommitCheck::default(),
         }
     }
 
@@ -67,27 +68,27 @@ impl<DB: Server> Pool<DB> {
     pub(crate) async fn send(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String> + Send + 'static,
-    ) -> Result<Vec<DB::Row>, Failed> {
+    ) -> Result<Vec<DB::Row>, QueryError> {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.answer(build_sql).await }).await
+        self.dispatcher.send(async move { this.execute_with_permit(build_sql).await }).await
     }
 
-    async fn answer(
+    async fn execute_with_permit(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
-    ) -> Result<Vec<DB::Row>, Failed> {
+    ) -> Result<Vec<DB::Row>, QueryError> {
         let permit = dispatch::wait_in_queue(self.in_flight.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
-        let mut request = pin!(self.request(build_sql, &was_sent_promptly));
-        if let Ok(response) = timeout(SILENCE, &mut request).await {
+        let mut request = pin!(self.execute(build_sql, &was_sent_promptly));
+        if let Ok(response) = timeout(SILENCE_THRESHOLD, &mut request).await {
             return response;
         }
         // A request that had to wait for its connection says nothing about those that are open.
         if was_sent_promptly.load(Ordering::Relaxed) {
-            self.idle_list.suspect();
+            self.idle_list.mark_idle_as_suspect();
         }
         // From here on this request does not hold up others, unless many connections are unresponsive.
-        let _permit = match self.silent.try_acquire() {
+        let _permit = match self.unresponsive_permits.try_acquire() {
             Ok(silent) => {
                 drop(permit);
                 dispatch::yield_slot();
@@ -99,54 +100,57 @@ impl<DB: Server> Pool<DB> {
         request.await.inspect(|_| _ = self.check_suspects())
     }
 
-    async fn request(
+    async fn execute(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
         was_sent_promptly: &AtomicBool,
-    ) -> Result<Vec<DB::Row>, Failed> {
+    ) -> Result<Vec<DB::Row>, QueryError> {
         let priority = Priority::current();
         let is_urgent = matches!(priority, Priority::Renewal | Priority::Release(_));
         let started = Instant::now();
-        let mut connection = self.connection(is_urgent).await?;
-        was_sent_promptly.store(started.elapsed() < SLOW_CONNECT, Ordering::Relaxed);
+        let mut connection = self.checkout(is_urgent).await?;
+        was_sent_promptly.store(started.elapsed() < SLOW_CONNECT_THRESHOLD, Ordering::Relaxed);
         let mut opens_transaction = false;
         let rows = async {
             // Operators can still inspect locks while commits are stuck.
-            if priority != Priority::Other && self.commits.are_stuck::<DB>(&mut connection).await? {
+            if priority != Priority::Other && self.stuck_commit_check.are_stuck::<DB>(&mut connection).await?
+            {
                 return Ok(None);
             }
             let Some(sql) = build_sql() else { return Ok(Some(Vec::new())) };
             opens_transaction = sql.contains("start transaction;");
             DB::fetch(&mut connection, sql).await.map(Some)
         };
-        match timeout(ANSWER_TIMEOUT, rows).await {
+        match timeout(RESPONSE_TIMEOUT, rows).await {
             Ok(Ok(rows)) => {
-                connection.give_back();
+                connection.return_to_pool();
                 rows.ok_or_else(|| {
-                    Failed::from(StoreError::refused(format!(
+                    QueryError::from(StoreError::refused(format!(
                         "earlier commits are stuck on the {} server, probably waiting for a synchronous standby; \
                          restore the standby or remove it from the server's configuration",
-                        DB::PRODUCT
+                        DB::PRODUCT_NAME
                     )))
                 })
             }
             Ok(Err(error)) => {
                 match error.as_database_error() {
                     // The server has skipped the message's `commit`. Closing the connection rolls back.
-                    Some(cause) if opens_transaction && !DB::ends(cause) => drop(connection),
-                    Some(cause) if !DB::ends(cause) => connection.give_back(),
+                    Some(cause) if opens_transaction && !DB::should_close_connection(cause) => {
+                        drop(connection)
+                    }
+                    Some(cause) if !DB::should_close_connection(cause) => connection.return_to_pool(),
                     // Whatever ended this connection has probably ended the others.
                     Some(_) => self.idle_list.clear(),
-                    None => self.idle_list.suspect(),
+                    None => self.idle_list.mark_idle_as_suspect(),
                 }
-                Err(Failed::Said(error))
+                Err(QueryError::Sqlx(error))
             }
             Err(_) => {
-                self.commits.timed_out();
-                self.idle_list.suspect();
+                self.stuck_commit_check.record_timeout();
+                self.idle_list.mark_idle_as_suspect();
                 Err(StoreError::unknown(format!(
                     "the {} server did not respond within ten seconds",
-                    DB::PRODUCT
+                    DB::PRODUCT_NAME
                 ))
                 .into())
             }
@@ -155,51 +159,54 @@ impl<DB: Server> Pool<DB> {
 
     /// Returns an idle connection or opens a new one. If the server rejects that, waits for another request to return
     /// one: a server at its connection limit must not prevent a renewal or release.
-    async fn connection(self: &Arc<Self>, is_urgent: bool) -> Result<InUse<DB::Connection>, Failed> {
-        let end = Instant::now() + ANSWER_TIMEOUT;
+    async fn checkout(
+        self: &Arc<Self>,
+        is_urgent: bool,
+    ) -> Result<PoolConnection<DB::Connection>, QueryError> {
+        let end = Instant::now() + RESPONSE_TIMEOUT;
         loop {
-            if let Some(idle) = self.idle_list.idle() {
+            if let Some(idle) = self.idle_list.try_checkout() {
                 return Ok(idle);
             }
-            let NotConnected { why, is_from_server } = match self.grow(is_urgent).await {
+            let ConnectError { error: why, is_from_server } = match self.grow(is_urgent).await {
                 Ok(connection) => return unless_cancelled(connection),
                 Err(not_connected) => not_connected,
             };
             let deadline = match (self.check_suspects(), is_from_server) {
                 (_, true) => end,
-                (true, false) => end.min(Instant::now() + SILENCE),
+                (true, false) => end.min(Instant::now() + SILENCE_THRESHOLD),
                 (false, false) => return Err(why),
             };
-            match timeout_at(deadline, self.idle_list.next(is_urgent)).await {
+            match timeout_at(deadline, self.idle_list.wait_for_connection(is_urgent)).await {
                 Ok(Ok(connection)) => return unless_cancelled(connection),
-                Ok(Err(NotOpen::Closed)) => {}
-                Ok(Err(NotOpen::None)) | Err(_) => return Err(why),
+                Ok(Err(CheckoutError::Closed)) => {}
+                Ok(Err(CheckoutError::NoneInUse)) | Err(_) => return Err(why),
             }
         }
     }
 }
 
-fn unless_cancelled<C>(connection: InUse<C>) -> Result<InUse<C>, Failed> {
+fn unless_cancelled<C>(connection: PoolConnection<C>) -> Result<PoolConnection<C>, QueryError> {
     if let Err(cancelled) = dispatch::check_caller() {
-        connection.give_back();
+        connection.return_to_pool();
         return Err(cancelled.into());
     }
     Ok(connection)
 }
 
-impl<DB: Server> fmt::Debug for Pool<DB> {
+impl<DB: SqlDriver> fmt::Debug for Pool<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The driver's options contain the password.
-        f.debug_struct("Connections").field("server", &DB::PRODUCT).finish_non_exhaustive()
+        f.debug_struct("Connections").field("server", &DB::PRODUCT_NAME).finish_non_exhaustive()
     }
 }
 
-impl<DB: Server> Drop for Pool<DB> {
+impl<DB: SqlDriver> Drop for Pool<DB> {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
             // Closing the connections here would end the parent process's sessions.
-            self.idle_list.forget();
-            self.login.forget();
+            self.idle_list.leak();
+            self.connector.leak_pool();
         }
     }
 }
@@ -212,14 +219,14 @@ mod tests {
     use sqlx::postgres::{PgConnectOptions, Postgres};
 
     use super::*;
-    use crate::store::support::sql::Settings;
-    use crate::store::support::sql::server::Options;
+    use crate::store::support::sql::SettingsSource;
+    use crate::store::support::sql::driver::Options;
 
-    fn logs<DB: Server>(options: Options<DB>) -> String
+    fn log_settings<DB: SqlDriver>(options: Options<DB>) -> String
     where
         Options<DB>: fmt::Debug,
     {
-        let connector = Login::<DB>::new(Settings::Own(options), None);
+        let connector = Connector::<DB>::new(SettingsSource::Explicit(options), None);
         let options = format!("{:?}", connector.hosts());
         options.split_once("log_settings").expect("the driver's options tell").1.to_owned()
     }
@@ -228,8 +235,8 @@ mod tests {
     fn statements_are_not_logged() {
         let off = |logs: &str| logs.matches("level: Off").count();
         #[cfg(feature = "mysql")]
-        assert_eq!(off(&logs::<MySql>(MySqlConnectOptions::new())), 2);
+        assert_eq!(off(&log_settings::<MySql>(MySqlConnectOptions::new())), 2);
         #[cfg(feature = "postgres")]
-        assert_eq!(off(&logs::<Postgres>(PgConnectOptions::new())), 2);
+        assert_eq!(off(&log_settings::<Postgres>(PgConnectOptions::new())), 2);
     }
 }

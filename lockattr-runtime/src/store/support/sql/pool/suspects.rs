@@ -7,10 +7,10 @@
 use sqlx::Connection as _;
 use tokio::time::timeout;
 
-use super::{ANSWER_TIMEOUT, MOST, Pool};
-use crate::store::support::sql::server::Server;
+use super::{MAX_CONNECTIONS, Pool, RESPONSE_TIMEOUT};
+use crate::store::support::sql::driver::SqlDriver;
 
-impl<DB: Server> Pool<DB> {
+impl<DB: SqlDriver> Pool<DB> {
     /// Pings the suspects in the background, and returns whether there were any. Meanwhile they count as in use.
     pub(super) fn check_suspects(&self) -> bool {
         let suspects = self.idle_list.take_suspects();
@@ -18,9 +18,9 @@ impl<DB: Server> Pool<DB> {
         for mut suspect in suspects {
             let idle_list = self.idle_list.clone();
             tokio::spawn(async move {
-                let response = timeout(ANSWER_TIMEOUT, suspect.ping()).await;
-                if matches!(response, Ok(Ok(()))) && idle_list.open() <= MOST {
-                    suspect.give_back();
+                let response = timeout(RESPONSE_TIMEOUT, suspect.ping()).await;
+                if matches!(response, Ok(Ok(()))) && idle_list.open_count() <= MAX_CONNECTIONS {
+                    suspect.return_to_pool();
                 }
             });
         }

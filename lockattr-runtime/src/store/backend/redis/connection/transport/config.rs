@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::store::support::credentials::Giver;
+use crate::store::support::credentials::CredentialsProvider;
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 /// The default and maximum retention of records. By default, lockers only collect older ones, which is a no-op here:
@@ -14,7 +14,7 @@ pub(crate) struct Config {
     pub(crate) allow_eviction: bool,
     pub(crate) retention: Duration,
     pub(crate) replicas: u32,
-    pub(crate) giver: Option<Giver>,
+    pub(crate) giver: Option<CredentialsProvider>,
 }
 
 impl Default for Config {

@@ -13,7 +13,7 @@ use super::info::ServerInfo;
 use super::link::Link;
 use super::staggered::Staggered;
 use super::tls;
-use crate::store::support::credentials::{Credentials, Giver};
+use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
 /// How many requests fit into the queue of a connection. Further senders wait.
 const QUEUE: usize = 1024;
@@ -29,7 +29,7 @@ pub(crate) struct Dialer {
     /// The settings of each link. `discovery` may replace their address.
     pub(crate) settings: ConnectionInfo,
     pub(crate) discovery: Arc<dyn Discovery>,
-    pub(crate) giver: Option<Giver>,
+    pub(crate) giver: Option<CredentialsProvider>,
     /// The server has responded with `CROSSSLOT`. Redis Enterprise does so without reporting a cluster.
     pub(crate) is_sharded: Arc<AtomicBool>,
 }
@@ -47,7 +47,7 @@ impl Dialer {
             .set_pipeline_buffer_size(QUEUE)
             .set_push_sender(on_push);
         let login = match &self.giver {
-            Some(provider) => Some(provider.ask().await.map_err(ConnectError::transient)?),
+            Some(provider) => Some(provider.fetch().await.map_err(ConnectError::transient)?),
             None => None,
         };
         let mut clients = self.clients(login).await?;

@@ -272,7 +272,7 @@ impl Node {
             }
         }
         // Notifications may have been sent before this, so every waiter polls once.
-        self.hints.miss();
+        self.hints.notify_lagged();
     }
 
     /// Drops link `number` and resubscribes. A process that only listens would otherwise miss all notifications until
@@ -288,7 +288,7 @@ impl Node {
 
     /// Delivers a wakeup to the watch with this ID. A queue grant that cannot be delivered is released.
     pub(crate) fn tell(&self, watch: u64, wake: Wake) {
-        if let Err(Wake::Granted(queue_grant)) = self.hints.tell_at_once(watch, wake)
+        if let Err(Wake::Granted(queue_grant)) = self.hints.deliver_inline(watch, wake)
             && let Some(releaser) = self.watcher.get().and_then(Weak::upgrade)
         {
             releaser.give_back(queue_grant);
@@ -358,7 +358,7 @@ fn received(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> 
         (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) => {
             let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
             if *channel != node.turns.as_bytes() {
-                node.hints.send(&Arc::from(message));
+                node.hints.notify_freed(&Arc::from(message));
             } else if let Some((watch, wake)) = codec::told(message) {
                 node.tell(watch, wake);
             }

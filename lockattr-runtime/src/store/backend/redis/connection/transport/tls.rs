@@ -20,7 +20,7 @@ pub(crate) fn client(info: ConnectionInfo, tls: &Tls) -> Result<Client, String> 
     let info = info.set_addr(address);
     #[cfg(feature = "redis-tls-no-provider")]
     if !tls.is_empty() {
-        let pem = tls.read()?;
+        let pem = tls.read_files()?;
         let client_tls =
             pem.identity.map(|(client_cert, client_key)| redis::ClientTlsConfig { client_cert, client_key });
         return Client::build_with_tls(info, redis::TlsCertificates { client_tls, root_cert: pem.ca })

@@ -7,26 +7,26 @@ use sqlx::error::DatabaseError;
 
 use crate::error::StoreError;
 use crate::rt::future::BoxFuture;
-use crate::store::support::batch::Response;
+use crate::store::support::batch::BatchResult;
 use crate::store::support::tls;
 
 pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>::Options;
 
 /// The connection handling that differs between PostgreSQL and MySQL.
-pub(crate) trait Server: Database + Sized {
+pub(crate) trait SqlDriver: Database + Sized {
     /// What a store keeps besides its pool and its table.
     type State: std::fmt::Debug + Send + Sync;
 
     /// The server's name in errors.
-    const PRODUCT: &'static str;
+    const PRODUCT_NAME: &'static str;
     /// The Cargo feature for TLS.
     const TLS_FEATURE: &'static str;
     /// Returns a row if the session can write. `None` if URLs have only one host.
-    const IS_WRITABLE: Option<&'static str>;
+    const IS_WRITABLE_QUERY: Option<&'static str>;
     /// The first statements on a new connection.
-    const GREETING: Option<&'static str>;
+    const SESSION_SETUP: Option<&'static str>;
     /// Returns a row for each session whose commit has been waiting for five seconds or more.
-    const STUCK_COMMITS: &'static str;
+    const STUCK_COMMITS_QUERY: &'static str;
 
     /// Sends `statements` as one message, and returns the rows of all of them.
     fn fetch(
@@ -36,36 +36,36 @@ pub(crate) trait Server: Database + Sized {
 
     /// Whether the connection is still usable after this error from `SESSION_SETUP`, whose last statements are
     /// optional.
-    fn is_greeted(error: &dyn DatabaseError) -> bool;
+    fn is_harmless_setup_error(error: &dyn DatabaseError) -> bool;
 
     /// Whether the mode is `verify-ca`.
     fn skips_hostname_check(options: &Options<Self>) -> bool;
 
     /// Overrides driver settings that the store must not use.
-    fn adapt(options: Options<Self>) -> Options<Self>;
+    fn adjust_options(options: Options<Self>) -> Options<Self>;
 
     /// Sets the password and, if there is one, the user.
-    fn log_in(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
+    fn with_credentials(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
 
     /// The host and port, or the socket.
     fn address(options: &Options<Self>) -> String;
 
     /// Explains the connection errors that are specific to this server.
-    fn of_connecting(error: &sqlx::Error) -> Option<String>;
+    fn connect_error_message(error: &sqlx::Error) -> Option<String>;
 
-    fn unexpected() -> StoreError {
-        StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT))
+    fn unexpected_response() -> StoreError {
+        StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT_NAME))
     }
 
     /// The outcome is unknown, because the statement may have been executed.
-    fn unreadable(error: sqlx::Error) -> StoreError {
-        StoreError::unknown(format!("cannot decode the {} server's response: {error}", Self::PRODUCT))
+    fn decode_error(error: sqlx::Error) -> StoreError {
+        StoreError::unknown(format!("cannot decode the {} server's response: {error}", Self::PRODUCT_NAME))
     }
 
     /// Returns why connecting to `address` failed, and whether that is permanent.
-    fn explain_connect(error: &sqlx::Error, address: &str) -> (String, bool) {
+    fn explain_connect_error(error: &sqlx::Error, address: &str) -> (String, bool) {
         let (why, is_permanent) = match error {
-            sqlx::Error::Io(error) => explain_io(error, Self::PRODUCT, address),
+            sqlx::Error::Io(error) => explain_io_error(error, Self::PRODUCT_NAME, address),
             sqlx::Error::Database(error) => (error.message().to_owned(), Self::rejects_login(&**error)),
             sqlx::Error::Tls(error) => {
                 let text = error.to_string();
@@ -79,42 +79,51 @@ pub(crate) trait Server: Database + Sized {
                     "the URL requires TLS, but the server does not offer it; enable TLS on the server"
                         .to_owned()
                 } else {
-                    format!("invalid TLS settings; check the hostname, and {TLS_FILES}")
+                    format!("invalid TLS settings; check the hostname, and {TLS_FILES_ADVICE}")
                 };
                 (why, true)
             }
             // This error's message may include the settings, and so the password.
             sqlx::Error::Configuration(_) => {
-                (format!("invalid connection settings; with TLS, {TLS_FILES}"), true)
+                (format!("invalid connection settings; with TLS, {TLS_FILES_ADVICE}"), true)
             }
             // A proxy whose server is down can cause other protocol errors, by closing the connection.
             error => (
-                format!("the response is not in the {} protocol; check the host and port", Self::PRODUCT),
+                format!(
+                    "the response is not in the {} protocol; check the host and port",
+                    Self::PRODUCT_NAME
+                ),
                 matches!(error, sqlx::Error::Protocol(message) if message.contains("authentication")),
             ),
         };
-        (Self::of_connecting(error).unwrap_or(why), is_permanent)
+        (Self::connect_error_message(error).unwrap_or(why), is_permanent)
     }
 
     /// Whether this response to a new connection will repeat until the client or the server is reconfigured.
     fn rejects_login(error: &dyn DatabaseError) -> bool;
 
     /// Whether the connection must not be reused after this error.
-    fn ends(error: &dyn DatabaseError) -> bool;
+    fn should_close_connection(error: &dyn DatabaseError) -> bool;
 }
 
-const TLS_FILES: &str =
+const TLS_FILES_ADVICE: &str =
     "check that the CA, the client certificate and its key are readable, unencrypted PEM files";
 
-fn explain_io(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
+fn explain_io_error(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
     let (text, is_socket) = (error.to_string(), address.contains('/'));
     let why = match error.kind() {
         // This is how rustls reports a failed handshake.
         ErrorKind::InvalidData => {
-            return (format!("the TLS handshake failed: {}", tls::explain(&text).unwrap_or(&text)), true);
+            return (
+                format!(
+                    "the TLS handshake failed: {}",
+                    tls::explain_certificate_error(&text).unwrap_or(&text)
+                ),
+                true,
+            );
         }
         ErrorKind::NotFound | ErrorKind::PermissionDenied | ErrorKind::IsADirectory if !is_socket => {
-            return (format!("{text}; with TLS, {TLS_FILES}"), true);
+            return (format!("{text}; with TLS, {TLS_FILES_ADVICE}"), true);
         }
         ErrorKind::ConnectionRefused => "connection refused",
         ErrorKind::NotFound => "no such socket",
@@ -128,42 +137,42 @@ fn explain_io(error: &std::io::Error, product: &str, address: &str) -> (String, 
 
 /// How a request failed.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum QueryError {
     /// The server or the connection reported an error.
-    Said(sqlx::Error),
+    Sqlx(sqlx::Error),
     /// The request was not sent, or got no response.
     Other(StoreError),
 }
 
-impl From<StoreError> for Failed {
+impl From<StoreError> for QueryError {
     fn from(error: StoreError) -> Self {
         Self::Other(error)
     }
 }
 
-impl Failed {
+impl QueryError {
     /// The server's error, if the server reported one.
     pub(crate) fn database_error(&self) -> Option<&dyn DatabaseError> {
-        let Self::Said(error) = self else { return None };
+        let Self::Sqlx(error) = self else { return None };
         error.as_database_error()
     }
 
     /// If the server rejected the batch, reports all its requests as skipped, because a single key may be the cause.
-    pub(crate) fn of_batch(self, explain: impl FnOnce(Self) -> StoreError) -> Response {
+    pub(crate) fn into_batch_result(self, explain: impl FnOnce(Self) -> StoreError) -> BatchResult {
         let is_from_server = self.database_error().is_some();
         let error = explain(self);
         if is_from_server && !error.is_unknown() { Ok(Vec::new()) } else { Err(error) }
     }
 
     /// Returns the server's error, or else a `StoreError` that describes the failure.
-    pub(crate) fn said<DB: Server>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
-        let server = format!("the {} server", DB::PRODUCT);
+    pub(crate) fn into_database_error<DB: SqlDriver>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
+        let server = format!("the {} server", DB::PRODUCT_NAME);
         Err(match self {
-            Self::Said(sqlx::Error::Database(db_error)) => return Ok(db_error),
-            Self::Said(sqlx::Error::Io(_)) => {
+            Self::Sqlx(sqlx::Error::Database(db_error)) => return Ok(db_error),
+            Self::Sqlx(sqlx::Error::Io(_)) => {
                 StoreError::unknown(format!("the connection to {server} broke before it responded"))
             }
-            Self::Said(_) => StoreError::unknown(format!("cannot decode {server}'s response")),
+            Self::Sqlx(_) => StoreError::unknown(format!("cannot decode {server}'s response")),
             Self::Other(error) => error,
         })
     }

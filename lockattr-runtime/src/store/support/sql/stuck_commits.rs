@@ -7,36 +7,36 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::Server;
+use super::SqlDriver;
 
 /// No write is sent while this many sessions are stuck.
 const MAX_STUCK: usize = 4;
 
 #[derive(Default)]
-pub(super) struct Commits {
-    are_completing: AtomicBool,
+pub(super) struct StuckCommitCheck {
+    is_known_healthy: AtomicBool,
 }
 
-impl Commits {
+impl StuckCommitCheck {
     /// Makes the next write check the server first.
-    pub(super) fn timed_out(&self) {
-        self.are_completing.store(false, Ordering::Relaxed);
+    pub(super) fn record_timeout(&self) {
+        self.is_known_healthy.store(false, Ordering::Relaxed);
     }
 
-    pub(super) async fn are_stuck<DB: Server>(
+    pub(super) async fn are_stuck<DB: SqlDriver>(
         &self,
         connection: &mut DB::Connection,
     ) -> Result<bool, sqlx::Error> {
-        if self.are_completing.load(Ordering::Relaxed) {
+        if self.is_known_healthy.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let stuck = match DB::fetch(connection, DB::STUCK_COMMITS.to_owned()).await {
+        let stuck = match DB::fetch(connection, DB::STUCK_COMMITS_QUERY.to_owned()).await {
             Ok(sessions) => sessions.len(),
             // Locks do not depend on the permission to list sessions.
             Err(sqlx::Error::Database(_)) => 0,
             Err(error) => return Err(error),
         };
-        self.are_completing.store(stuck == 0, Ordering::Relaxed);
+        self.is_known_healthy.store(stuck == 0, Ordering::Relaxed);
         Ok(stuck >= MAX_STUCK)
     }
 }

@@ -2,19 +2,20 @@
 
 use std::borrow::Cow;
 
-use super::{plain, tell_ignored};
+use super::{normalize_name, warn_ignored};
 
 /// Removes the parameters whose normalized names match `is_irrelevant`, and logs a warning that names them.
-pub(crate) fn leave_out(url: &str, is_irrelevant: impl Fn(&str) -> bool) -> Cow<'_, str> {
+pub(crate) fn strip_parameters(url: &str, is_irrelevant: impl Fn(&str) -> bool) -> Cow<'_, str> {
     let Some((base, rest)) = url.split_once('?') else { return url.into() };
     let (query, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
-    let is_ignored = |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_irrelevant(&plain(name)));
+    let is_ignored =
+        |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_irrelevant(&normalize_name(name)));
     let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_ignored);
     // With an `@` after it, the `?` is probably part of an unencoded password.
     if ignored.is_empty() || rest.contains('@') {
         return url.into();
     }
-    tell_ignored(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
+    warn_ignored(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
     let separator = if kept.is_empty() { "" } else { "?" };
     format!("{base}{separator}{}{fragment}", kept.join("&")).into()
 }
@@ -24,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changes_nothing_is_left_out() {
+    fn only_irrelevant_parameters_are_stripped() {
         for (url, expected) in [
             ("x://y", "x://y"),
             ("x://y?a=b#c", "x://y?a=b#c"),
@@ -34,7 +35,7 @@ mod tests {
             ("x://u:p?poolsize=3#a@y", "x://u:p?poolsize=3#a@y"),
             ("x://y?pass=a&poolsize=3", "x://y?pass=a"),
         ] {
-            assert_eq!(leave_out(url, |name| name == "poolsize"), expected);
+            assert_eq!(strip_parameters(url, |name| name == "poolsize"), expected);
         }
     }
 }

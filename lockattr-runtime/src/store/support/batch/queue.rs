@@ -9,99 +9,104 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use super::{Applied, Backend, Verb};
+use super::{Applied, BatchBackend, BatchKind};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::{self, Caller, Priority};
 
 /// How long a batch in flight delays the next. Below the jitter that renewal flow control tolerates.
-const RESPONSE_PATIENCE: Duration = Duration::from_millis(20);
+const MAX_WAIT_FOR_RESPONSE: Duration = Duration::from_millis(20);
 /// How long a batch that has no connection yet delays the next, which may get another connection sooner.
-const CONNECTION_PATIENCE: Duration = Duration::from_millis(250);
+const MAX_WAIT_FOR_CONNECTION: Duration = Duration::from_millis(250);
 
 /// `None` if the batch has skipped the request.
 pub(super) type Outcome = Result<Option<Applied>, StoreError>;
-type Reply = oneshot::Sender<Outcome>;
+type Responder = oneshot::Sender<Outcome>;
 
-fn interrupted() -> StoreError {
+fn interrupted_error() -> StoreError {
     StoreError::unknown("the task that sent the request has ended without a response")
 }
 
 #[derive(Default)]
-pub(super) struct Lane(Mutex<State>);
+pub(super) struct BatchQueue(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     /// Ordered by when each request's operation arrived, so that a multi-key operation keeps its position for every
     /// key.
-    queue: BTreeMap<u64, (Lease, Caller, Reply)>,
+    requests: BTreeMap<u64, (Lease, Caller, Responder)>,
     is_draining: bool,
 }
 
-impl Lane {
-    pub(super) async fn request(self: &Arc<Self>, store: &impl Backend, kind: Verb, lease: Lease) -> Outcome {
+impl BatchQueue {
+    pub(super) async fn request(
+        self: &Arc<Self>,
+        store: &impl BatchBackend,
+        kind: BatchKind,
+        lease: Lease,
+    ) -> Outcome {
         let (responder, mut outcome) = oneshot::channel();
         let id = dispatch::sequence();
         let was_draining = {
             let mut state = self.0.lock();
-            state.queue.insert(id, (lease, Caller::current(), responder));
+            state.requests.insert(id, (lease, Caller::current(), responder));
             std::mem::replace(&mut state.is_draining, true)
         };
         if !was_draining {
             tokio::spawn(Arc::clone(self).drain(store.clone(), kind));
         }
         match dispatch::wait_in_queue(&mut outcome).await {
-            Ok(outcome) => return outcome.map_err(|_| interrupted())?,
-            Err(error) if self.0.lock().queue.remove(&id).is_some() => return Err(error),
+            Ok(outcome) => return outcome.map_err(|_| interrupted_error())?,
+            Err(error) if self.0.lock().requests.remove(&id).is_some() => return Err(error),
             Err(_) => {}
         }
-        outcome.await.map_err(|_| interrupted())?
+        outcome.await.map_err(|_| interrupted_error())?
     }
 
-    async fn drain<B: Backend>(self: Arc<Self>, store: B, kind: Verb) {
-        while self.keeps_draining() {
+    async fn drain<B: BatchBackend>(self: Arc<Self>, store: B, kind: BatchKind) {
+        while self.continue_draining() {
             let batch = Arc::new(Batch {
-                verb: kind,
+                kind,
                 capacity: B::MAX_SIZE,
-                lane: Arc::clone(&self),
+                queue: Arc::clone(&self),
                 leases: OnceLock::new(),
-                replies: Mutex::default(),
+                responders: Mutex::default(),
                 filled: Notify::new(),
             });
             let sending = tokio::spawn(Arc::clone(&batch).send(store.clone()));
-            let is_filled = timeout(CONNECTION_PATIENCE, batch.filled.notified()).await.is_ok();
-            if is_filled && self.0.lock().queue.len() < B::MAX_SIZE {
-                timeout(RESPONSE_PATIENCE, sending).await.ok();
+            let is_filled = timeout(MAX_WAIT_FOR_CONNECTION, batch.filled.notified()).await.is_ok();
+            if is_filled && self.0.lock().requests.len() < B::MAX_SIZE {
+                timeout(MAX_WAIT_FOR_RESPONSE, sending).await.ok();
             }
         }
     }
 
-    fn keeps_draining(&self) -> bool {
+    fn continue_draining(&self) -> bool {
         let mut state = self.0.lock();
-        state.is_draining = !state.queue.is_empty();
+        state.is_draining = !state.requests.is_empty();
         state.is_draining
     }
 }
 
 /// Requests of one kind that are sent together.
 pub(crate) struct Batch {
-    pub(crate) verb: Verb,
+    pub(crate) kind: BatchKind,
     capacity: usize,
-    lane: Arc<Lane>,
+    queue: Arc<BatchQueue>,
     leases: OnceLock<Vec<Lease>>,
     /// In arrival order, each with its index in `leases`. A repeated key has none, and counts as skipped.
-    replies: Mutex<Vec<(Option<usize>, Reply)>>,
+    responders: Mutex<Vec<(Option<usize>, Responder)>>,
     filled: Notify,
 }
 
 impl Batch {
     /// The priority of the whole batch. Its requests are already ordered per owner, so the batch uses a random owner.
     fn priority(&self) -> Priority {
-        match self.verb {
-            Verb::Acquire => Priority::Acquisition(Owner::random()),
-            Verb::Renew => Priority::Renewal,
-            Verb::Release => Priority::Release(Owner::random()),
+        match self.kind {
+            BatchKind::Acquire => Priority::Acquisition(Owner::random()),
+            BatchKind::Renew => Priority::Renewal,
+            BatchKind::Release => Priority::Release(Owner::random()),
         }
     }
 
@@ -110,10 +115,10 @@ impl Batch {
     /// The first call takes them from the queue, after which they cannot be cancelled: get a connection first.
     pub(crate) fn leases(&self) -> &[Lease] {
         self.leases.get_or_init(|| {
-            let (mut state, mut replies) = (self.lane.0.lock(), self.replies.lock());
+            let (mut state, mut replies) = (self.queue.0.lock(), self.responders.lock());
             let mut by_key = BTreeMap::new();
             while by_key.len() < self.capacity
-                && let Some((_, (lease, caller, responder))) = state.queue.pop_first()
+                && let Some((_, (lease, caller, responder))) = state.requests.pop_first()
             {
                 if let Err(cancelled) = caller.check() {
                     responder.send(Err(cancelled)).ok();
@@ -130,11 +135,11 @@ impl Batch {
         })
     }
 
-    async fn send<B: Backend>(self: Arc<Self>, store: B) {
+    async fn send<B: BatchBackend>(self: Arc<Self>, store: B) {
         let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
         // If there was no connection, the requests that waited for it get the error.
         self.leases();
-        for (index, responder) in self.replies.lock().drain(..) {
+        for (index, responder) in self.responders.lock().drain(..) {
             let outcome = match (index, &response) {
                 (None, _) => Ok(None),
                 (Some(index), Ok(applied)) => Ok(applied.get(&index).copied()),
