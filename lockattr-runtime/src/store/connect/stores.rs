@@ -67,7 +67,7 @@ stores! {
         backend::mysql::MySqlStore::connect(url).await
     );
     "postgres" if "postgres": ["postgres", "postgresql"] => driver!(
-        |url, _| backend::postgres::PostgresOptions::new().read(url).map_err(setup_error),
+        |url, _| backend::postgres::PostgresOptions::new().parse_url(url).map_err(setup_error),
         backend::postgres::PostgresStore::connect(url).await
     );
     "redis" if "redis": [

@@ -9,17 +9,17 @@ use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::sql::{Dialect as _, SqlDriver as _, SqlStore};
 
 /// The oldest supported version, as `server_version_num`.
-const OLDEST: i64 = 110_000;
+const MIN_SERVER_VERSION: i64 = 110_000;
 /// PostgreSQL-compatible servers that lack features the statements need: a substring of `version()`, and the name.
-const OTHERS: [(&str, &str); 3] =
+const UNSUPPORTED_PRODUCTS: [(&str, &str); 3] =
     [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
 
 impl SqlStore<Postgres> {
     /// Runs a query that locking does not depend on. Returns `None` if the server rejects it.
-    async fn diagnose(&self, text: String) -> Result<Option<PgRow>, StoreError> {
+    async fn query_optional(&self, text: String) -> Result<Option<PgRow>, StoreError> {
         match self.query(text).await {
             Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected_response).map(Some),
-            Err(failed) if error::is_forbidden(&failed) => Ok(None),
+            Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(None),
             Err(failed) => Err(Postgres::to_store_error(self, failed).await),
         }
     }
@@ -27,9 +27,9 @@ impl SqlStore<Postgres> {
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         let table = &self.table;
         self.check_server().await?;
-        self.run(queries::check(table)).await?;
+        self.run(queries::check_table(table)).await?;
         if !table.unquoted().contains('.')
-            && let Some(row) = self.diagnose(queries::schema(table)).await?
+            && let Some(row) = self.query_optional(queries::select_schema(table)).await?
         {
             self.state.schema.set(row.try_get("schema").map_err(Postgres::decode_error)?).ok();
         }
@@ -37,22 +37,24 @@ impl SqlStore<Postgres> {
     }
 
     async fn check_server(&self) -> Result<(), StoreError> {
-        let row = self.diagnose(queries::PRODUCT.to_owned()).await?;
+        let row = self.query_optional(queries::SELECT_PRODUCT.to_owned()).await?;
         let product: &str =
             row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(Postgres::decode_error)?;
-        if let Some((_, name)) = OTHERS.iter().find(|(word, _)| product.contains(word)) {
+        if let Some((_, name)) = UNSUPPORTED_PRODUCTS.iter().find(|(word, _)| product.contains(word)) {
             return Err(
                 StoreError::refused(format!("{name} is not supported; use another store")).not_retryable()
             );
         }
-        let Some(row) = self.diagnose(queries::SERVER.to_owned()).await? else { return Ok(()) };
+        let Some(row) = self.query_optional(queries::SELECT_SERVER_STATUS.to_owned()).await? else {
+            return Ok(());
+        };
         if row.try_get("is_standby").map_err(Postgres::decode_error)? {
             return Err(StoreError::refused(
                 "the PostgreSQL server is a read-only standby; connect to the primary, or list all hosts \
                  in the URL",
             ));
         }
-        if row.try_get::<i64, _>("version").map_err(Postgres::decode_error)? < OLDEST {
+        if row.try_get::<i64, _>("version").map_err(Postgres::decode_error)? < MIN_SERVER_VERSION {
             return Err(StoreError::refused(
                 "the PostgreSQL server is too old; upgrade to version 11 or later",
             )
@@ -68,7 +70,7 @@ impl SqlStore<Postgres> {
     /// would allow a second holder while older processes still run.
     pub(super) async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
         let table = &self.table;
-        let rows = self.run(queries::schema(table)).await?;
+        let rows = self.run(queries::select_schema(table)).await?;
         let used: String = rows
             .first()
             .ok_or_else(Postgres::unexpected_response)?
@@ -87,26 +89,26 @@ impl SqlStore<Postgres> {
     }
 
     pub(super) async fn audit_settings(&self) -> Result<Audit, StoreError> {
-        for replicas in [queries::REPLICAS, "null::bigint"] {
-            if let Some(row) = self.diagnose(queries::audit(&self.table, replicas)).await? {
-                return audit(&row);
+        for replicas in [queries::COUNT_REPLICAS, "null::bigint"] {
+            if let Some(row) = self.query_optional(queries::audit(&self.table, replicas)).await? {
+                return audit_from_row(&row);
             }
         }
         // A missing lock table causes the same errors.
-        self.run(queries::check(&self.table)).await?;
-        Ok(forbidden())
+        self.run(queries::check_table(&self.table)).await?;
+        Ok(access_denied_audit())
     }
 }
 
 /// The audit to report if the server rejects the audit query.
-fn forbidden() -> Audit {
+fn access_denied_audit() -> Audit {
     let text = "cannot read the server's settings, so locks may not survive a crash or a failover; allow \
                 `current_setting` and reading `pg_class`";
     Audit::new(Level::None, vec![Finding::new(Level::None, text)])
 }
 
 /// Reports the server settings that put leases at risk.
-fn audit(row: &PgRow) -> Result<Audit, StoreError> {
+fn audit_from_row(row: &PgRow) -> Result<Audit, StoreError> {
     let is = |column: &str, value: &str| -> Result<bool, StoreError> {
         Ok(row.try_get::<&str, _>(column).map_err(Postgres::decode_error)? == value)
     };

@@ -3,7 +3,10 @@
 use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
 
-use super::error::{self, NO_RIGHT, NO_SCHEMA, NO_TABLE, READ_ONLY, TOOK_TOO_LONG, is_fatal};
+use super::error::{
+    self, INSUFFICIENT_PRIVILEGE, INVALID_SCHEMA_NAME, READ_ONLY, TRANSACTION_TIMEOUTS, UNDEFINED_TABLE,
+    is_fatal,
+};
 use crate::rt::future::BoxFuture;
 use crate::store::support::sql::SqlDriver;
 
@@ -35,13 +38,13 @@ impl SqlDriver for Postgres {
     }
 
     fn connect_error_message(error: &sqlx::Error) -> Option<String> {
-        error::of_connecting(error)
+        error::connect_error_message(error)
     }
 
     fn rejects_login(error: &dyn DatabaseError) -> bool {
         match error.code().as_deref() {
             // Bad credentials, an unknown database, or an invalid setting in the URL.
-            Some("28000" | "28P01" | "3D000" | NO_RIGHT | "42704" | "22023") => true,
+            Some("28000" | "28P01" | "3D000" | INSUFFICIENT_PRIVILEGE | "42704" | "22023") => true,
             // PgBouncer uses this code for outages too.
             Some("08P01") => {
                 ["authentication failed", "no such ", "config error", "SSL required", "unsupported startup"]
@@ -57,8 +60,8 @@ impl SqlDriver for Postgres {
         // a setting that applies only to new sessions.
         error.code().is_some_and(|code| {
             is_fatal(&code)
-                || TOOK_TOO_LONG.contains(&&*code)
-                || [READ_ONLY, NO_TABLE, NO_SCHEMA].contains(&&*code)
+                || TRANSACTION_TIMEOUTS.contains(&&*code)
+                || [READ_ONLY, UNDEFINED_TABLE, INVALID_SCHEMA_NAME].contains(&&*code)
         })
     }
 

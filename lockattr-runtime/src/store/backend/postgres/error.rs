@@ -10,24 +10,24 @@ use super::queries;
 use crate::error::StoreError;
 use crate::store::support::sql::{QueryError, TableName};
 
-pub(super) const NO_RIGHT: &str = "42501";
-pub(super) const NO_TABLE: &str = "42P01";
-pub(super) const NO_SCHEMA: &str = "3F000";
-const SNAPSHOT: &str = "40001";
-const ABORTED: &str = "25P02";
+pub(super) const INSUFFICIENT_PRIVILEGE: &str = "42501";
+pub(super) const UNDEFINED_TABLE: &str = "42P01";
+pub(super) const INVALID_SCHEMA_NAME: &str = "3F000";
+const SERIALIZATION_FAILURE: &str = "40001";
+const IN_FAILED_TRANSACTION: &str = "25P02";
 pub(super) const READ_ONLY: &str = "25006";
 /// The server has terminated the session, and so aborted the transaction.
-pub(super) const TOOK_TOO_LONG: [&str; 2] = ["25P03", "25P04"];
-const OVERTAKEN: &str = "22P02";
-const LOCKED: &str = "55P03";
+pub(super) const TRANSACTION_TIMEOUTS: [&str; 2] = ["25P03", "25P04"];
+const MULTI_KEY_CONFLICT: &str = "22P02";
+const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// Whether another caller changed one of several keys first. `apply_to_all` signals that with an invalid cast.
-pub(super) fn is_overtaken(failed: &QueryError) -> bool {
-    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == OVERTAKEN)
+pub(super) fn is_conflict(failed: &QueryError) -> bool {
+    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == MULTI_KEY_CONFLICT)
 }
 
 /// Whether the role may not run the statement, or the server lacks a view, column, function or setting in it.
-pub(super) fn is_forbidden(failed: &QueryError) -> bool {
+pub(super) fn is_denied_or_unsupported(failed: &QueryError) -> bool {
     let code = failed.database_error().and_then(DatabaseError::code);
     code.is_some_and(|code| code.starts_with("42") || code == "0A000")
 }
@@ -38,7 +38,7 @@ pub(super) fn is_read_only(failed: &QueryError) -> bool {
 }
 
 /// The error for a read-only role on a writable server.
-pub(super) fn of_read_only_user() -> StoreError {
+pub(super) fn read_only_role_error() -> StoreError {
     StoreError::refused(
         "the PostgreSQL role is read-only; turn off its `default_transaction_read_only` with `alter role`",
     )
@@ -46,7 +46,7 @@ pub(super) fn of_read_only_user() -> StoreError {
 }
 
 /// The error for a primary that is temporarily read-only.
-pub(super) fn of_read_only_primary() -> StoreError {
+pub(super) fn read_only_primary_error() -> StoreError {
     StoreError::refused(
         "the PostgreSQL primary is read-only (`default_transaction_read_only`); check whether its disk is \
          nearly full",
@@ -55,7 +55,7 @@ pub(super) fn of_read_only_primary() -> StoreError {
 
 /// Whether another transaction has a record locked.
 pub(super) fn is_locked(failed: &QueryError) -> bool {
-    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCKED)
+    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCK_NOT_AVAILABLE)
 }
 
 /// The classes "connection exception", "operator intervention" and "system error" (PostgreSQL's manual, "PostgreSQL
@@ -64,7 +64,7 @@ pub(super) fn is_fatal(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
 
-pub(super) fn of_request(failed: QueryError, table: &TableName) -> StoreError {
+pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError {
     let db_error = match failed.into_database_error::<Postgres>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
@@ -73,16 +73,17 @@ pub(super) fn of_request(failed: QueryError, table: &TableName) -> StoreError {
     if is_fatal(&code) {
         return StoreError::unknown(format!("PostgreSQL error: {}", db_error.message()));
     }
-    let error = StoreError::refused(explained(&code, db_error.message(), table));
-    if is_lasting(&code) { error.lasting() } else { error }
+    let error = StoreError::refused(error_message(&code, db_error.message(), table));
+    if is_permanent(&code) { error.lasting() } else { error }
 }
 
 /// Explains why the table was not created.
-pub(super) fn of_creating(failed: QueryError, table: &TableName) -> StoreError {
-    let db_error =
-        failed.database_error().filter(|db_error| db_error.code().is_some_and(|code| code == NO_RIGHT));
+pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> StoreError {
+    let db_error = failed
+        .database_error()
+        .filter(|db_error| db_error.code().is_some_and(|code| code == INSUFFICIENT_PRIVILEGE));
     let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
-        return of_request(failed, table);
+        return request_error(failed, table);
     };
     StoreError::refused(format!(
         "the PostgreSQL user may not create the table `{}`: {message}; {}",
@@ -93,58 +94,59 @@ pub(super) fn of_creating(failed: QueryError, table: &TableName) -> StoreError {
 }
 
 /// Whether the error persists until somebody changes the table, the privileges or the database.
-fn is_lasting(code: &str) -> bool {
-    matches!(code, NO_TABLE | NO_SCHEMA | NO_RIGHT | "22P05" | "22021") || is_of_shape(code)
+fn is_permanent(code: &str) -> bool {
+    matches!(code, UNDEFINED_TABLE | INVALID_SCHEMA_NAME | INSUFFICIENT_PRIVILEGE | "22P05" | "22021")
+        || is_schema_mismatch(code)
 }
 
 /// Whether a table of that name exists with an incompatible definition.
-fn is_of_shape(code: &str) -> bool {
+fn is_schema_mismatch(code: &str) -> bool {
     matches!(code, "42703" | "42804" | "42809" | "42883" | "42P10" | "23502")
 }
 
 /// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no
 /// such table.
-pub(super) fn of_pin(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
+pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     let code = error.as_database_error().and_then(DatabaseError::code);
     Some(StoreError::refused(match code.as_deref() {
-        Some(NO_TABLE | NO_SCHEMA) => return None,
-        Some(SNAPSHOT) => {
+        Some(UNDEFINED_TABLE | INVALID_SCHEMA_NAME) => return None,
+        Some(SERIALIZATION_FAILURE) => {
             "the transaction's snapshot predates the lock's last renewal; retry with `read committed`, or \
              pin in the first statement"
         }
-        Some(ABORTED) => "an earlier statement of the transaction has failed; roll it back",
+        Some(IN_FAILED_TRANSACTION) => "an earlier statement of the transaction has failed; roll it back",
         Some(READ_ONLY) => "the transaction is read-only, or its server is",
-        _ => return Some(of_request(QueryError::Sqlx(error), table)),
+        _ => return Some(request_error(QueryError::Sqlx(error), table)),
     }))
 }
 
-pub(super) fn explained(code: &str, message: &str, table: &TableName) -> String {
+pub(super) fn error_message(code: &str, message: &str, table: &TableName) -> String {
     let name = table.unquoted();
     match code {
-        NO_SCHEMA => format!(
+        INVALID_SCHEMA_NAME => format!(
             "the schema of the PostgreSQL table `{name}` does not exist; create it, or name another with \
              `lockattr_table=SCHEMA.TABLE`"
         ),
-        NO_TABLE => format!(
+        UNDEFINED_TABLE => format!(
             "the PostgreSQL table `{name}` does not exist; {}",
             table.missing_table_advice("PostgresStore", queries::ddl)
         ),
-        NO_RIGHT => format!(
+        INSUFFICIENT_PRIVILEGE => format!(
             "the PostgreSQL user lacks permissions: {message}; run `grant select, insert, update, delete \
              on {name}` for it, and `grant usage on schema` for the table's schema"
         ),
         READ_ONLY => "the PostgreSQL server is a standby, or the role is read-only; connect to the primary"
             .to_owned(),
-        _ if is_of_shape(code) => format!(
+        _ if is_schema_mismatch(code) => format!(
             "`{name}` is not a lockattr table ({message}); choose another name with `lockattr_table`"
         ),
         "40001" | "40P01" => "PostgreSQL rolled back the request after a conflict".to_owned(),
-        LOCKED => "another transaction has locked the row or the table; commit promptly after `pin`, and check that \
+        LOCK_NOT_AVAILABLE => "another transaction has locked the row or the table; commit promptly after `pin`, and check that \
          synchronous standbys are up"
             .to_owned(),
         "22P05" | "22021" => "the database's encoding cannot represent the key or the holder's name; use a UTF8 database"
             .to_owned(),
-        _ if TOOK_TOO_LONG.contains(&code) => {
+        _ if TRANSACTION_TIMEOUTS.contains(&code) => {
             "the transaction exceeded PostgreSQL's `transaction_timeout`".to_owned()
         }
         "53100" => "the PostgreSQL server's disk is full".to_owned(),
@@ -152,7 +154,7 @@ pub(super) fn explained(code: &str, message: &str, table: &TableName) -> String 
     }
 }
 
-pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
+pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
     if let Some(db_error) = error.as_database_error() {
         return Some(match db_error.code().as_deref() {
             Some("28P01") => "the PostgreSQL server rejected the username or password".to_owned(),

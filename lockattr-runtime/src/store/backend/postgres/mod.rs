@@ -51,14 +51,14 @@ pub(crate) struct State {
     notifies: bool,
     listener: Listener,
     /// Hashes of keys that are probably held.
-    contended: [AtomicU64; 32],
+    contended_keys: [AtomicU64; 32],
 }
 
 impl State {
     /// Records whether `key` is probably held, and returns the previous guess.
-    fn expect_rejection(&self, key: &str, is_expected: bool) -> bool {
+    fn swap_contended(&self, key: &str, is_expected: bool) -> bool {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        let slot = &self.contended[usize::from(hash.to_le_bytes()[0]) % self.contended.len()];
+        let slot = &self.contended_keys[usize::from(hash.to_le_bytes()[0]) % self.contended_keys.len()];
         slot.swap(if is_expected { hash } else { 0 }, Ordering::Relaxed) == hash
     }
 }

@@ -138,7 +138,7 @@ impl PostgresOptions {
     ///
     /// See [`PostgresStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
-        let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
+        let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.sql.migrate;
         // A schema in the table name overrides all others.
         let schemas: Vec<_> = if self.sql.table.unquoted().contains('.') {
@@ -157,10 +157,10 @@ impl PostgresOptions {
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
+    pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
         let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and the \
                         driver's own, such as `sslmode=`";
-        url::read(&self.sql.apply_url(url, Some(&mut self.notify), accepted)?, &self.sql.table)
+        url::parse(&self.sql.apply_url(url, Some(&mut self.notify), accepted)?, &self.sql.table)
     }
 }
 
@@ -169,17 +169,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read() {
+    fn urls_set_connection_and_store_options() {
         let mut options = PostgresOptions::new();
         let url = "postgres://ann:p%40ss@host:7000/app?lockattr_migrate=true&sslmode=disable&lockattr_table=a.b&lockattr_notify=true";
-        let read = options.read(url).unwrap().hosts.remove(0);
+        let read = options.parse_url(url).unwrap().hosts.remove(0);
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
         assert_eq!(
             (options.sql.migrate, options.notify, options.sql.table.quoted()),
             (true, true, "\"a\".\"b\"")
         );
         let read = options
-            .read("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")
+            .parse_url("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")
             .unwrap()
             .hosts
             .remove(0);
@@ -188,9 +188,9 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_that_the_driver_ignores_names_no_other_place() {
+    fn an_ignored_parameter_that_contradicts_the_url_is_rejected() {
         let read = |query: &str| {
-            PostgresOptions::new().read(&format!("postgres://ann:hunter2@host:7000/app?{query}"))
+            PostgresOptions::new().parse_url(&format!("postgres://ann:hunter2@host:7000/app?{query}"))
         };
         for same in
             ["db=app&table=lockattr_lock", "host=b&port=3&dbname=c&db=c", "hostaddr=127.0.0.1", "schema=any"]
@@ -206,14 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn wrong_urls_are_explained_and_not_shown() {
+    fn errors_for_invalid_urls_give_advice_and_hide_the_url() {
         for url in [
             "postgres://ann:hunter2@host:port/app",
             "postgres://ann:hunter2@host/app?sslmode=hunter2",
             "postgres://ann:hunter2@host/app?lockattr_tabel=hunter2",
             "postgres://ann:hunter2@host/app?lockattr_table=a-hunter2",
         ] {
-            let why = PostgresOptions::new().read(url).unwrap_err();
+            let why = PostgresOptions::new().parse_url(url).unwrap_err();
             assert!(!why.contains("hunter2") && !why.contains("host:port"), "{why}");
             assert!(why.contains("postgres:") || why.contains("table") || why.contains("takes"), "{why}");
         }

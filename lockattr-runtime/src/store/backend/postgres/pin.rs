@@ -22,12 +22,12 @@ impl PinStore for PostgresStore {
         }
         match transaction.fetch_one(query).await {
             Ok(row) => row.try_get("is_held").map_err(Postgres::decode_error),
-            Err(error) => error::of_pin(error, &self.0.table).map_or(Ok(false), Err),
+            Err(error) => error::pin_error(error, &self.0.table).map_or(Ok(false), Err),
         }
     }
 
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
-        let rows = Priority::Renewal.scope(self.0.run(queries::is_kept(&self.0.table, leases))).await?;
+        let rows = Priority::Renewal.scope(self.0.run(queries::is_pinned(&self.0.table, leases))).await?;
         rows.first()
             .ok_or_else(Postgres::unexpected_response)?
             .try_get("is_kept")
@@ -38,7 +38,7 @@ impl PinStore for PostgresStore {
 impl PostgresStore {
     /// Builds a statement that fails unless each key is held by the lease with the given last token. If it succeeds,
     /// the keys stay held until the transaction ends.
-    pub(crate) fn keeping(&self, keys: &[(&str, FencingToken)]) -> String {
+    pub(crate) fn pin_or_fail_statement(&self, keys: &[(&str, FencingToken)]) -> String {
         queries::pin_or_fail(&self.0.table, keys)
     }
 }

@@ -11,13 +11,13 @@ use crate::lease::{FencingToken, Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::sql::{TableName, hexadecimal, micros};
 
-pub(super) const ALONE: &str =
+pub(super) const BEGIN: &str =
     "set transaction isolation level read committed; set local lock_timeout = 2000; ";
 /// How long an acquisition waits for a transaction that pins its record. Shorter than all of the locker's timeouts.
-pub(super) const LONGEST_WAIT_TO_ACQUIRE: Duration = Duration::from_millis(500);
+pub(super) const ACQUIRE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a renewal waits for a transaction that pins its record. A longer wait would block a connection that other
 /// renewals need, and the renewal is retried anyway until the lease expires.
-pub(super) const LONGEST_WAIT_TO_RENEW: Duration = Duration::from_millis(100);
+pub(super) const RENEW_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) const CLOCK: &str = "clock_timestamp()";
 pub(super) const NOW_US: &str = "(extract(epoch from clock_timestamp()) * 1000000)::bigint";
 
@@ -64,14 +64,14 @@ pub(super) fn migrate(table: &TableName) -> String {
 }
 
 /// Fails if the table is missing, incompatible or not readable.
-pub(super) fn check(table: &TableName) -> String {
-    format!("{ALONE}select {COLUMNS} from {} l limit 0", table.quoted())
+pub(super) fn check_table(table: &TableName) -> String {
+    format!("{BEGIN}select {COLUMNS} from {} l limit 0", table.quoted())
 }
 
 /// The server's product name, since other databases speak PostgreSQL's protocol too.
-pub(super) const PRODUCT: &str = "select version() as product";
+pub(super) const SELECT_PRODUCT: &str = "select version() as product";
 
-pub(super) const SERVER: &str = "\
+pub(super) const SELECT_SERVER_STATUS: &str = "\
 select pg_is_in_recovery() as is_standby, current_setting('transaction_read_only') = 'on' as is_read_only, \
 current_setting('server_version_num')::bigint as version";
 
@@ -81,7 +81,7 @@ select source in ('client', 'database user', 'user') as is_of_user from pg_setti
 where name = 'default_transaction_read_only'";
 
 /// The schema that contains the table, or in which it would be created.
-pub(super) fn schema(table: &TableName) -> String {
+pub(super) fn select_schema(table: &TableName) -> String {
     format!(
         "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
          where c.oid = to_regclass('{}')), current_schema(), '')::text as schema",
@@ -89,7 +89,7 @@ pub(super) fn schema(table: &TableName) -> String {
     )
 }
 
-pub(super) fn text(value: &str) -> String {
+pub(super) fn text_literal(value: &str) -> String {
     // None of these bytes can end a literal, which the server plans much faster than a conversion.
     if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
         return format!("E'{}'::text", value.replace('\x01', "\\x01"));
@@ -97,16 +97,16 @@ pub(super) fn text(value: &str) -> String {
     format!("convert_from(decode('{}', 'hex'), 'UTF8')", hexadecimal(value.as_bytes()))
 }
 
-pub(super) fn uuid(owner: Owner) -> String {
+pub(super) fn uuid_literal(owner: Owner) -> String {
     format!("'{}'::uuid", owner.as_uuid())
 }
 
 /// Begins a transaction that waits at most `wait` for a locked row.
-pub(super) fn alone(wait: Duration) -> String {
-    format!("{ALONE}set local lock_timeout = {}; ", wait.as_millis().max(1))
+pub(super) fn begin_with_lock_timeout(wait: Duration) -> String {
+    format!("{BEGIN}set local lock_timeout = {}; ", wait.as_millis().max(1))
 }
 
-fn after(micros: i64) -> String {
+fn now_plus(micros: i64) -> String {
     format!("{CLOCK} + {micros} * interval '1 microsecond'")
 }
 
@@ -114,9 +114,10 @@ fn after(micros: i64) -> String {
 ///
 /// Returns the last token in `granted`. With `returns_record`, it always returns a row, which also contains the
 /// previous record. That saves a request if the key is held, but is 25% slower.
-pub(super) fn take(table: &TableName, lease: &Lease, returns_record: bool) -> String {
+pub(super) fn try_acquire(table: &TableName, lease: &Lease, returns_record: bool) -> String {
     let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
-    let (table, key, owner, end) = (table.quoted(), text(&lease.key), uuid(lease.owner), after(ttl));
+    let (table, key, owner, end) =
+        (table.quoted(), text_literal(&lease.key), uuid_literal(lease.owner), now_plus(ttl));
     let is_free = format!(
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
         MAX_TOKEN - tokens
@@ -136,11 +137,11 @@ pub(super) fn take(table: &TableName, lease: &Lease, returns_record: bool) -> St
            expires_at = excluded.expires_at, granted_at = excluded.granted_at, idle_since = excluded.idle_since, \
            host = excluded.host, pid = excluded.pid, label = excluded.label where {is_free} returning token as granted",
         more = tokens - 1,
-        host = text(&lease.holder.host),
+        host = text_literal(&lease.holder.host),
         pid = lease.holder.pid,
-        label = text(&lease.holder.label),
+        label = text_literal(&lease.holder.label),
     );
-    let begin = alone(LONGEST_WAIT_TO_ACQUIRE);
+    let begin = begin_with_lock_timeout(ACQUIRE_LOCK_TIMEOUT);
     if !returns_record {
         return begin + &grant;
     }
@@ -152,51 +153,51 @@ pub(super) fn take(table: &TableName, lease: &Lease, returns_record: bool) -> St
 }
 
 /// Moves the expiry of a live lease forward. Returns a row if it did.
-pub(super) fn prolong(table: &TableName, lease: &Lease) -> String {
+pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
     let ttl = micros(lease.ttl);
     format!(
         "{begin}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
          where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at <= {end} returning 1 as done",
-        begin = alone(LONGEST_WAIT_TO_RENEW.min(lease.ttl / 12)),
+        begin = begin_with_lock_timeout(RENEW_LOCK_TIMEOUT.min(lease.ttl / 12)),
         table = table.quoted(),
-        end = after(ttl),
-        key = text(&lease.key),
-        owner = uuid(lease.owner),
+        end = now_plus(ttl),
+        key = text_literal(&lease.key),
+        owner = uuid_literal(lease.owner),
     )
 }
 
 /// The prefix of the channel for release notifications. The table's OID follows, so the channel is the same however a
 /// process names the table.
-const CHANNEL: &str = "lockattr:";
+const CHANNEL_PREFIX: &str = "lockattr:";
 
 /// A startup setting that identifies a session opened for this store. Most poolers drop or reject it, which keeps
 /// `LISTEN` out of shared sessions.
-pub(super) const MARK: &str = "lockattr.listens";
+pub(super) const LISTENER_SETTING: &str = "lockattr.listens";
 
 /// Selects the table's channel as `channel`, and whether the session has `LISTENER_SETTING` as `is_own`.
-pub(super) fn channel(table: &TableName) -> String {
+pub(super) fn select_channel(table: &TableName) -> String {
     format!(
-        "select '{CHANNEL}' || '{}'::regclass::oid as channel, \
-         coalesce(current_setting('{MARK}', true), '') = 'on' as is_own",
+        "select '{CHANNEL_PREFIX}' || '{}'::regclass::oid as channel, \
+         coalesce(current_setting('{LISTENER_SETTING}', true), '') = 'on' as is_own",
         table.quoted()
     )
 }
 
 /// An extra `returning` column that notifies listeners of the key of `l`. Empty unless `notifies`.
-pub(super) fn told(notifies: bool) -> String {
-    let clause = format!(", pg_notify('{CHANNEL}' || l.tableoid, l.lock_key)::text as told");
+pub(super) fn notify_clause(notifies: bool) -> String {
+    let clause = format!(", pg_notify('{CHANNEL_PREFIX}' || l.tableoid, l.lock_key)::text as told");
     if notifies { clause } else { String::new() }
 }
 
 /// Releases a lease. Returns a row if it did.
-pub(super) fn give_back(table: &TableName, lease: &Lease, notifies: bool) -> String {
+pub(super) fn try_release(table: &TableName, lease: &Lease, notifies: bool) -> String {
     format!(
-        "{ALONE}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
+        "{BEGIN}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
          where l.lock_key = {} and l.owner = {} returning 1 as done{}",
         table.quoted(),
-        text(&lease.key),
-        uuid(lease.owner),
-        told(notifies),
+        text_literal(&lease.key),
+        uuid_literal(lease.owner),
+        notify_clause(notifies),
     )
 }
 
@@ -205,7 +206,7 @@ pub(super) fn give_back(table: &TableName, lease: &Lease, notifies: bool) -> Str
 ///
 /// Locking may take a while, so the clock is read afterwards: the planner never inlines a locking subquery into the
 /// outer query. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
-fn kept(table: &TableName, held: &str, count: usize) -> String {
+fn lock_held_rows(table: &TableName, held: &str, count: usize) -> String {
     format!(
         "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
          select count(*) filter (where expires_at > {CLOCK}) = {count} as is_held from kept",
@@ -217,31 +218,32 @@ fn kept(table: &TableName, held: &str, count: usize) -> String {
 /// the text of the statement.
 pub(super) fn pin(table: &TableName, count: usize) -> String {
     let is_own = |n: usize| format!("l.lock_key = ${} and uuid_send(l.owner) = ${}", 2 * n + 1, 2 * n + 2);
-    kept(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
+    lock_held_rows(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
 }
 
 /// Fails unless each key is held by the lease with the given last token. The SQL contains tokens rather than owners,
 /// since a token cannot release a lock.
 pub(super) fn pin_or_fail(table: &TableName, keys: &[(&str, FencingToken)]) -> String {
     let is_own = |(key, token): &(&str, FencingToken)| {
-        format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text(key))
+        format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text_literal(key))
     };
     let held = keys.iter().map(is_own).collect::<Vec<_>>().join(" or ");
     format!(
         "select (case when is_held then '1' else 'lockattr: the lock is not held any more; roll the transaction back' \
          end)::int as pinned from ({}) pin",
-        kept(table, &held, keys.len())
+        lock_held_rows(table, &held, keys.len())
     )
 }
 
 /// Whether the records of all `leases` still have their owners, and another transaction has locked one of them. It
 /// waits for no lock and changes nothing, so the server need not wait for its disk or a replica.
-pub(super) fn is_kept(table: &TableName, leases: &[Lease]) -> String {
-    let is_own =
-        |lease: &Lease| format!("l.lock_key = {} and l.owner = {}", text(&lease.key), uuid(lease.owner));
+pub(super) fn is_pinned(table: &TableName, leases: &[Lease]) -> String {
+    let is_own = |lease: &Lease| {
+        format!("l.lock_key = {} and l.owner = {}", text_literal(&lease.key), uuid_literal(lease.owner))
+    };
     let own = leases.iter().map(is_own).collect::<Vec<_>>().join(" or ");
     format!(
-        "{ALONE}set local synchronous_commit = off; \
+        "{BEGIN}set local synchronous_commit = off; \
          with free as (select 1 from {table} l where {own} for no key update skip locked) \
          select (select count(*) from {table} l where {own}) = {count} and (select count(*) from free) < {count} \
          as is_kept",
@@ -252,21 +254,21 @@ pub(super) fn is_kept(table: &TableName, leases: &[Lease]) -> String {
 
 /// Lists held records. Index scans are off because they would fetch a page for every free record, whereas other scans
 /// read each page once.
-pub(super) fn page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
-    let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text(after)));
+pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
+    let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text_literal(after)));
     format!(
-        "{ALONE}set local enable_indexscan = off; select {COLUMNS} from {} l where l.expires_at is not null \
+        "{BEGIN}set local enable_indexscan = off; select {COLUMNS} from {} l where l.expires_at is not null \
          and l.lock_key >= {prefix} and starts_with(l.lock_key, {prefix}){after} and l.expires_at > {CLOCK} \
          order by l.lock_key limit {limit}",
         table.quoted(),
-        prefix = text(prefix),
+        prefix = text_literal(prefix),
     )
 }
 
 pub(super) fn collect(table: &TableName, retention: Duration, limit: usize) -> String {
     let table = table.quoted();
     format!(
-        "{ALONE}delete from {table} where lock_key in (select l.lock_key from {table} l \
+        "{BEGIN}delete from {table} where lock_key in (select l.lock_key from {table} l \
          where l.idle_since <= {CLOCK} - {} * interval '1 microsecond' \
          and (l.expires_at is null or l.expires_at <= {CLOCK}) \
          and (l.window_until is null or l.window_until <= {CLOCK}) \
@@ -277,7 +279,7 @@ pub(super) fn collect(table: &TableName, retention: Duration, limit: usize) -> S
 
 /// Counts the replicas, excluding backups and change data capture, which the server also lists as such. An unprivileged
 /// user can see their names but not their states.
-pub(super) const REPLICAS: &str = "\
+pub(super) const COUNT_REPLICAS: &str = "\
 select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
 and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
 (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
@@ -305,7 +307,7 @@ mod tests {
 
     /// `materialized` needs PostgreSQL 12, and 11 is supported.
     #[test]
-    fn no_pin_uses_a_word_that_older_servers_do_not_know() {
+    fn pin_statements_avoid_keywords_that_postgres_11_lacks() {
         let table = TableName::default('"');
         let texts = [pin(&table, 2), pin_or_fail(&table, &[("k", FencingToken::new(7))])];
         assert!(texts.iter().all(|text| !text.contains("materialized")), "{texts:?}");

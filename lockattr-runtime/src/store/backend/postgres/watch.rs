@@ -40,12 +40,12 @@ async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast
         .acquire_timeout(TIMEOUT)
         .idle_timeout(None)
         .max_lifetime(None)
-        .connect_lazy_with(options.options([(queries::MARK, "on")]));
+        .connect_lazy_with(options.options([(queries::LISTENER_SETTING, "on")]));
     let mut listener = PgListener::connect_with(&pool).await?;
     listener.eager_reconnect(false);
     let mut subscribed = String::new();
     loop {
-        let query = sqlx::raw_sql(AssertSqlSafe(queries::channel(table)));
+        let query = sqlx::raw_sql(AssertSqlSafe(queries::select_channel(table)));
         let row = timeout(TIMEOUT, listener.fetch_one(query)).await.map_err(|_| timed_out())??;
         if !row.try_get::<bool, _>("is_own")? {
             return Err(Error::Io(std::io::Error::other(

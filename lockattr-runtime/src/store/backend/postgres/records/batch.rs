@@ -11,13 +11,13 @@ use sqlx::postgres::{PgRow, Postgres};
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::postgres::error;
-use crate::store::backend::postgres::queries::{self, CLOCK, LONGEST_WAIT_TO_RENEW};
+use crate::store::backend::postgres::queries::{self, CLOCK, RENEW_LOCK_TIMEOUT};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, hexadecimal, micros};
 
 /// The statistics of a lock table are often stale, and the planner would then scan it for every batch.
-const BY_INDEX: &str = "set local enable_seqscan = off; set local enable_hashjoin = off; \
+const FORCE_INDEX_SCAN: &str = "set local enable_seqscan = off; set local enable_hashjoin = off; \
                         set local enable_mergejoin = off; set local jit = off; ";
 
 pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> BatchResult {
@@ -25,12 +25,12 @@ pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> Batc
         statement(&store.table, kind, leases, store.state.notifies)
     });
     match sent.await {
-        Ok(rows) => rows.iter().map(|row| applied(row, batch.leases())).collect(),
-        Err(failed) => failed.into_batch_result(|failed| error::of_request(failed, &store.table)),
+        Ok(rows) => rows.iter().map(|row| decode_applied(row, batch.leases())).collect(),
+        Err(failed) => failed.into_batch_result(|failed| error::request_error(failed, &store.table)),
     }
 }
 
-fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
+fn decode_applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
     let key: &str = row.try_get(0).map_err(Postgres::decode_error)?;
     let token: Option<i64> = row.try_get(1).map_err(Postgres::decode_error)?;
     let index =
@@ -40,13 +40,13 @@ fn applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError
 }
 
 /// An array literal, which the server parses much faster than a `values` list.
-fn array<T: Display>(leases: &[Lease], sql_type: &str, value: impl Fn(&Lease) -> T) -> String {
+fn unnest_column<T: Display>(leases: &[Lease], sql_type: &str, value: impl Fn(&Lease) -> T) -> String {
     let values: Vec<_> = leases.iter().map(|lease| value(lease).to_string()).collect();
     format!("unnest('{{\"{}\"}}'::{sql_type}[])", values.join("\",\""))
 }
 
-fn texts(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
-    let digits = array(leases, "text", |lease| hexadecimal(text(lease).as_bytes()));
+fn unnest_text_column(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
+    let digits = unnest_column(leases, "text", |lease| hexadecimal(text(lease).as_bytes()));
     format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
 }
 
@@ -56,18 +56,18 @@ fn statement(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
     let table = table.quoted();
     let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
     let mut columns = vec![
-        texts(leases, |lease| &lease.key) + " as lock_key",
-        array(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
-        array(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
+        unnest_text_column(leases, |lease| &lease.key) + " as lock_key",
+        unnest_column(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
+        unnest_column(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
     ];
     let mut others = String::new();
     let (condition, changes) = match kind {
         BatchKind::Acquire => {
             columns.extend([
-                array(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
-                texts(leases, |lease| &lease.holder.host) + " as host",
-                array(leases, "bigint", |lease| lease.holder.pid) + " as pid",
-                texts(leases, |lease| &lease.holder.label) + " as label",
+                unnest_column(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
+                unnest_text_column(leases, |lease| &lease.holder.host) + " as host",
+                unnest_column(leases, "bigint", |lease| lease.holder.pid) + " as pid",
+                unnest_text_column(leases, |lease| &lease.holder.label) + " as label",
             ]);
             let token = format!("(extract(epoch from {CLOCK}) * 1000000)::bigint + a.tokens - 1");
             others = format!(
@@ -107,13 +107,13 @@ fn statement(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
     };
     // The quoted names cannot shadow the user's table.
     format!(
-        "{begin}{BY_INDEX}with \"the batch\" as (select {columns}), \
+        "{begin}{FORCE_INDEX_SCAN}with \"the batch\" as (select {columns}), \
          \"locked rows\" as (select a.* from \"the batch\" a, lateral (select from {table} l \
            where l.lock_key = a.lock_key and {condition} for no key update skip locked) one), \
          \"updated rows\" as (update {table} l set {changes} from \"locked rows\" a where l.lock_key = a.lock_key \
            returning l.lock_key, l.token{notify}){others} select * from \"updated rows\"",
-        begin = queries::alone(LONGEST_WAIT_TO_RENEW),
+        begin = queries::begin_with_lock_timeout(RENEW_LOCK_TIMEOUT),
         columns = columns.join(", "),
-        notify = queries::told(notifies && kind == BatchKind::Release),
+        notify = queries::notify_clause(notifies && kind == BatchKind::Release),
     )
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sqlx::postgres::Postgres;
 
-use super::{patient, replace};
+use super::{begin_for_current_priority, replace_statement};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
 use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts};
@@ -16,7 +16,7 @@ use crate::store::support::sql::{SqlStore, Version};
 
 impl SqlStore<Postgres> {
     /// Runs `rule` on the records of several keys: reads all in one request, and replaces all or none in another.
-    pub(super) async fn step_all<T: Send>(
+    pub(super) async fn apply_to_all<T: Send>(
         &self,
         leases: &[Lease],
         rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError> + Sync,
@@ -42,7 +42,7 @@ impl SqlStore<Postgres> {
                 let text = format!(
                     "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
                      with one of several keys, so it tries again' end)::int from done; ",
-                    replace(&self.table, &lease.key, snapshot, after, notifies)
+                    replace_statement(&self.table, &lease.key, snapshot, after, notifies)
                 );
                 (&lease.key, text)
             });
@@ -51,7 +51,8 @@ impl SqlStore<Postgres> {
             if statements.is_empty() {
                 return Ok(response);
             }
-            let text = statements.into_values().fold(patient(), |message, text| message + &text);
+            let text =
+                statements.into_values().fold(begin_for_current_priority(), |message, text| message + &text);
             match self.to_cas_result(self.query(text).await.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
                 CasResult::Conflict => {}
@@ -76,6 +77,6 @@ impl SqlStore<Postgres> {
         };
         let rule = |records: &mut [RecordData], at| ops::acquire_many(records, leases, at);
         let is_grant = |response: &AcquiredMany| matches!(response, AcquiredMany::Granted { .. });
-        self.step_all(leases, rule, is_grant, pinned).await
+        self.apply_to_all(leases, rule, is_grant, pinned).await
     }
 }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use sqlx::Row as _;
 use sqlx::postgres::{PgRow, Postgres};
 
-use super::queries::{self, ALONE, COLUMNS, LONGEST_WAIT_TO_ACQUIRE, alone, text, uuid};
+use super::queries::{
+    self, ACQUIRE_LOCK_TIMEOUT, BEGIN, COLUMNS, begin_with_lock_timeout, text_literal, uuid_literal,
+};
 use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
@@ -32,15 +34,15 @@ use crate::store::support::sql::{
 impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
     const DDL: fn(&TableName) -> String = queries::migrate;
-    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::page;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page;
     const IS_LOCKED: fn(&QueryError) -> bool = error::is_locked;
-    const IS_CONFLICT: fn(&QueryError) -> bool = error::is_overtaken;
-    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::of_creating;
+    const IS_CONFLICT: fn(&QueryError) -> bool = error::is_conflict;
+    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;
 
     fn read_query(table: &TableName, keys: &[&str]) -> String {
         // Without a lock timeout, a table locked for maintenance would block the connection indefinitely.
-        patient() + &read(table, keys)
+        begin_for_current_priority() + &select_records(table, keys)
     }
 
     fn decode(row: &PgRow) -> StoreResult<RecordRow> {
@@ -53,17 +55,17 @@ impl Dialect for Postgres {
 
     async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
         let is_read_only = error::is_read_only(&failed);
-        let error = error::of_request(failed, &store.table);
+        let error = error::request_error(failed, &store.table);
         if !is_read_only {
             return error;
         }
         // The connection that got the error is closed, so this query reaches the current primary.
-        let text = format!("{}; {}", queries::SERVER, queries::READ_ONLY_SOURCE);
+        let text = format!("{}; {}", queries::SELECT_SERVER_STATUS, queries::READ_ONLY_SOURCE);
         let server = store.query(text).await.ok();
         let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
         match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
-            (Some(false), Some(true), Some(true)) => error::of_read_only_user(),
-            (Some(false), Some(true), Some(false)) => error::of_read_only_primary(),
+            (Some(false), Some(true), Some(true)) => error::read_only_role_error(),
+            (Some(false), Some(true), Some(false)) => error::read_only_primary_error(),
             _ => error,
         }
     }
@@ -100,15 +102,21 @@ impl Dialect for Postgres {
         event: Option<&Event>,
     ) -> Result<bool, QueryError> {
         let notifies = store.state.notifies && matches!(event, Some(Event::Freed(_)));
-        Ok(!store.query(patient() + &replace(&store.table, key, snapshot, after, notifies)).await?.is_empty())
+        Ok(!store
+            .query(
+                begin_for_current_priority()
+                    + &replace_statement(&store.table, key, snapshot, after, notifies),
+            )
+            .await?
+            .is_empty())
     }
 
     async fn acquire_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
-        let returns_record = store.state.expect_rejection(&lease.key, true);
-        let rows = store.run(queries::take(&store.table, lease, returns_record)).await?;
+        let returns_record = store.state.swap_contended(&lease.key, true);
+        let rows = store.run(queries::try_acquire(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
         if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::decode_error)? {
-            store.state.expect_rejection(&lease.key, false);
+            store.state.swap_contended(&lease.key, false);
             return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
         // If the record was free or missing, another caller won the race, and the record must be read again.
@@ -117,11 +125,11 @@ impl Dialect for Postgres {
     }
 
     async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(!store.run(queries::prolong(&store.table, lease)).await?.is_empty())
+        Ok(!store.run(queries::try_renew(&store.table, lease)).await?.is_empty())
     }
 
     async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(!store.run(queries::give_back(&store.table, lease, store.state.notifies)).await?.is_empty())
+        Ok(!store.run(queries::try_release(&store.table, lease, store.state.notifies)).await?.is_empty())
     }
 
     async fn waitlist(
@@ -165,24 +173,25 @@ impl Dialect for Postgres {
         let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
         let release = |store: SqlStore<Self>| async move {
             let rule = |records: &mut [RecordData], at| ops::release_many(records, &leases, keep, at);
-            store.step_all(&leases, rule, |_| false, |_| None).await
+            store.apply_to_all(&leases, rule, |_| false, |_| None).await
         };
         dispatched::run(store, priority, release).await
     }
 }
 
 /// Begins a transaction, with the lock timeout for the current operation's priority.
-fn patient() -> String {
+fn begin_for_current_priority() -> String {
     if let Priority::Acquisition(_) = Priority::current() {
-        alone(LONGEST_WAIT_TO_ACQUIRE)
+        begin_with_lock_timeout(ACQUIRE_LOCK_TIMEOUT)
     } else {
-        ALONE.to_owned()
+        BEGIN.to_owned()
     }
 }
 
 /// Reads a row for each key, with the server's time. If a key has no record, its row has only the time.
-fn read(table: &TableName, keys: &[&str]) -> String {
-    let rows: Vec<_> = keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text(key))).collect();
+fn select_records(table: &TableName, keys: &[&str]) -> String {
+    let rows: Vec<_> =
+        keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text_literal(key))).collect();
     format!(
         "select {COLUMNS}, l.xmin::text as version from (values {}) a (n, asked) \
          left join {} l on l.lock_key = a.asked order by a.n",
@@ -192,14 +201,14 @@ fn read(table: &TableName, keys: &[&str]) -> String {
 }
 
 /// Replaces the record in `snapshot` with `after`. Returns a row unless the record has changed in the meantime.
-fn replace(
+fn replace_statement(
     table: &TableName,
     key: &str,
     snapshot: &Snapshot<Version>,
     after: &RecordData,
     notifies: bool,
 ) -> String {
-    let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid);
+    let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid_literal);
     let time = |since: i64| format!("to_timestamp(0) + {since} * interval '1 microsecond'");
     let window = (!after.window_end.is_zero()).then(|| time(micros(after.window_end)));
     let values = [
@@ -211,11 +220,11 @@ fn replace(
         ("granted_at", time(clock_us(after.granted))),
         ("window_until", window.unwrap_or("null".to_owned())),
         ("idle_since", time(micros(after.idle_since))),
-        ("host", text(&after.holder.host)),
+        ("host", text_literal(&after.holder.host)),
         ("pid", after.holder.pid.to_string()),
-        ("label", text(&after.holder.label)),
+        ("label", text_literal(&after.holder.label)),
     ];
-    let (table, key) = (table.quoted(), text(key));
+    let (table, key) = (table.quoted(), text_literal(key));
     let Some(version) = &snapshot.version else {
         let (names, values): (Vec<_>, Vec<_>) = values.into_iter().unzip();
         let (names, values) = (names.join(", "), values.join(", "));
@@ -230,7 +239,7 @@ fn replace(
          and l.owner is not distinct from {owner} \
          and (extract(epoch from l.expires_at) * 1000000)::bigint is not distinct from {expires} \
          returning 1 as done{}",
-        queries::told(notifies),
+        queries::notify_clause(notifies),
         token = snapshot.record.token,
         owner = owner(snapshot.record.owner),
         expires = snapshot.record.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),

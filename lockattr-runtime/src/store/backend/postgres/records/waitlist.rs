@@ -6,15 +6,15 @@
 
 use sqlx::postgres::Postgres;
 
-use super::{patient, read};
+use super::{begin_for_current_priority, select_records};
 use crate::lease::{Lease, Mode};
 use crate::store::adapter::waitlist::{self, MAX_WAITLIST_ENTRIES, WAITLIST_ENTRY_TTL};
-use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text};
+use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text_literal};
 use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
 use crate::store::support::sql::{SqlStore, StoreResult, TableName, micros};
 
 /// The length of an entry in the waitlist's `label` column, with its separator.
-const PLACE_BYTES: usize = 47;
+const ENTRY_BYTES: usize = 47;
 /// The table's statistics are often stale, and losing an entry in a crash affects only the order of waiters.
 const SETTINGS: &str = "set local enable_seqscan = off; set local synchronous_commit = off; ";
 
@@ -24,14 +24,14 @@ pub(super) async fn update(
     request: WaitlistRequest,
 ) -> StoreResult<WaitlistStatus> {
     if request.is_contended || request.arrival.is_some() {
-        store.state.expect_rejection(&lease.key, true);
+        store.state.swap_contended(&lease.key, true);
     }
     let list = waitlist::record_key(&lease.key);
-    let mut message = patient() + SETTINGS;
+    let mut message = begin_for_current_priority() + SETTINGS;
     if request.is_contended && request.arrival.is_none() {
         message += &append(&store.table, &list, lease.mode, request);
     }
-    message += &read(&store.table, &[&lease.key, &list]);
+    message += &select_records(&store.table, &[&lease.key, &list]);
     let snapshots = store
         .run(message)
         .await?
@@ -43,7 +43,7 @@ pub(super) async fn update(
 
 /// Appends an entry without reading the list, so that concurrent arrivals do not conflict.
 fn append(table: &TableName, list: &str, mode: Mode, request: WaitlistRequest) -> String {
-    let id = text(&format!("{:016x}", request.id.0));
+    let id = text_literal(&format!("{:016x}", request.id.0));
     let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",
         ttl = micros(request.remaining.min(WAITLIST_ENTRY_TTL)),
@@ -55,7 +55,7 @@ fn append(table: &TableName, list: &str, mode: Mode, request: WaitlistRequest) -
          on conflict (lock_key) do update set label = ltrim(w.label || ' ' || {entry}), idle_since = {CLOCK} \
          where strpos(w.label, {id}) = 0 and octet_length(w.label) < {max_bytes}; ",
         table = table.quoted(),
-        list = text(list),
-        max_bytes = PLACE_BYTES * (MAX_WAITLIST_ENTRIES - 1),
+        list = text_literal(list),
+        max_bytes = ENTRY_BYTES * (MAX_WAITLIST_ENTRIES - 1),
     )
 }

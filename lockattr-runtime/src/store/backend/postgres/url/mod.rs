@@ -63,28 +63,29 @@ const DRIVER: DriverParameters = DriverParameters {
     ],
 };
 
-const INVALID: &str = "invalid PostgreSQL URL; use `postgres://user:password@host:5432/database` or \
+const INVALID_URL_MESSAGE: &str = "invalid PostgreSQL URL; use `postgres://user:password@host:5432/database` or \
     `postgres:///database?host=/run/postgresql&user=name`, and percent-encode special characters in the password";
-const REPEATED_HOST: &str = "the URL repeats `host=`, and only the last one is used; for failover between a primary and \
+const REPEATED_HOST_WARNING: &str = "the URL repeats `host=`, and only the last one is used; for failover between a primary and \
     its standbys, write `host=a,b`";
 
 /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectOptions>, String> {
+pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectOptions>, String> {
     let url = match split_at_hosts(url) {
-        (before, "", after) if before.ends_with('@') => &with_user_after_path(before, after),
+        (before, "", after) if before.ends_with('@') => &move_credentials_to_query(before, after),
         _ => url,
     };
     let rewritten = rewrite(&DRIVER, url)?;
     let mut hosts = Vec::new();
     for single in split_hosts(&rewritten.url)? {
-        let options: PgConnectOptions = unlogged(|| single.parse()).map_err(|_| INVALID)?;
+        let options: PgConnectOptions =
+            without_logging(|| single.parse()).map_err(|_| INVALID_URL_MESSAGE)?;
         check_location(url, &options, table)?;
         hosts.push(options);
     }
     let mut target = tls::apply(&rewritten.tls, hosts)?;
     // Treating repeated `host=` parameters as a list would send existing URLs to a different server.
     if query_pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
-        target.warnings.push(REPEATED_HOST.to_owned());
+        target.warnings.push(REPEATED_HOST_WARNING.to_owned());
     }
     Ok(target)
 }
@@ -131,14 +132,14 @@ fn check_location(url: &str, options: &PgConnectOptions, table: &TableName) -> R
 }
 
 /// Runs `read` with logging off. Without a password, the driver searches `~/.pgpass` and logs its malformed lines.
-fn unlogged<T>(read: impl FnOnce() -> T) -> T {
-    static ALONE: Mutex<()> = Mutex::new(());
+fn without_logging<T>(read: impl FnOnce() -> T) -> T {
+    static LOG_LEVEL_LOCK: Mutex<()> = Mutex::new(());
     if dispatcher::has_been_set() {
         return dispatcher::with_default(&Dispatch::none(), read);
     }
     // The program may get its events through the `log` crate. Setting a dispatcher, even briefly, would stop that
     // permanently.
-    let _guard = ALONE.lock();
+    let _guard = LOG_LEVEL_LOCK.lock();
     let level = log::max_level();
     log::set_max_level(log::LevelFilter::Off);
     let read = read();
@@ -147,7 +148,7 @@ fn unlogged<T>(read: impl FnOnce() -> T) -> T {
 }
 
 /// Moves the user and password into the query string, because the driver rejects them before an empty host.
-fn with_user_after_path(before: &str, after: &str) -> String {
+fn move_credentials_to_query(before: &str, after: &str) -> String {
     let (scheme, user) = before.trim_end_matches('@').split_once("://").unwrap_or_default();
     let (path, query) = split::at_query(after);
     // In a query string, `+` would mean a space and `&` would end the value.
@@ -164,12 +165,12 @@ mod tests {
     use super::*;
 
     fn options(url: &str) -> PgConnectOptions {
-        read(url, &TableName::default('"')).unwrap().hosts.remove(0)
+        parse(url, &TableName::default('"')).unwrap().hosts.remove(0)
     }
 
     #[test]
     fn only_commas_make_a_list_of_hosts() {
-        let read = |rest: &str| read(&format!("postgres://{rest}"), &TableName::default('"'));
+        let read = |rest: &str| parse(&format!("postgres://{rest}"), &TableName::default('"'));
         for (rest, expected, warns) in [
             ("u:p,q@a:1,b:2/d?options=x,y", "a:1 b:2", false),
             ("u:p@/d?host=a%2Cb&port=1,2", "a:1 b:2", false),
@@ -182,7 +183,7 @@ mod tests {
             assert_eq!(
                 (
                     &*hosts.collect::<Vec<_>>().join(" "),
-                    target.warnings.iter().any(|text| text == REPEATED_HOST)
+                    target.warnings.iter().any(|text| text == REPEATED_HOST_WARNING)
                 ),
                 (expected, warns)
             );
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_without_a_host_is_read() {
+    fn a_url_with_a_user_and_no_host_is_parsed() {
         let read = options("postgres://ann:p%40+&s@/app?host=/cloudsql/project:region:name");
         assert_eq!((read.get_username(), read.get_database()), ("ann", Some("app")));
         assert_eq!(
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_as_strict_as_the_url_says() {
+    fn tls_parameters_select_the_ssl_mode() {
         let mode =
             |query: &str| format!("{:?}", options(&format!("postgres://host/app?{query}")).get_ssl_mode());
         for (query, expected) in [

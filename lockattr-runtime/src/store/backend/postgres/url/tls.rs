@@ -9,7 +9,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use crate::store::support::sql::{ParsedUrl, SslMode, TlsConfig, channel_binding_note};
 
 /// Variables for checks that the driver lacks, each with the values that request no check.
-const UNSUPPORTED: [(&str, &[&str]); 7] = [
+const UNSUPPORTED_VARIABLES: [(&str, &[&str]); 7] = [
     ("PGSSLCRL", &[]),
     ("PGSSLCRLDIR", &[]),
     ("PGREQUIREPEER", &[]),
@@ -19,10 +19,10 @@ const UNSUPPORTED: [(&str, &[&str]); 7] = [
     ("PGSSLMINPROTOCOLVERSION", &["tlsv1", "tlsv1.1", "tlsv1.2"]),
 ];
 
-const TURNED_ON_BY_URL: &str =
+const VERIFICATION_ENABLED_BY_URL: &str =
     "`sslrootcert=` turned on certificate verification; to connect without it, remove that parameter";
 
-fn turned_on_by(source: &str) -> String {
+fn verification_enabled_by(source: &str) -> String {
     format!(
         "`{source}` turned on certificate verification; to connect without it, set `sslmode=no-verify` in the URL"
     )
@@ -30,15 +30,15 @@ fn turned_on_by(source: &str) -> String {
 
 /// The variable or the file that supplied the default CA at `path`.
 fn ca_source(path: &Path) -> String {
-    variable("PGSSLROOTCERT").map_or_else(|| path.display().to_string(), |_| "PGSSLROOTCERT".to_owned())
+    env_var("PGSSLROOTCERT").map_or_else(|| path.display().to_string(), |_| "PGSSLROOTCERT".to_owned())
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     env::var_os(name).map(|value| value.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
 }
 
 fn is_set_except(name: &str, harmless: &[&str]) -> bool {
-    variable(name).is_some_and(|value| !harmless.contains(&&*value.to_ascii_lowercase()))
+    env_var(name).is_some_and(|value| !harmless.contains(&&*value.to_ascii_lowercase()))
 }
 
 fn default_file(name: &str) -> Option<PathBuf> {
@@ -51,15 +51,16 @@ fn default_file(name: &str) -> Option<PathBuf> {
 }
 
 fn default_mode() -> Result<Option<SslMode>, String> {
-    let Some(value) = variable("PGSSLMODE") else {
-        return Ok(variable("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| SslMode::Require));
+    let Some(value) = env_var("PGSSLMODE") else {
+        return Ok(env_var("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| SslMode::Require));
     };
     let invalid = "invalid `PGSSLMODE`; use `disable`, `prefer`, `require`, `verify-ca` or `verify-full`";
     Ok(Some(SslMode::parse(&value).ok_or(invalid)?))
 }
 
-fn ignored_checks(mode: SslMode) -> Vec<String> {
-    let variables = UNSUPPORTED.into_iter().filter(|(name, harmless)| is_set_except(name, harmless));
+fn ignored_check_warnings(mode: SslMode) -> Vec<String> {
+    let variables =
+        UNSUPPORTED_VARIABLES.into_iter().filter(|(name, harmless)| is_set_except(name, harmless));
     let revocations = default_file("root.crl").filter(|_| mode >= SslMode::VerifyCa).map(|_| "root.crl");
     let warning = |name| {
         format!(
@@ -80,7 +81,7 @@ pub(super) fn apply(
     let default = if url.is_mode_explicit { None } else { default_mode()? };
     let mut mode = url.mode.max(default).unwrap_or(SslMode::Prefer);
     let names_ca = url.files.ca.is_some() || url.uses_system_ca || url.skips_verification;
-    let (uses_system_ca, default_ca) = match variable("PGSSLROOTCERT") {
+    let (uses_system_ca, default_ca) = match env_var("PGSSLROOTCERT") {
         _ if names_ca || mode == SslMode::Disable => (false, None),
         Some(name) if name == "system" => (true, None),
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
@@ -92,7 +93,7 @@ pub(super) fn apply(
         url.mode >= Some(SslMode::VerifyCa) || url.mode == Some(SslMode::Require) && url.files.ca.is_some();
     let mut verification_notes = url.verification_notes();
     if mode >= SslMode::VerifyCa && url.mode < default {
-        verification_notes.push(turned_on_by("PGSSLMODE"));
+        verification_notes.push(verification_enabled_by("PGSSLMODE"));
     }
     if url.channel_binding.is_none() && is_set_except("PGCHANNELBINDING", &["disable", "prefer"]) {
         if mode == SslMode::Disable {
@@ -104,15 +105,15 @@ pub(super) fn apply(
     }
     if uses_system_ca && mode < SslMode::VerifyFull {
         mode = SslMode::VerifyFull;
-        verification_notes.push(turned_on_by("PGSSLROOTCERT=system"));
+        verification_notes.push(verification_enabled_by("PGSSLROOTCERT=system"));
     }
     // With `prefer`, libpq falls back to plain text, so a default CA guarantees nothing.
     let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= SslMode::Require;
     if has_ca && mode == SslMode::Require {
         mode = SslMode::VerifyCa;
         verification_notes.push(match &default_ca {
-            Some(path) => turned_on_by(&ca_source(path)),
-            None => TURNED_ON_BY_URL.to_owned(),
+            Some(path) => verification_enabled_by(&ca_source(path)),
+            None => VERIFICATION_ENABLED_BY_URL.to_owned(),
         });
     } else if let Some(path) = default_ca.as_ref().filter(|_| has_ca) {
         verification_notes.push(format!("The CA certificate comes from `{}`", ca_source(path)));
@@ -138,5 +139,5 @@ pub(super) fn apply(
         (url.skips_verification || has_ca) && matches!(mode, SslMode::Prefer | SslMode::Require);
     let has_ca = has_ca && (socket_verifies || !hosts.iter().all(is_socket));
     let hosts = hosts.into_iter().map(configure).collect();
-    Ok(ParsedUrl { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_checks(mode) })
+    Ok(ParsedUrl { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_check_warnings(mode) })
 }
