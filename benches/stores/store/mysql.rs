@@ -12,12 +12,12 @@ use super::sql::{SqlBaseline, TableName};
 pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<MySql>, sqlx::Error> {
     let options: MySqlConnectOptions = url.split("&lockattr").next().unwrap_or_default().parse()?;
     let mut connection = options.disable_statement_logging().connect().await?;
-    connection.execute(statements::GREETING).await?;
+    connection.execute(statements::SESSION_SETUP).await?;
     let is_granted = |rows: &[MySqlRow]| rows.last().is_some_and(|row| row.get::<i64, _>("granted") > 0);
     Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
-        acquire: |lease| statements::take(&TableName::default('`'), lease),
-        release: |lease| statements::give_back(&TableName::default('`'), lease),
+        acquire: |lease| statements::try_acquire(&TableName::default('`'), lease),
+        release: |lease| statements::try_release(&TableName::default('`'), lease),
         is_granted,
     })
 }

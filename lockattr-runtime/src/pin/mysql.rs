@@ -60,6 +60,6 @@ impl MySqlStore {
     ///
     /// Same as [`Held::pin_statement`].
     pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
-        Ok(self.keeping(&super::statement::prepare(self, held)?))
+        Ok(self.pin_or_fail_statement(&super::statement::prepare(self, held)?))
     }
 }

@@ -63,7 +63,7 @@ stores! {
     // The application may enable the driver's `dns-resolver` itself, which only the store can detect.
     "mongodb-srv" if "mongodb-core": ["mongodb+srv"] => MONGODB;
     "mysql" if "mysql": ["mysql", "mariadb"] => driver!(
-        |url, _| backend::mysql::MySqlOptions::new().read(url).map_err(setup_error),
+        |url, _| backend::mysql::MySqlOptions::new().parse_url(url).map_err(setup_error),
         backend::mysql::MySqlStore::connect(url).await
     );
     "postgres" if "postgres": ["postgres", "postgresql"] => driver!(

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use sqlx::Row as _;
 use sqlx::mysql::{MySql, MySqlRow};
 
-use super::{done, error, queries};
+use super::{error, last_row_i64, queries};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::sql::{SqlDriver as _, SqlStore};
@@ -16,7 +16,7 @@ use crate::store::support::sql::{SqlDriver as _, SqlStore};
 const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The response to `queries::AUDIT`.
-pub(super) struct Server<'a> {
+pub(super) struct ServerSettings<'a> {
     settings: HashMap<&'a str, &'a str>,
     /// `None` if the user cannot see other users' connections.
     replicas: Option<i64>,
@@ -24,12 +24,12 @@ pub(super) struct Server<'a> {
 
 /// Checks that the server accepts writes and has a compatible lock table.
 pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
-    let rows = match store.query(queries::server(&store.table)).await {
-        Err(failed) if error::is_forbidden(&failed) => {
+    let rows = match store.query(queries::select_server_status(&store.table)).await {
+        Err(failed) if error::is_denied_or_unsupported(&failed) => {
             tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
-            return store.run(queries::check(&store.table)).await.map(drop);
+            return store.run(queries::check_table(&store.table)).await.map(drop);
         }
-        rows => rows.map_err(|failed| error::of_request(failed, &store.table))?,
+        rows => rows.map_err(|failed| error::request_error(failed, &store.table))?,
     };
     let row = rows.first().ok_or_else(MySql::unexpected_response)?;
     let product: &str = row.try_get("product").map_err(MySql::decode_error)?;
@@ -38,9 +38,9 @@ pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
     }
     let is_read_only: &str = row.try_get("is_read_only").map_err(MySql::decode_error)?;
     if !matches!(is_read_only, "0" | "OFF") {
-        return Err(StoreError::refused(error::READ_ONLY));
+        return Err(StoreError::refused(error::READ_ONLY_MESSAGE));
     }
-    store.run(queries::check(&store.table)).await?;
+    store.run(queries::check_table(&store.table)).await?;
     let engine: Option<&str> = row.try_get("engine").map_err(MySql::decode_error)?;
     match engine {
         Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
@@ -56,41 +56,42 @@ pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
 }
 
 /// The audit to report if the server rejects the audit queries.
-pub(super) fn forbidden() -> Audit {
+pub(super) fn access_denied_audit() -> Audit {
     let text = "the server denies access to its settings, so it is unknown whether grants survive a crash or a failover; \
                 allow `SHOW GLOBAL VARIABLES`, `SHOW GLOBAL STATUS` and reading `information_schema`";
     Audit::new(Level::None, vec![Finding::new(Level::None, text)])
 }
 
-impl<'a> Server<'a> {
-    pub(super) fn read(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
+impl<'a> ServerSettings<'a> {
+    pub(super) fn from_rows(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
         let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected_response)?;
         let settings = settings.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
         let settings = settings.collect::<Result<_, _>>().map_err(MySql::decode_error)?;
-        let replicas = done(rows, "replicas")?;
-        let is_known = replicas > 0 || done(rows, "sees_replicas")? > 0;
+        let replicas = last_row_i64(rows, "replicas")?;
+        let is_known = replicas > 0 || last_row_i64(rows, "sees_replicas")? > 0;
         Ok(Self { settings, replicas: is_known.then_some(replicas) })
     }
 
     /// A variable of the semi-synchronous primary, which MySQL 8.0.26 renamed from `master` to `source`.
-    fn semi_sync(&self, pattern: &str) -> Option<&str> {
+    fn semi_sync_variable(&self, pattern: &str) -> Option<&str> {
         let named = |role| self.settings.get(&*pattern.replace('*', role)).copied();
         named("source").or_else(|| named("master"))
     }
 
     fn semi_sync_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if self.semi_sync("Rpl_semi_sync_*_status") != Some("ON") {
+        if self.semi_sync_variable("Rpl_semi_sync_*_status") != Some("ON") {
             findings.push(Finding::new(
                 Level::None,
                 "semi-synchronous replication has fallen back to asynchronous, so a failover can lose locks; \
                  restore the replicas",
             ));
         }
-        let timeout = self.semi_sync("rpl_semi_sync_*_timeout").and_then(|millis| millis.parse().ok());
+        let timeout =
+            self.semi_sync_variable("rpl_semi_sync_*_timeout").and_then(|millis| millis.parse().ok());
         let waits = ["rpl_semi_sync_*_wait_no_slave", "rpl_semi_sync_*_wait_no_replica"];
         if timeout < Some(MIN_SEMI_SYNC_TIMEOUT_MS)
-            || waits.iter().any(|name| self.semi_sync(name) == Some("OFF"))
+            || waits.iter().any(|name| self.semi_sync_variable(name) == Some("OFF"))
         {
             findings.push(Finding::new(
                 Level::None,
@@ -101,7 +102,7 @@ impl<'a> Server<'a> {
                 ),
             ));
         }
-        if self.semi_sync("rpl_semi_sync_*_wait_point") != Some("AFTER_SYNC") {
+        if self.semi_sync_variable("rpl_semi_sync_*_wait_point") != Some("AFTER_SYNC") {
             findings.push(Finding::new(
                 Level::P2,
                 "the semi-synchronous wait point exposes commits before a replica has them, which lockattr 0.1.2 and \
@@ -138,7 +139,7 @@ impl<'a> Server<'a> {
     pub(super) fn audit(&self) -> Audit {
         let is = |name: &str, value: &str| self.settings.get(name) == Some(&value);
         let may_log = !is("log_bin", "OFF");
-        let is_semi_synchronous = self.semi_sync("rpl_semi_sync_*_enabled") == Some("ON");
+        let is_semi_synchronous = self.semi_sync_variable("rpl_semi_sync_*_enabled") == Some("ON");
         let mut findings = Vec::new();
         let mut find =
             |found: bool, level, text: &str| findings.extend(found.then(|| Finding::new(level, text)));
@@ -189,7 +190,8 @@ mod tests {
         ] {
             let durable = [("innodb_flush_log_at_trx_commit", "1"), ("log_bin", "OFF")];
             let audit =
-                Server { settings: durable.iter().chain(cluster).copied().collect(), replicas: None }.audit();
+                ServerSettings { settings: durable.iter().chain(cluster).copied().collect(), replicas: None }
+                    .audit();
             let urgent = audit.findings.iter().find(|finding| finding.is_urgent);
             assert_eq!((audit.level, urgent.is_some()), (Level::P2, expected.is_some()), "{cluster:?}");
             assert!(urgent.zip(expected).is_none_or(|(finding, name)| finding.text.contains(name)));
@@ -205,7 +207,7 @@ mod tests {
             (&[flush], Level::None),
             (&[("log_bin", "OFF")], Level::None),
         ] {
-            let server = Server { settings: settings.iter().copied().collect(), replicas: Some(0) };
+            let server = ServerSettings { settings: settings.iter().copied().collect(), replicas: Some(0) };
             assert_eq!(server.audit().level, level, "{settings:?}");
         }
     }

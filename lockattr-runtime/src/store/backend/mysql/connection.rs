@@ -4,7 +4,8 @@ use sqlx::error::DatabaseError;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlSslMode};
 
 use super::error::{
-    self, NOT_WITH_THIS_OPTION, UNKNOWN_VARIABLE, is_read_only, is_refusal, lacks_right, number,
+    self, OPTION_PREVENTS_STATEMENT, UNKNOWN_VARIABLE, error_number, had_no_effect, is_permission_denied,
+    is_read_only,
 };
 use super::queries;
 use crate::rt::future::BoxFuture;
@@ -16,7 +17,7 @@ impl SqlDriver for MySql {
     const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
     const IS_WRITABLE_QUERY: Option<&'static str> = None;
-    const SESSION_SETUP: Option<&'static str> = Some(queries::GREETING);
+    const SESSION_SETUP: Option<&'static str> = Some(queries::SESSION_SETUP);
     // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
     const STUCK_COMMITS_QUERY: &'static str = "\
         select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
@@ -39,19 +40,19 @@ impl SqlDriver for MySql {
     }
 
     fn connect_error_message(error: &sqlx::Error) -> Option<String> {
-        error::of_connecting(error)
+        error::connect_error_message(error)
     }
 
     fn rejects_login(error: &dyn DatabaseError) -> bool {
         // Access denied, an unknown database, a blocked host, an expired or locked account, or TLS required.
         matches!(
-            number(error),
+            error_number(error),
             1044 | 1045 | 1698 | 1251 | 1049 | 1129 | 1130 | 1820 | 1862 | 3118 | 4151 | 3159
         )
     }
 
     fn is_harmless_setup_error(error: &dyn DatabaseError) -> bool {
-        matches!(number(error), NOT_WITH_THIS_OPTION | UNKNOWN_VARIABLE)
+        matches!(error_number(error), OPTION_PREVENTS_STATEMENT | UNKNOWN_VARIABLE)
     }
 
     fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
@@ -72,9 +73,9 @@ impl SqlDriver for MySql {
     }
 
     fn should_close_connection(error: &dyn DatabaseError) -> bool {
-        let number = number(error);
+        let number = error_number(error);
         // An unrecognised error may have ended the session. If the server is read-only, another may be the primary. A
         // newly granted privilege may apply only to new sessions.
-        is_read_only(number) || lacks_right(number) || !is_refusal(number)
+        is_read_only(number) || is_permission_denied(number) || !had_no_effect(number)
     }
 }

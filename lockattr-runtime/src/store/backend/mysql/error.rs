@@ -10,78 +10,83 @@ use super::queries;
 use crate::error::StoreError;
 use crate::store::support::sql::{QueryError, TableName};
 
-pub(super) const READ_ONLY: &str =
+pub(super) const READ_ONLY_MESSAGE: &str =
     "the MySQL server is read-only; connect to the primary, or check whether its disk is nearly full";
 
 const DEADLOCK: u16 = 1213;
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
 /// MySQL returns this for `nowait`, where MariaDB returns `LOCK_WAIT_TIMEOUT`.
-const LOCKED: u16 = 3572;
-const NO_TABLE: u16 = 1146;
-const NO_DATABASE: u16 = 1046;
-const SNAPSHOT: u16 = 1020;
+const LOCK_NOWAIT: u16 = 3572;
+const NO_SUCH_TABLE: u16 = 1146;
+const NO_DATABASE_SELECTED: u16 = 1046;
+const RECORD_CHANGED_SINCE_READ: u16 = 1020;
 pub(super) const UNKNOWN_VARIABLE: u16 = 1193;
 
 /// The server was started with an option that forbids the statement, usually `read_only`.
-pub(super) const NOT_WITH_THIS_OPTION: u16 = 1290;
+pub(super) const OPTION_PREVENTS_STATEMENT: u16 = 1290;
 
 pub(super) fn is_read_only(number: u16) -> bool {
-    matches!(number, NOT_WITH_THIS_OPTION | 1792 | 1836 | 1874)
+    matches!(number, OPTION_PREVENTS_STATEMENT | 1792 | 1836 | 1874)
 }
 
-pub(super) fn number(error: &dyn DatabaseError) -> u16 {
+pub(super) fn error_number(error: &dyn DatabaseError) -> u16 {
     error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number)
 }
 
 /// Whether the server rolled back the statement because of a deadlock with another transaction.
 pub(super) fn is_deadlock(failed: &QueryError) -> bool {
-    failed.database_error().is_some_and(|error| number(error) == DEADLOCK)
+    failed.database_error().is_some_and(|error| error_number(error) == DEADLOCK)
 }
 
 /// Whether the server cannot parse the statement.
-pub(super) fn is_syntax(failed: &QueryError) -> bool {
-    failed.database_error().is_some_and(|error| number(error) == 1064)
+pub(super) fn is_syntax_error(failed: &QueryError) -> bool {
+    failed.database_error().is_some_and(|error| error_number(error) == 1064)
 }
 
 /// Whether the user may not run the statement, or the server or a proxy does not implement it.
-pub(super) fn is_forbidden(failed: &QueryError) -> bool {
-    let number = failed.database_error().map_or(0, number);
-    lacks_right(number) || matches!(number, 1064 | 1109 | NO_TABLE | 1148 | 1235)
+pub(super) fn is_denied_or_unsupported(failed: &QueryError) -> bool {
+    let number = failed.database_error().map_or(0, error_number);
+    is_permission_denied(number) || matches!(number, 1064 | 1109 | NO_SUCH_TABLE | 1148 | 1235)
 }
 
 /// Whether another transaction has the record locked.
 pub(super) fn is_locked(failed: &QueryError) -> bool {
-    failed.database_error().is_some_and(|error| matches!(number(error), LOCKED | LOCK_WAIT_TIMEOUT))
+    failed
+        .database_error()
+        .is_some_and(|error| matches!(error_number(error), LOCK_NOWAIT | LOCK_WAIT_TIMEOUT))
 }
 
 /// Whether the error guarantees that the request changed nothing (MySQL's manual, "Server Error Message Reference").
 /// These errors occur in or before the only statement that changes a record.
-pub(super) fn is_refusal(number: u16) -> bool {
-    let is_transient = matches!(number, LOCK_WAIT_TIMEOUT | LOCKED | DEADLOCK | 1021 | 1114 | 1206);
-    is_transient || is_lasting(number) || is_read_only(number) || matches!(number, 1049 | 1064 | 1305 | 1690)
+pub(super) fn had_no_effect(number: u16) -> bool {
+    let is_transient = matches!(number, LOCK_WAIT_TIMEOUT | LOCK_NOWAIT | DEADLOCK | 1021 | 1114 | 1206);
+    is_transient
+        || is_permanent(number)
+        || is_read_only(number)
+        || matches!(number, 1049 | 1064 | 1305 | 1690)
 }
 
-pub(super) fn of_request(failed: QueryError, table: &TableName) -> StoreError {
+pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError {
     let db_error = match failed.into_database_error::<MySql>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
     };
-    let number = number(&*db_error);
-    let text = explained(number, db_error.message(), table);
+    let number = error_number(&*db_error);
+    let text = error_message(number, db_error.message(), table);
     match number {
-        _ if is_lasting(number) => StoreError::refused(text).lasting(),
+        _ if is_permanent(number) => StoreError::refused(text).lasting(),
         // An unknown database, syntax or function.
         1049 | 1064 | 1305 => StoreError::refused(text).not_retryable(),
-        _ if is_refusal(number) => StoreError::refused(text),
+        _ if had_no_effect(number) => StoreError::refused(text),
         _ => StoreError::unknown(text),
     }
 }
 
 /// Explains why the table was not created.
-pub(super) fn of_creating(failed: QueryError, table: &TableName) -> StoreError {
-    let db_error = failed.database_error().filter(|db_error| lacks_right(number(*db_error)));
+pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> StoreError {
+    let db_error = failed.database_error().filter(|db_error| is_permission_denied(error_number(*db_error)));
     let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
-        return of_request(failed, table);
+        return request_error(failed, table);
     };
     StoreError::refused(format!(
         "the MySQL user may not create the table `{}`: {message}; {}",
@@ -92,50 +97,52 @@ pub(super) fn of_creating(failed: QueryError, table: &TableName) -> StoreError {
 }
 
 /// Whether the error persists until somebody changes the table, the privileges or the URL.
-fn is_lasting(number: u16) -> bool {
-    matches!(number, NO_TABLE | NO_DATABASE) || lacks_right(number) || is_of_shape(number)
+fn is_permanent(number: u16) -> bool {
+    matches!(number, NO_SUCH_TABLE | NO_DATABASE_SELECTED)
+        || is_permission_denied(number)
+        || is_schema_mismatch(number)
 }
 
-pub(super) fn lacks_right(number: u16) -> bool {
+pub(super) fn is_permission_denied(number: u16) -> bool {
     matches!(number, 1044 | 1142 | 1143 | 1227 | 1370)
 }
 
 /// Whether a table of that name exists with an incompatible definition.
-fn is_of_shape(number: u16) -> bool {
+fn is_schema_mismatch(number: u16) -> bool {
     matches!(number, 1048 | 1054 | 1264 | 1292 | 1364 | 1366 | 1406)
 }
 
 /// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no such
 /// table.
-pub(super) fn of_pin(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
-    match error.as_database_error().map(number) {
-        Some(NO_TABLE | NO_DATABASE) => None,
-        Some(SNAPSHOT) => Some(StoreError::refused(
+pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
+    match error.as_database_error().map(error_number) {
+        Some(NO_SUCH_TABLE | NO_DATABASE_SELECTED) => None,
+        Some(RECORD_CHANGED_SINCE_READ) => Some(StoreError::refused(
             "the transaction's snapshot predates the lock's last renewal; retry with `read committed`, or \
              pin in the first statement",
         )),
-        _ => Some(of_request(QueryError::Sqlx(error), table)),
+        _ => Some(request_error(QueryError::Sqlx(error), table)),
     }
 }
 
-fn explained(number: u16, message: &str, table: &TableName) -> String {
+fn error_message(number: u16, message: &str, table: &TableName) -> String {
     let name = table.unquoted();
     match number {
-        NO_TABLE => format!(
+        NO_SUCH_TABLE => format!(
             "the MySQL table `{name}` does not exist; {}",
             table.missing_table_advice("MySqlStore", queries::ddl)
         ),
-        number if lacks_right(number) => format!(
+        number if is_permission_denied(number) => format!(
             "the MySQL user lacks permissions: {message}; run `grant select, insert, update, delete on \
              {name}` for it"
         ),
-        NO_DATABASE => "the MySQL URL names no database; add one after the host".to_owned(),
-        number if is_read_only(number) => READ_ONLY.to_owned(),
-        number if is_of_shape(number) => format!(
+        NO_DATABASE_SELECTED => "the MySQL URL names no database; add one after the host".to_owned(),
+        number if is_read_only(number) => READ_ONLY_MESSAGE.to_owned(),
+        number if is_schema_mismatch(number) => format!(
             "`{name}` is not a lockattr table (error {number}); choose another name with `lockattr_table`"
         ),
         DEADLOCK => "MySQL rolled back the request after a conflict".to_owned(),
-        LOCK_WAIT_TIMEOUT | LOCKED => {
+        LOCK_WAIT_TIMEOUT | LOCK_NOWAIT => {
             "another session has locked the row or the table; run `mysqldump` with `--single-transaction`, commit promptly \
              after `pin`, and check that semi-synchronous replicas are up"
                 .to_owned()
@@ -151,14 +158,14 @@ fn explained(number: u16, message: &str, table: &TableName) -> String {
     }
 }
 
-pub(super) fn of_connecting(error: &sqlx::Error) -> Option<String> {
+pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
     let with_tls = if cfg!(feature = "mysql-tls") {
         "set `ssl-mode=required` in the URL"
     } else {
         "enable lockattr's Cargo feature `mysql-tls`"
     };
     if let Some(db_error) = error.as_database_error() {
-        return Some(match number(db_error) {
+        return Some(match error_number(db_error) {
             1044 | 1045 | 1698 => format!(
                 "the MySQL server denied access; check the username, password and allowed hosts; if the account requires TLS, \
                  {with_tls}, and pass any client certificate as `cert=` and `key=`"
@@ -190,11 +197,11 @@ mod tests {
     use crate::store::support::sql::SqlDriver as _;
 
     #[test]
-    fn a_password_that_needs_tls_is_said_to() {
+    fn the_error_for_authentication_that_needs_tls_suggests_tls() {
         // The driver's message when it is built without RSA.
         let error = sqlx::Error::Configuration("RSA auth backend disabled; …".into());
         let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
-        assert!(of_connecting(&error).unwrap().contains(remedy));
+        assert!(connect_error_message(&error).unwrap().contains(remedy));
         let other = sqlx::Error::Configuration("hunter2 is no number".into());
         assert!(!MySql::explain_connect_error(&other, "host:1").0.contains("hunter2"));
     }

@@ -110,6 +110,6 @@ impl Store for MySqlStore {
 }
 
 /// Reads an integer from the last row, which reports the result of the request's earlier statements.
-fn done(rows: &[MySqlRow], column: &str) -> Result<i64, StoreError> {
+fn last_row_i64(rows: &[MySqlRow], column: &str) -> Result<i64, StoreError> {
     rows.last().ok_or_else(MySql::unexpected_response)?.try_get(column).map_err(MySql::decode_error)
 }

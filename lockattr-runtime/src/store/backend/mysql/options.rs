@@ -125,16 +125,16 @@ impl MySqlOptions {
     ///
     /// See [`MySqlStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
-        let target = self.read(url).map_err(|reason| LockError::Setup { reason })?;
+        let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
         let (migrate, store) = (self.sql.migrate, self.open_with(SettingsSource::Url(target)));
         store.0.prepare(migrate, &store.0.pool.connector.addresses()).await?;
         Ok(store)
     }
 
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
+    pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
         let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as `ssl-mode=`";
-        url::read(&self.sql.apply_url(url, None, accepted)?, &self.sql.table)
+        url::parse(&self.sql.apply_url(url, None, accepted)?, &self.sql.table)
     }
 }
 
@@ -143,20 +143,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read() {
+    fn urls_set_connection_and_store_options() {
         let mut options = MySqlOptions::new();
         for scheme in ["mysql", "mariadb"] {
             let url = format!("{scheme}://ann:p%40ss@host:7000/app?lockattr_migrate=true&lockattr_table=a.b");
-            let read = options.read(&url).unwrap().hosts.remove(0);
+            let read = options.parse_url(&url).unwrap().hosts.remove(0);
             assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
             assert_eq!((options.sql.migrate, options.sql.table.quoted()), (true, "`a`.`b`"));
         }
     }
 
     #[test]
-    fn a_parameter_that_the_driver_ignores_names_no_other_place() {
-        let read =
-            |query: &str| MySqlOptions::new().read(&format!("mysql://ann:hunter2@host:7000/app?{query}"));
+    fn an_ignored_parameter_that_contradicts_the_url_is_rejected() {
+        let read = |query: &str| {
+            MySqlOptions::new().parse_url(&format!("mysql://ann:hunter2@host:7000/app?{query}"))
+        };
         for same in
             ["host=host&port=7000&db=app&schema=app", "table=lockattr_lock", "socket=/x&unix_socket=%2Fx"]
         {
@@ -171,14 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn wrong_urls_are_explained_and_not_shown() {
+    fn errors_for_invalid_urls_give_advice_and_hide_the_url() {
         for url in [
             "mysql://ann:hunter2@host:port/app",
             "mysql://ann:hunter2@host/app?ssl-mode=hunter2",
             "mysql://ann:hunter2@host/app?lockattr_tabel=hunter2",
             "mysql://ann:hunter2@host/app?lockattr_table=a-hunter2",
         ] {
-            let why = MySqlOptions::new().read(url).unwrap_err();
+            let why = MySqlOptions::new().parse_url(url).unwrap_err();
             assert!(!why.contains("hunter2") && !why.contains("host:port"), "{why}");
             assert!(why.contains("mysql:") || why.contains("table") || why.contains("takes"), "{why}");
         }

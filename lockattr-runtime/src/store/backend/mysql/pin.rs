@@ -3,7 +3,7 @@
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Executor as _};
 
-use super::{MySqlStore, done, error, queries};
+use super::{MySqlStore, error, last_row_i64, queries};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease};
 use crate::store::contract::pin::PinStore;
@@ -19,7 +19,8 @@ impl PinStore for MySqlStore {
     ) -> Result<bool, StoreError> {
         let (count, table) = (leases.len(), &self.0.table);
         let mut locking = sqlx::query(AssertSqlSafe(queries::pin(table, count))).persistent(false);
-        let mut checking = sqlx::query(AssertSqlSafe(queries::pinned(table, count))).persistent(false);
+        let mut checking =
+            sqlx::query(AssertSqlSafe(queries::select_is_held(table, count))).persistent(false);
         for lease in leases {
             let key = lease.key.as_bytes();
             locking = locking.bind(key);
@@ -30,23 +31,26 @@ impl PinStore for MySqlStore {
             transaction.fetch_all(checking).await
         };
         match result.await {
-            Ok(rows) => Ok(done(&rows, "is_held")? == 1),
-            Err(error) => error::of_pin(error, table).map_or(Ok(false), Err),
+            Ok(rows) => Ok(last_row_i64(&rows, "is_held")? == 1),
+            Err(error) => error::pin_error(error, table).map_or(Ok(false), Err),
         }
     }
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let table = &self.0.table;
-        if done(&Priority::Renewal.scope(self.0.run(queries::owned(table, leases))).await?, "is_owned")? == 0
+        if last_row_i64(
+            &Priority::Renewal.scope(self.0.run(queries::select_is_owned(table, leases))).await?,
+            "is_owned",
+        )? == 0
         {
             return Ok(false);
         }
         match Priority::Renewal
-            .scope(self.0.query(queries::lock(table, leases.iter().map(|lease| &*lease.key))))
+            .scope(self.0.query(queries::lock_nowait(table, leases.iter().map(|lease| &*lease.key))))
             .await
         {
             Ok(_) => Ok(false),
             Err(failed) if error::is_locked(&failed) => Ok(true),
-            Err(failed) => Err(error::of_request(failed, table)),
+            Err(failed) => Err(error::request_error(failed, table)),
         }
     }
 }
@@ -54,13 +58,13 @@ impl PinStore for MySqlStore {
 impl MySqlStore {
     /// A statement that locks the rows of `keys`, and fails unless each is held with its token. It names no
     /// owner, because the application may log it.
-    pub(crate) fn keeping(&self, keys: &[(&str, FencingToken)]) -> String {
+    pub(crate) fn pin_or_fail_statement(&self, keys: &[(&str, FencingToken)]) -> String {
         let is_held = |(key, token): &(&str, FencingToken)| {
             format!(
                 "(select count(*) from {} where lock_key = {} and token = {token} and owner is not null \
                  and expires_at > {} lock in share mode)",
                 self.0.table.quoted(),
-                queries::bytes(key),
+                queries::bytes_literal(key),
                 queries::CLOCK,
             )
         };

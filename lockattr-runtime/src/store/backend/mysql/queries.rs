@@ -18,7 +18,7 @@ use crate::store::support::sql::{TableName, hexadecimal, micros};
 /// On Galera, a read must see what other nodes have committed.
 ///
 /// The last two statements may fail: some builds lack Galera, and some servers forbid setting the time.
-pub(super) const GREETING: &str = "\
+pub(super) const SESSION_SETUP: &str = "\
 set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
 session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024; \
 set session transaction read write; \
@@ -28,7 +28,7 @@ pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
 
 /// Selects, as `done`, how many rows the previous statement changed.
-pub(super) const DONE: &str = "select cast(row_count() as signed) as done";
+pub(super) const SELECT_ROW_COUNT: &str = "select cast(row_count() as signed) as done";
 
 /// The columns of a record, in the form that `RecordRow` decodes.
 pub(super) fn columns() -> String {
@@ -36,11 +36,11 @@ pub(super) fn columns() -> String {
         "hex(lock_key) as lock_key, hex(owner) as owner, hex(last_owner) as last_owner, token, \
          {} as expires_us, ttl_us, {} as granted_us, {} as window_us, {} as idle_us, \
          hex(host) as host, pid, hex(label) as label, {} as at_us",
-        since_1970("expires_at"),
-        since_1970("granted_at"),
-        since_1970("window_until"),
-        since_1970("idle_since"),
-        since_1970(CLOCK),
+        unix_micros("expires_at"),
+        unix_micros("granted_at"),
+        unix_micros("window_until"),
+        unix_micros("idle_since"),
+        unix_micros(CLOCK),
     )
 }
 
@@ -66,12 +66,12 @@ pub(super) fn ddl(table: &TableName) -> String {
 }
 
 /// Fails if the table is missing, incompatible or not readable.
-pub(super) fn check(table: &TableName) -> String {
+pub(super) fn check_table(table: &TableName) -> String {
     format!("select {} from {} limit 0", columns(), table.quoted())
 }
 
 /// Selects whether the server is read-only, its version, and the table's engine.
-pub(super) fn server(table: &TableName) -> String {
+pub(super) fn select_server_status(table: &TableName) -> String {
     let (schema, name) = table.unquoted().rsplit_once('.').unwrap_or(("", table.unquoted()));
     let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
     format!(
@@ -80,20 +80,20 @@ pub(super) fn server(table: &TableName) -> String {
     )
 }
 
-pub(super) fn bytes(value: &str) -> String {
+pub(super) fn bytes_literal(value: &str) -> String {
     // `x''` is an error in this dialect.
     if value.is_empty() { "''".to_owned() } else { format!("x'{}'", hexadecimal(value.as_bytes())) }
 }
 
-pub(super) fn uuid(owner: Owner) -> String {
+pub(super) fn uuid_literal(owner: Owner) -> String {
     format!("x'{}'", hexadecimal(owner.as_uuid().as_bytes()))
 }
 
-pub(super) fn since_1970(time: &str) -> String {
+pub(super) fn unix_micros(time: &str) -> String {
     format!("timestampdiff(microsecond, {EPOCH}, {time})")
 }
 
-fn after(micros: i64) -> String {
+fn now_plus(micros: i64) -> String {
     format!("{CLOCK} + interval {micros} microsecond")
 }
 
@@ -106,8 +106,8 @@ fn after(micros: i64) -> String {
 /// row.
 ///
 /// `last_insert_id` survives a rollback, as when Galera retries the `update`, so it counts only if the row changed.
-pub(super) fn take(table: &TableName, lease: &Lease) -> String {
-    let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid(lease.owner));
+pub(super) fn try_acquire(table: &TableName, lease: &Lease) -> String {
+    let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid_literal(lease.owner));
     let is_free =
         format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);
     format!(
@@ -121,57 +121,57 @@ pub(super) fn take(table: &TableName, lease: &Lease) -> String {
          where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_free}; \
          select cast(if(row_count() > 0, last_insert_id(), 0) as signed) as granted",
         columns = columns(),
-        insert = make(table, &lease.key, " where @lockattr_free is null"),
+        insert = insert_if_absent(table, &lease.key, " where @lockattr_free is null"),
         table = table.quoted(),
-        key = bytes(&lease.key),
-        now = since_1970(CLOCK),
+        key = bytes_literal(&lease.key),
+        now = unix_micros(CLOCK),
         more = tokens - 1,
         ttl = micros(lease.ttl),
-        expiry = after(micros(lease.ttl)),
-        host = bytes(&lease.holder.host),
+        expiry = now_plus(micros(lease.ttl)),
+        host = bytes_literal(&lease.holder.host),
         pid = lease.holder.pid,
-        label = bytes(&lease.holder.label),
+        label = bytes_literal(&lease.holder.label),
     )
 }
 
 /// Extends a live lease. The last row's `done` reports whether it did.
-pub(super) fn prolong(table: &TableName, lease: &Lease) -> String {
-    let expiry = after(micros(lease.ttl));
+pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
+    let expiry = now_plus(micros(lease.ttl));
     format!(
         "{locked}update {table} set idle_since = {expiry}, ttl_us = {ttl}, expires_at = {expiry} \
-         where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {expiry}; {DONE}",
-        locked = lock(table, std::iter::once(&*lease.key)),
+         where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {expiry}; {SELECT_ROW_COUNT}",
+        locked = lock_nowait(table, std::iter::once(&*lease.key)),
         table = table.quoted(),
         ttl = micros(lease.ttl),
-        key = bytes(&lease.key),
-        owner = uuid(lease.owner),
+        key = bytes_literal(&lease.key),
+        owner = uuid_literal(lease.owner),
     )
 }
 
 /// Releases this owner's lease. The last row's `done` reports whether it did.
-pub(super) fn give_back(table: &TableName, lease: &Lease) -> String {
+pub(super) fn try_release(table: &TableName, lease: &Lease) -> String {
     format!(
         "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
-         where lock_key = {key} and owner = {owner}; {DONE}",
+         where lock_key = {key} and owner = {owner}; {SELECT_ROW_COUNT}",
         table = table.quoted(),
-        key = bytes(&lease.key),
-        owner = uuid(lease.owner),
+        key = bytes_literal(&lease.key),
+        owner = uuid_literal(lease.owner),
     )
 }
 
 /// Joins single-key lookups. With one lookup for several keys, the server may scan a small table and lock every row.
-const AND: &str = " union all ";
+const UNION_ALL: &str = " union all ";
 
 /// Locks the records of `count` keys, one for each `?`, until the transaction ends. It reads the current rows, not the
 /// transaction's snapshot.
 pub(super) fn pin(table: &TableName, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
-    vec![one; count].join(AND)
+    vec![one; count].join(UNION_ALL)
 }
 
 /// Selects, as `is_held`, whether the owners still hold all `count` keys now that their rows are locked. Keys and
 /// owners are bound as `?` parameters, because the application may log the SQL.
-pub(super) fn pinned(table: &TableName, count: usize) -> String {
+pub(super) fn select_is_held(table: &TableName, count: usize) -> String {
     let one = format!(
         "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
         table.quoted()
@@ -180,9 +180,10 @@ pub(super) fn pinned(table: &TableName, count: usize) -> String {
 }
 
 /// Selects, as `is_owned`, whether the records of all `leases` still have their owners. Waits for no lock.
-pub(super) fn owned(table: &TableName, leases: &[Lease]) -> String {
-    let is_own =
-        |lease: &Lease| format!("lock_key = {} and owner = {}", bytes(&lease.key), uuid(lease.owner));
+pub(super) fn select_is_owned(table: &TableName, leases: &[Lease]) -> String {
+    let is_own = |lease: &Lease| {
+        format!("lock_key = {} and owner = {}", bytes_literal(&lease.key), uuid_literal(lease.owner))
+    };
     format!(
         "select cast(count(*) = {} as signed) as is_owned from {} where {}",
         leases.len(),
@@ -193,30 +194,30 @@ pub(super) fn owned(table: &TableName, leases: &[Lease]) -> String {
 
 /// Locks records briefly. Fails at once if another transaction has locked one of them, since waiting would block a
 /// connection that other renewals need. The first `nowait` is for MySQL 8.0.1 and later, the second for MariaDB.
-pub(super) fn lock<'a>(table: &TableName, keys: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn lock_nowait<'a>(table: &TableName, keys: impl Iterator<Item = &'a str>) -> String {
     let table = table.quoted();
     let one = |key| {
         format!(
             "(select 1 from {table} where lock_key = {} for update /*!80001 nowait */ /*M!100300 nowait */)",
-            bytes(key)
+            bytes_literal(key)
         )
     };
-    keys.map(one).collect::<Vec<_>>().join(AND) + "; "
+    keys.map(one).collect::<Vec<_>>().join(UNION_ALL) + "; "
 }
 
 /// Creates a free record if there is none and `condition` allows it.
-pub(super) fn make(table: &TableName, key: &str, condition: &str) -> String {
+pub(super) fn insert_if_absent(table: &TableName, key: &str, condition: &str) -> String {
     format!(
         "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
          select {key}, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from dual{condition} \
          on duplicate key update lock_key = {key}; ",
         table = table.quoted(),
-        key = bytes(key),
+        key = bytes_literal(key),
     )
 }
 
-pub(super) fn page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
-    let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes(after)));
+pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
+    let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes_literal(after)));
     // No UTF-8 text contains this byte, so the range has exactly the keys that begin with the prefix.
     let end = hexadecimal(&[prefix.as_bytes(), &[0xFF]].concat());
     format!(
@@ -224,12 +225,12 @@ pub(super) fn page(table: &TableName, prefix: &str, after: Option<&str>, limit: 
          order by {table}.lock_key limit {limit}",
         columns(),
         table.quoted(),
-        bytes(prefix),
+        bytes_literal(prefix),
         table = table.quoted(),
     )
 }
 
-fn is_idle(retention: Duration) -> String {
+fn idle_condition(retention: Duration) -> String {
     format!(
         "idle_since <= {CLOCK} - interval {} microsecond and (expires_at is null or expires_at <= {CLOCK}) \
          and (window_until is null or window_until <= {CLOCK})",
@@ -238,11 +239,11 @@ fn is_idle(retention: Duration) -> String {
 }
 
 /// Selects the keys of records that may be removed. A `delete` with this condition would lock every row that it scans.
-pub(super) fn idle(table: &TableName, retention: Duration, limit: usize) -> String {
+pub(super) fn select_idle_keys(table: &TableName, retention: Duration, limit: usize) -> String {
     format!(
         "select hex(lock_key) as lock_key from {} where {} limit {limit}",
         table.quoted(),
-        is_idle(retention)
+        idle_condition(retention)
     )
 }
 
@@ -254,7 +255,7 @@ pub(super) fn collect(table: &TableName, retention: Duration, keys: &[String]) -
         "delete from {} where lock_key in ({}) and {} limit {}; select cast(row_count() as signed) as removed",
         table.quoted(),
         keys.join(", "),
-        is_idle(retention),
+        idle_condition(retention),
         keys.len()
     )
 }

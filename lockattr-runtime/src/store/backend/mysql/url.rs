@@ -8,7 +8,7 @@ use crate::store::support::sql::url::{
 use crate::store::support::sql::{ParsedUrl, TableName, UrlComponent, check_components};
 use crate::store::support::url::{ignored_values, percent_decode};
 
-const SOCKETS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
+const SOCKET_PARAMETERS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
 
 /// The names are those of MySQL's own programs, and of drivers for Java, Go and JavaScript.
 const DRIVER: DriverParameters = DriverParameters {
@@ -39,11 +39,11 @@ const DRIVER: DriverParameters = DriverParameters {
     ],
 };
 
-const INVALID: &str = "invalid MySQL URL; use `mysql://user:password@host:3306/database` or \
+const INVALID_URL_MESSAGE: &str = "invalid MySQL URL; use `mysql://user:password@host:3306/database` or \
     `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock`, and percent-encode special characters in the password";
 
 /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
+pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
     let (before, host, after) = split_at_hosts(url);
     if host.contains(',') {
         return Err("a MySQL URL cannot have several hosts; use the primary, or an address that follows it"
@@ -53,10 +53,10 @@ pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnec
     let lacks_host = host.is_empty() && before.ends_with('@');
     let url = if lacks_host { &format!("{before}localhost{after}") } else { url };
     let rewritten = rewrite(&DRIVER, url)?;
-    let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID)?;
+    let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID_URL_MESSAGE)?;
     // sqlx ignores JDBC's login parameters.
     for (name, value) in query_pairs(&rewritten.url) {
-        let value = percent_decode(value).ok_or(INVALID);
+        let value = percent_decode(value).ok_or(INVALID_URL_MESSAGE);
         match name {
             "user" => options = options.username(&value?),
             "password" => options = options.password(&value?),
@@ -67,7 +67,7 @@ pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnec
     // existing locks to another server.
     if lacks_host
         && options.get_socket().is_none()
-        && let Some(socket) = ignored_values(url, &[], SOCKETS).find(|path| !path.is_empty())
+        && let Some(socket) = ignored_values(url, &[], SOCKET_PARAMETERS).find(|path| !path.is_empty())
     {
         options = options.socket(socket);
     }
@@ -75,7 +75,7 @@ pub(super) fn read(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnec
     let port = options.get_port().to_string();
     let used: [UrlComponent<'_>; 5] = [
         ("server", options.get_host(), &["host", "hostname", "hostaddr", "server", "servername"]),
-        ("server", socket, SOCKETS),
+        ("server", socket, SOCKET_PARAMETERS),
         ("port", &port, &["port"]),
         (
             "database",
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tls_is_as_strict_as_the_url_says() {
+    fn tls_parameters_select_the_ssl_mode() {
         for (query, expected) in [
             ("sslMode=VERIFY_IDENTITY", "VerifyIdentity"),
             ("ssl_mode=verify_ca&sslCa=/ca.pem", "VerifyCa"),
@@ -106,21 +106,23 @@ mod tests {
             ("useSSL=true&ssl-mode=required", "Required"),
             ("useSSL=false", "Preferred"),
         ] {
-            let read =
-                read(&format!("mysql://host/app?{query}"), &TableName::default('`')).unwrap().hosts.remove(0);
+            let read = parse(&format!("mysql://host/app?{query}"), &TableName::default('`'))
+                .unwrap()
+                .hosts
+                .remove(0);
             assert_eq!(format!("{:?}", read.get_ssl_mode()), expected, "{query}");
         }
     }
 
     #[test]
-    fn a_name_for_the_certificate_is_not_ignored() {
-        let read = read("mysql://host/app?tls-sni-servername=db.example", &TableName::default('`'));
+    fn an_sni_server_name_parameter_is_rejected() {
+        let read = parse("mysql://host/app?tls-sni-servername=db.example", &TableName::default('`'));
         assert!(read.is_err_and(|why| why.contains("`tls-sni-servername=`")));
     }
 
     #[test]
-    fn a_user_without_a_host_is_read() {
-        let read = read("mysql://ann:p%40ss@/app?unix_socket=/cloudsql/x", &TableName::default('`'))
+    fn a_url_with_a_user_and_no_host_is_parsed() {
+        let read = parse("mysql://ann:p%40ss@/app?unix_socket=/cloudsql/x", &TableName::default('`'))
             .unwrap()
             .hosts
             .remove(0);

@@ -11,8 +11,8 @@ use sqlx::mysql::MySql;
 
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes, since_1970, uuid};
-use crate::store::backend::mysql::{done, error};
+use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes_literal, unix_micros, uuid_literal};
+use crate::store::backend::mysql::{error, last_row_i64};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, micros};
@@ -27,24 +27,26 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
             Ok(rows) => rows,
             Err(failed) => {
                 // Before MySQL 8.0 and MariaDB 10.6 there is no `skip locked`, and a pin would stall its batch.
-                if error::is_syntax(&failed) {
+                if error::is_syntax_error(&failed) {
                     store.batcher.disable();
                 }
-                return failed.into_batch_result(|failed| error::of_request(failed, &store.table));
+                return failed.into_batch_result(|failed| error::request_error(failed, &store.table));
             }
         };
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
     let log: &str = row.try_get("applied").map_err(MySql::decode_error)?;
     // Variables survive a rollback, so the log of an `update` that the server has retried proves nothing.
-    if usize::try_from(done(&rows, "changed")?) != Ok(log.matches(',').count()) {
+    if usize::try_from(last_row_i64(&rows, "changed")?) != Ok(log.matches(',').count()) {
         return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
     }
     let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::decode_error)?;
     let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
-    entries.map(|entry| applied(entry, batch.leases()).ok_or_else(MySql::unexpected_response)).collect()
+    entries
+        .map(|entry| decode_applied(entry, batch.leases()).ok_or_else(MySql::unexpected_response))
+        .collect()
 }
 
-fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
+fn decode_applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
     let mut fields = entry.split(':');
     let index = fields.next()?.parse::<usize>().ok()?.checked_sub(1)?;
     let Some(token) = fields.next() else { return Some((index, Applied::NOT_HELD)) };
@@ -55,7 +57,7 @@ fn applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
 /// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns `position:token,` for each
 /// changed row, and the positions of the releases that have nothing to release.
 fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
-    let keys: Vec<_> = leases.iter().map(|lease| bytes(&lease.key)).collect();
+    let keys: Vec<_> = leases.iter().map(|lease| bytes_literal(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
     };
@@ -69,7 +71,8 @@ fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
         }
     };
     let number = |of| format!("cast({} as signed)", value(of));
-    let (owner, ttl) = (value(|lease| uuid(lease.owner)), number(|lease| micros(lease.ttl).to_string()));
+    let (owner, ttl) =
+        (value(|lease| uuid_literal(lease.owner)), number(|lease| micros(lease.ttl).to_string()));
     let end = format!("{CLOCK} + interval {ttl} microsecond");
     // The server locks every row that it reads, so a skipped key must be omitted from the index lookup itself.
     let rows = format!("{} force index (primary)", table.quoted());
@@ -96,10 +99,10 @@ fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
                 format!(
                     "token = greatest(token, {now} - 1) + {tokens}, ttl_us = {ttl}, granted_at = {CLOCK}, \
                      host = {host}, pid = {pid}, label = {label}, expires_at = {end}, owner = {owner}",
-                    now = since_1970(CLOCK),
-                    host = value(|lease| bytes(&lease.holder.host)),
+                    now = unix_micros(CLOCK),
+                    host = value(|lease| bytes_literal(&lease.holder.host)),
                     pid = number(|lease| lease.holder.pid.to_string()),
-                    label = value(|lease| bytes(&lease.holder.label)),
+                    label = value(|lease| bytes_literal(&lease.holder.label)),
                 ),
             )
         }

@@ -8,8 +8,11 @@ use std::time::Duration;
 use sqlx::Row as _;
 use sqlx::mysql::{MySql, MySqlRow};
 
-use super::queries::{self, DONE, EPOCH, bytes, columns, lock, make, since_1970, uuid};
-use super::{audit, done, error};
+use super::queries::{
+    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, columns, insert_if_absent, lock_nowait, unix_micros,
+    uuid_literal,
+};
+use super::{audit, error, last_row_i64};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::store::adapter::cas::{FastAcquire, Snapshot};
@@ -26,14 +29,14 @@ impl Dialect for MySql {
     const STORE_NAME: &'static str = "mysql";
     const MAX_BATCH: usize = batch::MAX_SIZE;
     const DDL: fn(&TableName) -> String = queries::ddl;
-    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::page;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page;
     const IS_LOCKED: fn(&QueryError) -> bool = error::is_locked;
     const IS_CONFLICT: fn(&QueryError) -> bool = error::is_deadlock;
-    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::of_creating;
+    const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;
 
     fn read_query(table: &TableName, keys: &[&str]) -> String {
-        keys.iter().map(|key| read(table, key)).collect::<Vec<_>>().join("; ")
+        keys.iter().map(|key| select_record(table, key)).collect::<Vec<_>>().join("; ")
     }
 
     fn decode(row: &MySqlRow) -> StoreResult<RecordRow> {
@@ -46,7 +49,7 @@ impl Dialect for MySql {
     }
 
     async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
-        error::of_request(failed, &store.table)
+        error::request_error(failed, &store.table)
     }
 
     async fn check(store: &SqlStore<Self>) -> StoreResult<()> {
@@ -55,9 +58,9 @@ impl Dialect for MySql {
 
     async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
         match store.query(queries::AUDIT.to_owned()).await {
-            Ok(rows) => Ok(audit::Server::read(&rows)?.audit()),
-            Err(failed) if error::is_forbidden(&failed) => Ok(audit::forbidden()),
-            Err(failed) => Err(error::of_request(failed, &store.table)),
+            Ok(rows) => Ok(audit::ServerSettings::from_rows(&rows)?.audit()),
+            Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(audit::access_denied_audit()),
+            Err(failed) => Err(error::request_error(failed, &store.table)),
         }
     }
 
@@ -70,14 +73,14 @@ impl Dialect for MySql {
     }
 
     async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> StoreResult<usize> {
-        let rows = store.run(queries::idle(&store.table, retention, limit)).await?;
+        let rows = store.run(queries::select_idle_keys(&store.table, retention, limit)).await?;
         let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get("lock_key")).collect();
         let keys = keys.map_err(Self::decode_error)?;
         if keys.is_empty() {
             return Ok(0);
         }
         let rows = store.run(queries::collect(&store.table, retention, &keys)).await?;
-        Ok(usize::try_from(done(&rows, "removed")?).unwrap_or_default())
+        Ok(usize::try_from(last_row_i64(&rows, "removed")?).unwrap_or_default())
     }
 
     async fn replace(
@@ -91,18 +94,21 @@ impl Dialect for MySql {
         // The previous owner's lease has expired, but a long transaction may still pin it, so fail rather than wait.
         let takes_over =
             snapshot.record.owner.is_some() && after.owner.is_some() && after.owner != snapshot.record.owner;
-        let locked = if takes_over { lock(table, std::iter::once(key)) } else { String::new() };
-        Ok(done(&store.query(locked + &replace(table, key, snapshot, after)).await?, "done")? > 0)
+        let locked = if takes_over { lock_nowait(table, std::iter::once(key)) } else { String::new() };
+        Ok(last_row_i64(
+            &store.query(locked + &replace_statement(table, key, snapshot, after)).await?,
+            "done",
+        )? > 0)
     }
 
     async fn acquire_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
-        let rows = match store.query(queries::take(&store.table, lease)).await {
+        let rows = match store.query(queries::try_acquire(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.
             Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
-            Err(failed) => return Err(error::of_request(failed, &store.table)),
+            Err(failed) => return Err(error::request_error(failed, &store.table)),
         };
-        let last = done(&rows, "granted")?;
+        let last = last_row_i64(&rows, "granted")?;
         if last > 0 {
             return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
@@ -113,11 +119,11 @@ impl Dialect for MySql {
     }
 
     async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(done(&store.run(queries::prolong(&store.table, lease)).await?, "done")? > 0)
+        Ok(last_row_i64(&store.run(queries::try_renew(&store.table, lease)).await?, "done")? > 0)
     }
 
     async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(done(&store.run(queries::give_back(&store.table, lease)).await?, "done")? > 0)
+        Ok(last_row_i64(&store.run(queries::try_release(&store.table, lease)).await?, "done")? > 0)
     }
 
     async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> BatchResult {
@@ -126,20 +132,25 @@ impl Dialect for MySql {
 }
 
 /// The record and the server's time. If there is no record, the row has only the time.
-fn read(table: &TableName, key: &str) -> String {
+fn select_record(table: &TableName, key: &str) -> String {
     format!(
         "select {} from (select 1) one left join {} on lock_key = {}",
         columns(),
         table.quoted(),
-        bytes(key)
+        bytes_literal(key)
     )
 }
 
 /// Replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has changed in the
 /// meantime. If there was no record, a free one is created first, as for an acquisition.
-fn replace(table: &TableName, key: &str, snapshot: &Snapshot<Version>, after: &RecordData) -> String {
+fn replace_statement(
+    table: &TableName,
+    key: &str,
+    snapshot: &Snapshot<Version>,
+    after: &RecordData,
+) -> String {
     let before = &snapshot.record;
-    let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid);
+    let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid_literal);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");
     // An `update` that changes nothing is not replicated, and so waits for no acknowledgement.
     let idle = if after == before {
@@ -147,30 +158,30 @@ fn replace(table: &TableName, key: &str, snapshot: &Snapshot<Version>, after: &R
     } else {
         time(micros(after.idle_since))
     };
-    let insert = if snapshot.version.is_some() { String::new() } else { make(table, key, "") };
+    let insert = if snapshot.version.is_some() { String::new() } else { insert_if_absent(table, key, "") };
     format!(
         "{insert}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
          granted_at = {granted}, window_until = {window}, idle_since = {idle}, host = {host}, pid = {pid}, label = {new_label}, \
          expires_at = {new_expires}, owner = {new_owner} \
          where lock_key = {key} and owner <=> {owner} and token = {token} and label = {label} \
          and {expires_us} <=> {expires}; \
-         {DONE}",
+         {SELECT_ROW_COUNT}",
         table = table.quoted(),
         last_owner = owner(after.last_owner),
         new_token = after.token,
         ttl = micros(after.ttl),
         granted = time(clock_us(after.granted)),
         window = if after.window_end.is_zero() { "null".to_owned() } else { time(micros(after.window_end)) },
-        host = bytes(&after.holder.host),
+        host = bytes_literal(&after.holder.host),
         pid = after.holder.pid,
-        new_label = bytes(&after.holder.label),
+        new_label = bytes_literal(&after.holder.label),
         new_expires = after.expires.map_or("null".to_owned(), |end| time(clock_us(end))),
         new_owner = owner(after.owner),
-        key = bytes(key),
+        key = bytes_literal(key),
         owner = owner(before.owner),
         token = before.token,
-        label = bytes(&before.holder.label),
-        expires_us = since_1970("expires_at"),
+        label = bytes_literal(&before.holder.label),
+        expires_us = unix_micros("expires_at"),
         expires = before.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),
     )
 }
