@@ -23,17 +23,20 @@ pub(crate) async fn connect(url: &str) -> Result<MongoDb, error::Error> {
 
 impl Baseline for MongoDb {
     async fn acquire(&self, lease: &Lease) {
-        let step =
-            self.0.find_one_and_update(doc! {"_id": &*lease.key}, pipelines::for_one(lease, pipelines::take));
+        let step = self.0.find_one_and_update(
+            doc! {"_id": &*lease.key},
+            pipelines::pipeline_for_lease(lease, pipelines::try_acquire),
+        );
         let found =
             step.upsert(true).return_document(ReturnDocument::After).await.expect("the server answers");
-        assert_eq!(found.expect("a document").get("owner"), Some(&pipelines::binary(lease.owner)));
+        assert_eq!(found.expect("a document").get("owner"), Some(&pipelines::encode_owner(lease.owner)));
     }
 
     async fn release(&self, lease: &Lease) {
-        let step = self
-            .0
-            .find_one_and_update(doc! {"_id": &*lease.key}, pipelines::for_one(lease, pipelines::give_back));
+        let step = self.0.find_one_and_update(
+            doc! {"_id": &*lease.key},
+            pipelines::pipeline_for_lease(lease, pipelines::try_release),
+        );
         step.return_document(ReturnDocument::Before).await.expect("the server answers").expect("a document");
     }
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::adapter::cells::format;
 use super::adapter::waitlist;
-use super::backend::mongodb::codec::Found;
+use super::backend::mongodb::codec::LockDocument;
 use super::backend::redis::{codec, records};
 use super::connect::scheme;
 use super::rules::clock::ClockReading;
@@ -93,8 +93,8 @@ pub fn redis_message(message: &str) {
 
 /// Parses the MongoDB document of the key `k`, and applies every request to it.
 pub fn mongodb_record(document: &mongodb::bson::Document) {
-    if let Ok(found) = Found::read("k", document) {
-        records_after_each_request(&found.entry, found.at);
+    if let Ok(found) = LockDocument::decode("k", document) {
+        records_after_each_request(&found.record, found.server_time);
     }
 }
 

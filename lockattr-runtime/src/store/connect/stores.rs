@@ -95,7 +95,7 @@ const ETCD: Driver = driver!(
 );
 #[cfg(feature = "mongodb-core")]
 const MONGODB: Driver = driver!(
-    |url, _| backend::mongodb::MongoDbOptions::new().read(url).map_err(setup_error),
+    |url, _| backend::mongodb::MongoDbOptions::new().parse_url(url).map_err(setup_error),
     backend::mongodb::MongoDbStore::connect(url).await
 );
 #[cfg(feature = "redis")]

@@ -9,21 +9,21 @@ use crate::store::contract::{Audit, Finding, Level};
 
 /// The results of the audit's commands. `None` means that the command was denied or is unsupported.
 #[derive(Debug, Default)]
-pub(super) struct Server {
+pub(super) struct ServerSettings {
     pub(super) hello: Document,
-    pub(super) build: Option<Document>,
+    pub(super) build_info: Option<Document>,
     /// The options of the collection; empty if it does not exist.
-    pub(super) options: Option<Document>,
+    pub(super) collection_options: Option<Document>,
     /// The fields with a TTL index.
-    pub(super) expiring: Option<Vec<String>>,
+    pub(super) ttl_index_fields: Option<Vec<String>>,
     /// The commands whose response had an unknown shape.
-    pub(super) unreadable: Vec<&'static str>,
+    pub(super) unreadable_commands: Vec<&'static str>,
     /// The host names, which identify some services that are not MongoDB.
     pub(super) hosts: Vec<String>,
 }
 
 /// Services that emulate MongoDB, by the suffix of their host names.
-const OTHERS: [(&str, &str); 4] = [
+const EMULATOR_HOST_SUFFIXES: [(&str, &str); 4] = [
     (".docdb.amazonaws.com", "Amazon DocumentDB"),
     (".mongo.cosmos.azure.com", "Azure Cosmos DB"),
     (".docdb-elastic.amazonaws.com", "Amazon DocumentDB"),
@@ -31,31 +31,38 @@ const OTHERS: [(&str, &str); 4] = [
 ];
 
 /// Queries the server's settings, and skips commands that the user may not run.
-pub(super) async fn ask(collection: &Collection<Document>, hosts: &[String]) -> Result<Server, Error> {
+pub(super) async fn query_settings(
+    collection: &Collection<Document>,
+    hosts: &[String],
+) -> Result<ServerSettings, Error> {
     let admin = collection.client().database("admin");
     let database = collection.client().database(&collection.namespace().db);
-    let hello = match allowed(admin.run_command(doc! {"hello": 1}).await)? {
+    let hello = match none_if_forbidden(admin.run_command(doc! {"hello": 1}).await)? {
         Some(hello) => hello,
-        None => allowed(admin.run_command(doc! {"isMaster": 1}).await)?.unwrap_or_default(),
+        None => none_if_forbidden(admin.run_command(doc! {"isMaster": 1}).await)?.unwrap_or_default(),
     };
-    let build = allowed(admin.run_command(doc! {"buildInfo": 1}).await)?;
+    let build = none_if_forbidden(admin.run_command(doc! {"buildInfo": 1}).await)?;
     let name = collection.name();
     let filter = doc! {"name": name};
-    let found = allowed(database.run_command(doc! {"listCollections": 1, "filter": filter}).await)?;
-    let mut server = Server { hello, build, hosts: hosts.to_vec(), ..Server::default() };
-    server.options = found.map(|found| server.read("listCollections", options(&found)));
-    server.expiring = match database.run_command(doc! {"listIndexes": name}).await {
-        Err(error) if error::is_absent(&error) => Some(Vec::new()),
-        response => allowed(response)?.map(|found| server.read("listIndexes", expiring(&found))),
+    let found = none_if_forbidden(database.run_command(doc! {"listCollections": 1, "filter": filter}).await)?;
+    let mut server =
+        ServerSettings { hello, build_info: build, hosts: hosts.to_vec(), ..ServerSettings::default() };
+    server.collection_options = found.map(|found| {
+        server.unwrap_or_record_unreadable("listCollections", decode_collection_options(&found))
+    });
+    server.ttl_index_fields = match database.run_command(doc! {"listIndexes": name}).await {
+        Err(error) if error::is_collection_missing(&error) => Some(Vec::new()),
+        response => none_if_forbidden(response)?
+            .map(|found| server.unwrap_or_record_unreadable("listIndexes", decode_ttl_index_fields(&found))),
     };
     Ok(server)
 }
 
 /// Returns `None` if the user may not run the command, or the server does not know it.
-fn allowed(response: Result<Document, Error>) -> Result<Option<Document>, Error> {
+fn none_if_forbidden(response: Result<Document, Error>) -> Result<Option<Document>, Error> {
     match response {
         Ok(response) => Ok(Some(response)),
-        Err(error) if error::is_forbidden(&error) => Ok(None),
+        Err(error) if error::is_denied_or_unsupported(&error) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -66,29 +73,29 @@ fn first_batch(response: &Document) -> Option<Vec<&Document>> {
     batch.ok()?.iter().map(Bson::as_document).collect()
 }
 
-fn options(response: &Document) -> Option<Document> {
+fn decode_collection_options(response: &Document) -> Option<Document> {
     match first_batch(response)?.first() {
         Some(collection) => collection.get_document("options").ok().cloned(),
         None => Some(Document::new()),
     }
 }
 
-fn expiring(response: &Document) -> Option<Vec<String>> {
+fn decode_ttl_index_fields(response: &Document) -> Option<Vec<String>> {
     let indexes = first_batch(response)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
     indexes.map(|index| index.get_document("key").ok()?.keys().next().cloned()).collect()
 }
 
-impl Server {
+impl ServerSettings {
     /// Unwraps the decoded response to `command`, or records the command as unreadable.
-    fn read<T: Default>(&mut self, command: &'static str, decoded: Option<T>) -> T {
-        self.unreadable.extend(decoded.is_none().then_some(command));
+    fn unwrap_or_record_unreadable<T: Default>(&mut self, command: &'static str, decoded: Option<T>) -> T {
+        self.unreadable_commands.extend(decoded.is_none().then_some(command));
         decoded.unwrap_or_default()
     }
 
     pub(super) fn audit(&self) -> Audit {
         let mut findings = Vec::new();
         let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
-        if let Some(other) = self.other() {
+        if let Some(other) = self.emulator_name() {
             add_finding(
                 Level::None,
                 format!(
@@ -97,7 +104,7 @@ impl Server {
                 ),
             );
         }
-        for command in &self.unreadable {
+        for command in &self.unreadable_commands {
             let text = format!(
                 "the response to `{command}` has an unknown format, so the collection may remove held locks; check that it \
                  is not capped and has no TTL index"
@@ -106,9 +113,13 @@ impl Server {
         }
         // The documented minimum permissions do not include these commands, so they leave the level as it is.
         for (is_forbidden, command, question) in [
-            (self.build.is_none(), "buildInfo", "the server is MongoDB itself"),
-            (self.options.is_none(), "listCollections", "the collection is capped or has a collation"),
-            (self.expiring.is_none(), "listIndexes", "the collection has a TTL index"),
+            (self.build_info.is_none(), "buildInfo", "the server is MongoDB itself"),
+            (
+                self.collection_options.is_none(),
+                "listCollections",
+                "the collection is capped or has a collation",
+            ),
+            (self.ttl_index_fields.is_none(), "listIndexes", "the collection has a TTL index"),
         ] {
             if is_forbidden {
                 add_finding(
@@ -119,7 +130,7 @@ impl Server {
                 );
             }
         }
-        for field in self.expiring.iter().flatten() {
+        for field in self.ttl_index_fields.iter().flatten() {
             add_finding(
                 Level::None,
                 format!(
@@ -128,7 +139,7 @@ impl Server {
                 ),
             );
         }
-        let options = self.options.clone().unwrap_or_default();
+        let options = self.collection_options.clone().unwrap_or_default();
         if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
             add_finding(
                 Level::None,
@@ -179,8 +190,8 @@ impl Server {
     }
 
     /// The name of the server if it is not MongoDB.
-    fn other(&self) -> Option<String> {
-        for (suffix, name) in OTHERS {
+    fn emulator_name(&self) -> Option<String> {
+        for (suffix, name) in EMULATOR_HOST_SUFFIXES {
             if self.hosts.iter().any(|host| host.split(':').next().is_some_and(|host| host.ends_with(suffix)))
             {
                 return Some(name.to_owned());
@@ -188,7 +199,7 @@ impl Server {
         }
         // MongoDB names the commit from which it was built, or says that it was built from an archive. Other servers
         // have an extra field with their own version.
-        let build = self.build.as_ref()?;
+        let build = self.build_info.as_ref()?;
         // FerretDB reports a commit too.
         if build.keys().any(|name| name.starts_with("ferretdb")) {
             return Some("FerretDB".to_owned());
@@ -214,52 +225,73 @@ mod tests {
 
     use super::*;
 
-    fn server() -> Server {
-        Server {
+    fn replica_set_settings() -> ServerSettings {
+        ServerSettings {
             hello: doc! {"setName": "rs0", "isWritablePrimary": true},
-            build: Some(doc! {"version": "8.0.4", "gitVersion": "bc35ab4305d9920d9d0491c1c9ef9b72383d31f9"}),
-            options: Some(Document::new()),
-            expiring: Some(Vec::new()),
-            unreadable: Vec::new(),
+            build_info: Some(
+                doc! {"version": "8.0.4", "gitVersion": "bc35ab4305d9920d9d0491c1c9ef9b72383d31f9"},
+            ),
+            collection_options: Some(Document::new()),
+            ttl_index_fields: Some(Vec::new()),
+            unreadable_commands: Vec::new(),
             hosts: vec!["db.internal:27017".to_owned()],
         }
     }
 
     #[test]
-    fn a_replica_set_reaches_all() {
-        let audit = server().audit();
+    fn a_replica_set_or_standalone_server_is_rated_p2() {
+        let audit = replica_set_settings().audit();
         assert_eq!((audit.level, audit.findings.len()), (Level::P2, 1), "{audit:?}");
-        let packaged = Server { build: Some(doc! {"gitVersion": "nogitversion"}), ..server() };
+        let packaged = ServerSettings {
+            build_info: Some(doc! {"gitVersion": "nogitversion"}),
+            ..replica_set_settings()
+        };
         assert_eq!(packaged.audit().level, Level::P2, "conda-forge builds it so");
-        let standalone = Server { hello: doc! {"isWritablePrimary": true}, ..server() };
+        let standalone = ServerSettings { hello: doc! {"isWritablePrimary": true}, ..replica_set_settings() };
         assert_eq!((standalone.audit().level, standalone.audit().findings.len()), (Level::P2, 2));
     }
 
     #[test]
     fn a_response_of_an_unknown_shape_is_not_safe() {
         for response in [doc! {"ok": 1}, doc! {"cursor": {"firstBatch": [{"expireAfterSeconds": 1}]}}] {
-            let mut server = server();
-            server.read("listCollections", options(&response));
-            server.read("listIndexes", expiring(&response));
-            assert_eq!((server.audit().level, server.unreadable.len()), (Level::None, 2), "{response}");
+            let mut server = replica_set_settings();
+            server.unwrap_or_record_unreadable("listCollections", decode_collection_options(&response));
+            server.unwrap_or_record_unreadable("listIndexes", decode_ttl_index_fields(&response));
+            assert_eq!(
+                (server.audit().level, server.unreadable_commands.len()),
+                (Level::None, 2),
+                "{response}"
+            );
         }
     }
 
     #[test]
-    fn what_may_forget_reaches_nothing_and_is_named() {
-        let built = |build| Server { build: Some(build), ..server() };
-        let sharded = Server { hello: doc! {"msg": "isdbgrid"}, ..server() };
-        let documentdb =
-            Server { hosts: vec!["c.cluster-x.eu-west-1.docdb.amazonaws.com:27017".to_owned()], ..server() };
+    fn each_risky_setting_is_reported_with_its_level() {
+        let built = |build| ServerSettings { build_info: Some(build), ..replica_set_settings() };
+        let sharded = ServerSettings { hello: doc! {"msg": "isdbgrid"}, ..replica_set_settings() };
+        let documentdb = ServerSettings {
+            hosts: vec!["c.cluster-x.eu-west-1.docdb.amazonaws.com:27017".to_owned()],
+            ..replica_set_settings()
+        };
         for (server, level, word) in [
             (
-                Server { expiring: Some(vec!["expires_at".to_owned()]), ..server() },
+                ServerSettings {
+                    ttl_index_fields: Some(vec!["expires_at".to_owned()]),
+                    ..replica_set_settings()
+                },
                 Level::None,
                 "`expires_at`",
             ),
-            (Server { options: Some(doc! {"capped": true}), ..server() }, Level::None, "capped"),
             (
-                Server { options: Some(doc! {"collation": {"locale": "en"}}), ..server() },
+                ServerSettings { collection_options: Some(doc! {"capped": true}), ..replica_set_settings() },
+                Level::None,
+                "capped",
+            ),
+            (
+                ServerSettings {
+                    collection_options: Some(doc! {"collation": {"locale": "en"}}),
+                    ..replica_set_settings()
+                },
                 Level::None,
                 "collation",
             ),
@@ -267,10 +299,18 @@ mod tests {
             (documentdb, Level::None, "Amazon"),
             (built(doc! {"gitVersion": "0".repeat(40), "fooVersion": "1"}), Level::None, "`foo`"),
             (built(doc! {"version": "5.0.0"}), Level::None, "protocol"),
-            (Server { expiring: None, ..server() }, Level::P2, "listIndexes"),
-            (Server { options: None, ..server() }, Level::P2, "listCollections"),
-            (Server { build: None, ..server() }, Level::P2, "buildInfo"),
-            (Server { options: Some(doc! {"capped": 1}), ..server() }, Level::None, "capped"),
+            (ServerSettings { ttl_index_fields: None, ..replica_set_settings() }, Level::P2, "listIndexes"),
+            (
+                ServerSettings { collection_options: None, ..replica_set_settings() },
+                Level::P2,
+                "listCollections",
+            ),
+            (ServerSettings { build_info: None, ..replica_set_settings() }, Level::P2, "buildInfo"),
+            (
+                ServerSettings { collection_options: Some(doc! {"capped": 1}), ..replica_set_settings() },
+                Level::None,
+                "capped",
+            ),
             (built(doc! {"gitVersion": "a".repeat(40), "ferretdb": {}}), Level::None, "FerretDB"),
         ] {
             let audit = server.audit();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mongodb::bson::{Bson, Document};
 use uuid::Uuid;
 
-use super::queries::LATE;
+use super::queries::MAX_REQUEST_DELAY_MILLIS;
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
 use crate::store::rules::clock::ClockReading;
@@ -16,15 +16,15 @@ use crate::time::Moment;
 
 /// A decoded lock record, with the server's time.
 #[derive(Debug)]
-pub(crate) struct Found {
-    pub(crate) entry: RecordData,
+pub(crate) struct LockDocument {
+    pub(crate) record: RecordData,
     /// When the server read the document. If the response lacks that time, the time of the last change.
-    pub(crate) at: ClockReading,
+    pub(crate) server_time: ClockReading,
 }
 
-impl Found {
+impl LockDocument {
     /// Decodes the document that a query for `key` returned.
-    pub(crate) fn read(key: &str, document: &Document) -> Result<Self, StoreError> {
+    pub(crate) fn decode(key: &str, document: &Document) -> Result<Self, StoreError> {
         match document.get("_id") {
             Some(Bson::String(found)) if found == key => {}
             _ => {
@@ -35,7 +35,7 @@ impl Found {
                 .not_retryable());
             }
         }
-        found(document).ok_or_else(|| {
+        decode_fields(document).ok_or_else(|| {
             StoreError::refused("the key's MongoDB document is not a lock; use a dedicated collection")
                 .not_retryable()
         })
@@ -43,49 +43,56 @@ impl Found {
 
     /// The time remaining on the lease. The server's clock counts whole milliseconds, so up to one more may have
     /// passed.
-    pub(super) fn left(&self) -> Option<Duration> {
-        let remaining = self.at.now.until(self.entry.expires?).min(self.entry.ttl);
+    pub(super) fn remaining_ttl(&self) -> Option<Duration> {
+        let remaining = self.server_time.now.until(self.record.expires?).min(self.record.ttl);
         (!remaining.is_zero()).then(|| remaining.saturating_sub(Duration::from_millis(1)))
     }
 }
 
-fn found(document: &Document) -> Option<Found> {
-    let changed = time(document.get("changed_at")?)??;
+fn decode_fields(document: &Document) -> Option<LockDocument> {
+    let changed = decode_date(document.get("changed_at")?)??;
     let now = match document.get("now") {
         Some(now) => {
-            let now = time(now)??;
+            let now = decode_date(now)??;
             // As in `queries::update_pipeline`: a change further in the future was written before the clock jumped
             // back.
-            if changed <= now + Duration::from_millis(LATE.unsigned_abs()) { now.max(changed) } else { now }
+            if changed <= now + Duration::from_millis(MAX_REQUEST_DELAY_MILLIS.unsigned_abs()) {
+                now.max(changed)
+            } else {
+                now
+            }
         }
         None => changed,
     };
-    let granted = time(document.get("granted_at")?)??;
+    let granted = decode_date(document.get("granted_at")?)??;
     let holder = document.get_document("holder").ok()?;
     let text = |name| holder.get_str(name).ok().map(str::to_owned);
     let entry = RecordData {
-        owner: owner(document.get("owner")?)?,
-        last_owner: owner(document.get("last_owner")?)?,
-        token: number(document.get("token")?)?,
-        expires: time(document.get("expires_at")?)?.map(moment),
-        ttl: Duration::from_millis(number(document.get("ttl")?)?),
-        granted: moment(granted),
+        owner: decode_owner(document.get("owner")?)?,
+        last_owner: decode_owner(document.get("last_owner")?)?,
+        token: decode_u64(document.get("token")?)?,
+        expires: decode_date(document.get("expires_at")?)?.map(moment_from_unix_time),
+        ttl: Duration::from_millis(decode_u64(document.get("ttl")?)?),
+        granted: moment_from_unix_time(granted),
         granted_wall: granted,
-        window_end: time(document.get("window_end")?)?.unwrap_or_default(),
+        window_end: decode_date(document.get("window_end")?)?.unwrap_or_default(),
         idle_since: changed,
         holder: Arc::new(Holder::new(
             text("host")?,
-            u32::try_from(number(holder.get("pid")?)?).ok()?,
+            u32::try_from(decode_u64(holder.get("pid")?)?).ok()?,
             text("label")?,
         )),
         queue: GrantQueue::default(),
     };
-    Some(Found { entry, at: ClockReading { now: moment(now), wall: now } })
+    Some(LockDocument {
+        record: entry,
+        server_time: ClockReading { now: moment_from_unix_time(now), wall: now },
+    })
 }
 
 /// Decodes a date as the time since 1970. The inner `None` represents null.
 #[allow(clippy::option_option, reason = "a wrong type is not a missing time")]
-fn time(value: &Bson) -> Option<Option<Duration>> {
+fn decode_date(value: &Bson) -> Option<Option<Duration>> {
     match value {
         Bson::DateTime(date) => {
             Some(Some(Duration::from_millis(u64::try_from(date.timestamp_millis()).ok()?)))
@@ -96,7 +103,7 @@ fn time(value: &Bson) -> Option<Option<Duration>> {
 }
 
 #[allow(clippy::option_option, reason = "a wrong type is not a missing owner")]
-fn owner(value: &Bson) -> Option<Option<Owner>> {
+fn decode_owner(value: &Bson) -> Option<Option<Owner>> {
     match value {
         Bson::Binary(binary) => Some(Some(Owner::from_uuid(Uuid::from_slice(&binary.bytes).ok()?))),
         Bson::Null => Some(None),
@@ -104,7 +111,7 @@ fn owner(value: &Bson) -> Option<Option<Owner>> {
     }
 }
 
-fn number(value: &Bson) -> Option<u64> {
+fn decode_u64(value: &Bson) -> Option<u64> {
     match value {
         Bson::Int64(number) => u64::try_from(*number).ok(),
         Bson::Int32(number) => u64::try_from(*number).ok(),
@@ -112,6 +119,6 @@ fn number(value: &Bson) -> Option<u64> {
     }
 }
 
-fn moment(since: Duration) -> Moment {
+fn moment_from_unix_time(since: Duration) -> Moment {
     Moment::default() + since
 }

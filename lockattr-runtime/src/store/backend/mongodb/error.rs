@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::store::support::tls;
 
 /// The actions on the collection that the store's user needs.
-pub(super) const RIGHTS: &str = "`find`, `insert`, `update` and `remove` on the collection";
+pub(super) const REQUIRED_PRIVILEGES: &str = "`find`, `insert`, `update` and `remove` on the collection";
 
 const DUPLICATE_KEY: i32 = 11000;
 const WRITE_CONFLICT: i32 = 112;
@@ -18,14 +18,14 @@ const UNAUTHORIZED: i32 = 13;
 const NAMESPACE_NOT_FOUND: i32 = 26;
 /// Atlas forbids some commands on its shared tiers with this code.
 const ATLAS_ERROR: i32 = 8000;
-const ON_A_VIEW: i32 = 166;
-const ON_A_TIME_SERIES: i32 = 7_314_600;
-const NOT_VALID: i32 = 121;
+const NOT_SUPPORTED_ON_VIEW: i32 = 166;
+const NOT_SUPPORTED_ON_TIME_SERIES: i32 = 7_314_600;
+const DOCUMENT_VALIDATION_FAILURE: i32 = 121;
 const AUTHENTICATION_FAILED: i32 = 18;
 /// The server is not the primary, or stepped down while processing the request.
 const NOT_PRIMARY: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
 /// Errors that the server raises before it writes: invalid values, unknown commands and options, failed conversions.
-const NOTHING_DONE: [i32; 19] =
+const NO_EFFECT_CODES: [i32; 19] =
     [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 168, 238, 241, 303, 323, 17276, 40324, 40415];
 
 /// The replica set may be electing a new primary, so the same request may succeed in a moment.
@@ -35,23 +35,23 @@ struct NoPrimary(String);
 
 /// Why authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadLogin {
+pub(super) enum AuthFailure {
     /// The server rejected the user name and password.
-    #[error("{PASSWORD}")]
-    Refused,
+    #[error("{BAD_PASSWORD_MESSAGE}")]
+    Rejected,
     /// The connection is no longer authenticated, because the user was dropped or recreated. A new connection may work.
     #[error(
         "MongoDB requires authentication, but the URL has no user or the user was dropped; check the \
          credentials"
     )]
-    Forgotten,
+    LoggedOut,
 }
 
-pub(super) fn of_login(error: &StoreError) -> Option<BadLogin> {
+pub(super) fn auth_failure(error: &StoreError) -> Option<AuthFailure> {
     std::error::Error::source(error)?.downcast_ref().copied()
 }
 
-pub(super) fn is_of_an_election(error: &StoreError) -> bool {
+pub(super) fn is_election(error: &StoreError) -> bool {
     std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<NoPrimary>)
 }
 
@@ -61,44 +61,44 @@ pub(super) fn is_conflict(error: &Error) -> bool {
 }
 
 /// Whether the DNS lookup for a `mongodb+srv:` URL failed.
-pub(super) fn is_of_lookup(error: &Error) -> bool {
+pub(super) fn is_dns_failure(error: &Error) -> bool {
     matches!(*error.kind, ErrorKind::DnsResolve { .. })
 }
 
 /// Whether the connection broke. Another one may work.
-pub(super) fn is_broken(error: &Error) -> bool {
+pub(super) fn is_connection_broken(error: &Error) -> bool {
     matches!(*error.kind, ErrorKind::Io(_) | ErrorKind::ConnectionPoolCleared { .. })
 }
 
 /// Whether the collection does not exist.
-pub(super) fn is_absent(error: &Error) -> bool {
+pub(super) fn is_collection_missing(error: &Error) -> bool {
     matches!(code(error), Some((NAMESPACE_NOT_FOUND, _)))
 }
 
 /// Whether the user may not run the command, or the server does not know it.
-pub(super) fn is_forbidden(error: &Error) -> bool {
-    code(error)
-        .is_some_and(|(code, _)| matches!(code, UNAUTHORIZED | ATLAS_ERROR) || NOTHING_DONE.contains(&code))
-        && !is_logged_out(error)
+pub(super) fn is_denied_or_unsupported(error: &Error) -> bool {
+    code(error).is_some_and(|(code, _)| {
+        matches!(code, UNAUTHORIZED | ATLAS_ERROR) || NO_EFFECT_CODES.contains(&code)
+    }) && !is_logged_out(error)
 }
 
 fn is_logged_out(error: &Error) -> bool {
     matches!(&*error.kind, ErrorKind::Command(command) if command.message.ends_with("requires authentication"))
 }
 
-pub(super) fn of_request(error: &Error) -> StoreError {
+pub(super) fn request_error(error: &Error) -> StoreError {
     if let ErrorKind::Write(WriteFailure::WriteConcernError(concern)) = &*error.kind {
-        return unconfirmed(concern.code, &concern.code_name);
+        return write_concern_error(concern.code, &concern.code_name);
     }
     if is_logged_out(error) {
-        return StoreError::refused(BadLogin::Forgotten).not_retryable();
+        return StoreError::refused(AuthFailure::LoggedOut).not_retryable();
     }
     if let Some((code, code_name)) = code(error) {
-        return of_server(code, code_name);
+        return server_error(code, code_name);
     }
     match &*error.kind {
-        ErrorKind::Authentication { .. } => StoreError::refused(BadLogin::Refused).not_retryable(),
-        ErrorKind::ServerSelection { message, .. } => of_selection(message),
+        ErrorKind::Authentication { .. } => StoreError::refused(AuthFailure::Rejected).not_retryable(),
+        ErrorKind::ServerSelection { message, .. } => server_selection_error(message),
         // The driver also reports this for a request in flight, when it marks the server as unreachable.
         ErrorKind::ConnectionPoolCleared { .. } => {
             StoreError::unknown("the connections to MongoDB broke; reconnecting")
@@ -126,11 +126,11 @@ pub(super) fn of_request(error: &Error) -> StoreError {
     }
 }
 
-fn unconfirmed(code: i32, code_name: &str) -> StoreError {
+fn write_concern_error(code: i32, code_name: &str) -> StoreError {
     StoreError::unknown(format!(
         "a majority of the MongoDB replica set did not acknowledge the write in time ({}); check that \
          enough data-bearing members are up, since an arbiter does not count",
-        name(code_name, code)
+        format_error_code(code_name, code)
     ))
 }
 
@@ -141,37 +141,37 @@ pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
     }
     if let Ok((code, name)) = response.get_document("writeConcernError").map(code) {
         return Err(if NOT_PRIMARY.contains(&code) {
-            of_server(code, name)
+            server_error(code, name)
         } else {
-            unconfirmed(code, name)
+            write_concern_error(code, name)
         });
     }
     let errors = response.get_array("writeErrors").into_iter().flatten().filter_map(Bson::as_document);
     errors
         .map(code)
-        .map(|(code, name)| of_server(code, name))
+        .map(|(code, name)| server_error(code, name))
         .find(StoreError::is_unknown)
         .map_or(Ok(()), Err)
 }
 
 /// If `error` was caused by an election, returns a copy that `is_election` still recognizes.
-pub(super) fn copy_of_election(error: &StoreError) -> Option<StoreError> {
+pub(super) fn clone_election_error(error: &StoreError) -> Option<StoreError> {
     let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0.clone());
     Some(if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) })
 }
 
 /// The error of a command that follows a write of the same request. An election is still retried.
-pub(super) fn after_write(error: StoreError) -> StoreError {
+pub(super) fn unknown_after_write(error: StoreError) -> StoreError {
     match std::error::Error::source(&error).and_then(|why| why.downcast_ref()) {
         Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why.clone())),
-        None => after_unknown(error),
+        None => into_unknown_outcome(error),
     }
 }
 
-const PASSWORD: &str = "MongoDB rejected the user name and password; check them, and set `authSource=` if \
+const BAD_PASSWORD_MESSAGE: &str = "MongoDB rejected the user name and password; check them, and set `authSource=` if \
                         the user belongs to another database";
 
-fn of_server(code: i32, code_name: &str) -> StoreError {
+fn server_error(code: i32, code_name: &str) -> StoreError {
     if NOT_PRIMARY.contains(&code) {
         // The driver may already have sent the request to the previous primary, and lost the response.
         return StoreError::unknown(NoPrimary(
@@ -181,50 +181,56 @@ fn of_server(code: i32, code_name: &str) -> StoreError {
         ));
     }
     match code {
-        UNAUTHORIZED => {
-            StoreError::refused(format!("MongoDB denied permission; connect as a user with {RIGHTS}"))
-                .lasting()
-        }
-        AUTHENTICATION_FAILED => StoreError::refused(BadLogin::Refused).not_retryable(),
-        ON_A_VIEW | ON_A_TIME_SERIES | NOT_VALID => StoreError::refused(format!(
-            "the MongoDB collection is a view or a time series, or has a validator ({}); use a dedicated \
-             collection",
-            name(code_name, code)
+        UNAUTHORIZED => StoreError::refused(format!(
+            "MongoDB denied permission; connect as a user with {REQUIRED_PRIVILEGES}"
         ))
-        .not_retryable(),
+        .lasting(),
+        AUTHENTICATION_FAILED => StoreError::refused(AuthFailure::Rejected).not_retryable(),
+        NOT_SUPPORTED_ON_VIEW | NOT_SUPPORTED_ON_TIME_SERIES | DOCUMENT_VALIDATION_FAILURE => {
+            StoreError::refused(format!(
+                "the MongoDB collection is a view or a time series, or has a validator ({}); use a dedicated \
+             collection",
+                format_error_code(code_name, code)
+            ))
+            .not_retryable()
+        }
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
             "every attempt hit a write conflict; if this persists, remove any collation or unique index \
              from the MongoDB collection",
         ),
-        _ if NOTHING_DONE.contains(&code) => StoreError::refused(format!(
+        _ if NO_EFFECT_CODES.contains(&code) => StoreError::refused(format!(
             "the server does not support a required operation ({}); use MongoDB 4.4 or later, or a \
              service with pipeline updates and `$$NOW`",
-            name(code_name, code)
+            format_error_code(code_name, code)
         ))
         .not_retryable(),
-        _ => StoreError::unknown(format!("the MongoDB server failed: {}", name(code_name, code))),
+        _ => {
+            StoreError::unknown(format!("the MongoDB server failed: {}", format_error_code(code_name, code)))
+        }
     }
 }
 
 /// The driver found no writable server. Its message describes the state of each server.
-fn of_selection(message: &str) -> StoreError {
+fn server_selection_error(message: &str) -> StoreError {
     // The driver treats a server that rejected a login as unreachable until its next check, so a replica set then
     // appears to have no primary.
     let text = message.to_ascii_lowercase();
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
-        StoreError::refused(BadLogin::Refused).not_retryable()
+        StoreError::refused(AuthFailure::Rejected).not_retryable()
     } else if is_electing(message) {
         StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment".to_owned()))
-    } else if servers(message).any(|server| server.contains("Type: Unknown") && !server.contains("Error")) {
+    } else if server_descriptions(message)
+        .any(|server| server.contains("Type: Unknown") && !server.contains("Error"))
+    {
         // The first handshake with a distant server takes longer than one selection.
-        StoreError::refused(NoPrimary(out_of_reach(message)))
+        StoreError::refused(NoPrimary(unreachable_message(message)))
     } else {
-        StoreError::refused(out_of_reach(message)).not_retryable_if(is_misconfigured(message))
+        StoreError::refused(unreachable_message(message)).not_retryable_if(is_misconfigured(message))
     }
 }
 
 /// The driver's description of each server, starting with its address.
-fn servers(message: &str) -> impl Iterator<Item = &str> {
+fn server_descriptions(message: &str) -> impl Iterator<Item = &str> {
     message.split("Address: ").skip(1)
 }
 
@@ -248,7 +254,7 @@ fn is_electing(message: &str) -> bool {
 }
 
 /// Extracts the cause from the driver's message, which contains only addresses and names but is long.
-fn out_of_reach(message: &str) -> String {
+fn unreachable_message(message: &str) -> String {
     let mentions = |words: &str| message.contains(words);
     let why = if mentions("Connection refused") || mentions("ConnectionRefused") {
         "connection refused"
@@ -271,7 +277,8 @@ fn out_of_reach(message: &str) -> String {
          client certificate in `tlsCertificateKeyFile=`"
     };
     if mentions("Type: ReplicaSet") && mentions("Address: ") && !mentions("Type: Rs") {
-        let members: Vec<_> = servers(message).filter_map(|server| server.split(',').next()).collect();
+        let members: Vec<_> =
+            server_descriptions(message).filter_map(|server| server.split(',').next()).collect();
         return format!(
             "no MongoDB server is available at the replica set's addresses ({}): {why}; to reach a single \
              member through a mapped port or a tunnel, add `directConnection=true`",
@@ -292,7 +299,7 @@ fn code(error: &Error) -> Option<(i32, &str)> {
 }
 
 /// Formats an error code. Its name is included only if it is a single word, since anything else may quote the request.
-fn name(code_name: &str, code: i32) -> String {
+fn format_error_code(code_name: &str, code: i32) -> String {
     if !code_name.is_empty()
         && code_name.len() < 64
         && code_name.bytes().all(|byte| byte.is_ascii_alphanumeric())
@@ -303,7 +310,7 @@ fn name(code_name: &str, code: i32) -> String {
 }
 
 /// Marks the outcome as unknown, because an earlier attempt may have had an effect.
-pub(super) fn after_unknown(error: StoreError) -> StoreError {
+pub(super) fn into_unknown_outcome(error: StoreError) -> StoreError {
     match std::error::Error::source(&error) {
         Some(why) if !error.is_unknown() => StoreError::unknown(why.to_string()).with_retry_policy_of(&error),
         _ => error,
@@ -311,8 +318,8 @@ pub(super) fn after_unknown(error: StoreError) -> StoreError {
 }
 
 /// Converts the error of a read-only request, which cannot have had an effect.
-pub(super) fn of_read(error: &Error) -> StoreError {
-    let failed = of_request(error);
+pub(super) fn read_error(error: &Error) -> StoreError {
+    let failed = request_error(error);
     match std::error::Error::source(&failed) {
         Some(why) if failed.is_unknown() => match why.downcast_ref() {
             Some(NoPrimary(why)) => StoreError::refused(NoPrimary(why.clone())),
@@ -327,9 +334,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_primary_that_refuses_a_login_is_not_taken_for_an_election() {
+    fn a_rejected_login_is_not_mistaken_for_an_election() {
         let error_for = |primary: &str| {
-            of_selection(&format!(
+            server_selection_error(&format!(
                 "Server selection timeout: None of the available servers suitable for criteria ReadPreference(Primary). \
                  Topology: {{ Type: ReplicaSetNoPrimary, Set Name: rs0, Servers: [ {{ Address: a:27017, Type: Unknown, \
                  Error: Kind: {primary}, labels: {{}} }}, {{ Address: b:27017, Type: RsSecondary }} ] }}"
@@ -338,8 +345,8 @@ mod tests {
         for refusal in
             ["SCRAM failure: Authentication failed.", "SCRAM failure: bad auth : authentication failed"]
         {
-            assert_eq!(of_login(&error_for(refusal)), Some(BadLogin::Refused), "{refusal}");
+            assert_eq!(auth_failure(&error_for(refusal)), Some(AuthFailure::Rejected), "{refusal}");
         }
-        assert!(is_of_an_election(&error_for("I/O error: connection refused")));
+        assert!(is_election(&error_for("I/O error: connection refused")));
     }
 }

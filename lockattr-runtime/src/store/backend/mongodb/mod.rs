@@ -21,7 +21,7 @@ use mongodb::error::Error;
 use mongodb::options::{ReadConcern, ReturnDocument, WriteConcern};
 use mongodb::{Collection, IndexModel};
 
-use self::codec::Found;
+use self::codec::LockDocument;
 use self::connection::Connection;
 pub use self::options::MongoDbOptions;
 use crate::error::{LockError, StoreError};
@@ -40,9 +40,9 @@ use crate::store::support::tls;
 /// five-second timeout.
 const MAX_TIME: Duration = Duration::from_secs(6);
 /// Attempts per update if concurrent writes to the document conflict with it.
-const ROUNDS: usize = 8;
+const MAX_CONFLICT_ATTEMPTS: usize = 8;
 /// How many records one request of `collect` deletes.
-const BATCH: usize = 1000;
+const COLLECT_BATCH_SIZE: usize = 1000;
 
 /// A store backed by a collection in MongoDB 4.4 or later.
 ///
@@ -85,22 +85,24 @@ impl MongoDbStore {
     }
 
     /// Sends requests that match no document, to find out whether the user may read and change the collection.
-    async fn check(&self) -> Result<(), StoreError> {
+    async fn check_permissions(&self) -> Result<(), StoreError> {
         self.connection
-            .ask(|collection| async move {
+            .send(|collection| async move {
                 // A repeat is safe, because the requests change nothing.
-                let checked = match check(&collection).await {
-                    Err(error) if error::is_broken(&error) => check(&collection).await,
+                let checked = match send_no_op_requests(&collection).await {
+                    Err(error) if error::is_connection_broken(&error) => {
+                        send_no_op_requests(&collection).await
+                    }
                     checked => checked,
                 };
-                checked.map_err(|error| error::of_read(&error))
+                checked.map_err(|error| error::read_error(&error))
             })
             .await
     }
 
     /// Runs one `findAndModify`, and retries it after a write conflict. A pipeline is large, so it is not built while
     /// the request is queued.
-    async fn step(
+    async fn find_and_modify(
         &self,
         key: &str,
         pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
@@ -109,7 +111,7 @@ impl MongoDbStore {
         let key = key.to_owned();
         let upsert = matches!(Priority::current(), Priority::Acquisition(_));
         self.connection
-            .ask(move |collection| async move {
+            .send(move |collection| async move {
                 let mut attempt = 1;
                 loop {
                     let update = collection
@@ -119,8 +121,10 @@ impl MongoDbStore {
                         .max_time(MAX_TIME);
                     match update.await {
                         Ok(document) => return Ok(document),
-                        Err(error) if error::is_conflict(&error) && attempt < ROUNDS => attempt += 1,
-                        Err(error) => return Err(error::of_request(&error)),
+                        Err(error) if error::is_conflict(&error) && attempt < MAX_CONFLICT_ATTEMPTS => {
+                            attempt += 1
+                        }
+                        Err(error) => return Err(error::request_error(&error)),
                     }
                 }
             })
@@ -129,7 +133,7 @@ impl MongoDbStore {
 
     /// Runs `release`, and retries it if its response was lost in an election. The first attempt may have ended the
     /// lease, so `reinterpret` then maps the retry's response to the real outcome, or to `None` if that is unknown.
-    async fn end<T, W>(
+    async fn release_with_election_retry<T, W>(
         &self,
         release: impl Fn() -> W,
         reinterpret: impl Fn(T) -> Option<T>,
@@ -137,7 +141,7 @@ impl MongoDbStore {
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        match connection::until_elected(release, StoreError::is_unknown).await? {
+        match connection::retry_during_election(release, StoreError::is_unknown).await? {
             (response, false) => Ok(response),
             (response, true) => reinterpret(response).ok_or_else(|| {
                 StoreError::unknown(
@@ -148,27 +152,33 @@ impl MongoDbStore {
     }
 
     /// Reads the record and the server's time.
-    async fn look(&self, key: &str, concern: ReadConcern) -> Result<Option<Found>, StoreError> {
-        let pipeline = vec![doc! {"$match": {"_id": key}}, queries::with_now()];
-        let found = self.find(pipeline, 1, concern).await?;
-        found.first().map(|document| Found::read(key, document)).transpose()
+    async fn read_document(
+        &self,
+        key: &str,
+        concern: ReadConcern,
+    ) -> Result<Option<LockDocument>, StoreError> {
+        let pipeline = vec![doc! {"$match": {"_id": key}}, queries::add_server_time()];
+        let found = self.aggregate(pipeline, 1, concern).await?;
+        found.first().map(|document| LockDocument::decode(key, document)).transpose()
     }
 
-    async fn find(
+    async fn aggregate(
         &self,
         pipeline: Vec<Document>,
         limit: usize,
         concern: ReadConcern,
     ) -> Result<Vec<Document>, StoreError> {
         self.connection
-            .ask(move |collection| async move {
-                documents(&collection, pipeline, limit, concern).await.map_err(|error| error::of_read(&error))
+            .send(move |collection| async move {
+                run_aggregation(&collection, pipeline, limit, concern)
+                    .await
+                    .map_err(|error| error::read_error(&error))
             })
             .await
     }
 }
 
-async fn documents(
+async fn run_aggregation(
     collection: &Collection<Document>,
     pipeline: Vec<Document>,
     limit: usize,
@@ -189,14 +199,14 @@ impl MongoDbStore {
         request: WaitlistRequest,
     ) -> Result<WaitlistStatus, StoreError> {
         let keys = [&*lease.key, &waitlist::record_key(&lease.key)];
-        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::with_now()];
-        let documents = self.find(pipeline, keys.len(), ReadConcern::local()).await?;
+        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::add_server_time()];
+        let documents = self.aggregate(pipeline, keys.len(), ReadConcern::local()).await?;
         let mut snapshots = Vec::new();
         for key in keys {
             let document =
                 documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
-            let found = document.map(|document| Found::read(key, document)).transpose()?;
-            let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
+            let found = document.map(|document| LockDocument::decode(key, document)).transpose()?;
+            let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
             snapshots.push(cas::Snapshot { record, version: (), at });
         }
         waitlist::update(self, lease, request, snapshots).await
@@ -261,7 +271,7 @@ impl Store for MongoDbStore {
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let reinterpret = |response| (response != Released::NotHeld).then_some(Released::Released);
-        self.end(|| dispatched::release(self, lease, keep), reinterpret).await
+        self.release_with_election_retry(|| dispatched::release(self, lease, keep), reinterpret).await
     }
 
     async fn release_many(
@@ -273,8 +283,8 @@ impl Store for MongoDbStore {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let found = self.look(key, ReadConcern::local()).await?;
-        Ok(found.map(|found| found.entry.to_record(key.into(), found.at)))
+        let found = self.read_document(key, ReadConcern::local()).await?;
+        Ok(found.map(|found| found.record.to_record(key.into(), found.server_time)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -282,28 +292,28 @@ impl Store for MongoDbStore {
             Some(after) if after >= prefix => doc! {"$gt": after},
             _ => doc! {"$gte": prefix},
         };
-        if let Some(end) = after_all(prefix) {
+        if let Some(end) = prefix_end(prefix) {
             range.insert("$lt", end);
         }
         let pipeline = vec![
             doc! {"$match": {"_id": range}},
             doc! {"$sort": {"_id": 1}},
-            doc! {"$match": queries::is_taken()},
+            doc! {"$match": queries::held_filter()},
             doc! {"$limit": i64::try_from(limit.max(1)).unwrap_or(i64::MAX)},
-            queries::with_now(),
+            queries::add_server_time(),
         ];
-        let found = self.find(pipeline, limit, ReadConcern::local()).await?;
+        let found = self.aggregate(pipeline, limit, ReadConcern::local()).await?;
         let records = found.iter().filter_map(|document| {
             let key = document.get_str("_id").ok()?;
-            let found = Found::read(key, document).ok()?;
-            Some(found.entry.to_record(key.into(), found.at))
+            let found = LockDocument::decode(key, document).ok()?;
+            Some(found.record.to_record(key.into(), found.server_time))
         });
         Ok(records.filter(|record| record.state != RecordState::Free).collect())
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let reinterpret = |response| (response == Forced::Released).then_some(response);
-        self.end(|| dispatched::force_release(self, key, token), reinterpret).await
+        self.release_with_election_retry(|| dispatched::force_release(self, key, token), reinterpret).await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
@@ -312,28 +322,28 @@ impl Store for MongoDbStore {
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
-        let indexed = self.connection.ask(|collection| async move {
-            collection.create_index(by_age).await.map_err(|error| error::of_read(&error))
+        let indexed = self.connection.send(|collection| async move {
+            collection.create_index(by_age).await.map_err(|error| error::read_error(&error))
         });
         // Creating the index needs an extra privilege. Without the index, the server scans every record.
         indexed.await.ok();
         let mut removed = 0;
         while removed < limit {
-            let batch_size = BATCH.min(limit - removed);
+            let batch_size = COLLECT_BATCH_SIZE.min(limit - removed);
             let pipeline = vec![
-                doc! {"$match": queries::is_idle(&"$$NOW".into(), retention)},
+                doc! {"$match": queries::idle_filter(&"$$NOW".into(), retention)},
                 doc! {"$limit": i64::try_from(batch_size).unwrap_or(i64::MAX)},
                 doc! {"$project": {"now": "$$NOW"}},
             ];
-            let found = self.find(pipeline, batch_size, ReadConcern::local()).await?;
+            let found = self.aggregate(pipeline, batch_size, ReadConcern::local()).await?;
             let Some(now) = found.first().and_then(|found| found.get("now")).cloned() else { break };
             let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
             // The deletion checks each record again. MongoDB 4.4 has no clock there, so it uses the time of the search;
             // an earlier time only deletes fewer records.
-            let mut filter = queries::is_idle(&now, retention);
+            let mut filter = queries::idle_filter(&now, retention);
             filter.insert("_id", doc! {"$in": keys});
-            let deleted = self.connection.ask(|collection| async move {
-                collection.delete_many(filter).await.map_err(|error| error::of_request(&error))
+            let deleted = self.connection.send(|collection| async move {
+                collection.delete_many(filter).await.map_err(|error| error::request_error(&error))
             });
             let deleted = usize::try_from(deleted.await?.deleted_count).unwrap_or(usize::MAX);
             if deleted == 0 {
@@ -352,26 +362,31 @@ impl Store for MongoDbStore {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let hosts = self.connection.hosts();
-        let server = self.connection.ask(|collection| async move {
-            let result = match audit::ask(&collection, &hosts).await {
+        let server = self.connection.send(|collection| async move {
+            let result = match audit::query_settings(&collection, &hosts).await {
                 // The driver does not retry commands sent through `run_command`.
-                Err(error) if error::is_broken(&error) => audit::ask(&collection, &hosts).await,
+                Err(error) if error::is_connection_broken(&error) => {
+                    audit::query_settings(&collection, &hosts).await
+                }
                 result => result,
             };
-            result.map_err(|error| error::of_read(&error))
+            result.map_err(|error| error::read_error(&error))
         });
         let mut audit = server.await?.audit();
-        audit.findings.extend(self.connection.is_unverified().then(|| tls::unverified_finding(audit.level)));
+        audit
+            .findings
+            .extend(self.connection.skips_tls_verification().then(|| tls::unverified_finding(audit.level)));
         Ok(audit)
     }
 }
 
-async fn check(collection: &Collection<Document>) -> Result<(), Error> {
+async fn send_no_op_requests(collection: &Collection<Document>) -> Result<(), Error> {
     // A sharded collection needs a filter on one `_id`. An `ObjectId` matches no lock, because keys are strings.
     let no_match = doc! {"_id": ObjectId::new()};
     collection.find_one(no_match.clone()).max_time(MAX_TIME).await?;
     // A real pipeline, because some compatible services support only plain updates.
-    let update = queries::for_one(&Lease::new("check", Owner::random(), MAX_TIME), queries::take);
+    let update =
+        queries::pipeline_for_lease(&Lease::new("check", Owner::random(), MAX_TIME), queries::try_acquire);
     // Nothing is written, and locks should be listable while no majority is available.
     let primary = || WriteConcern::nodes(1);
     collection
@@ -384,7 +399,7 @@ async fn check(collection: &Collection<Document>) -> Result<(), Error> {
 }
 
 /// The exclusive upper bound of the strings that begin with `prefix`, if there is one.
-fn after_all(prefix: &str) -> Option<String> {
+fn prefix_end(prefix: &str) -> Option<String> {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {
         let next = if last == '\u{D7FF}' { Some('\u{E000}') } else { char::from_u32(u32::from(last) + 1) };

@@ -10,19 +10,19 @@ use mongodb::options::ClientOptions;
 use super::MongoDbStore;
 use super::connection::Connection;
 use super::connection::client::ClientCache;
-use super::url::{check_files, servers};
+use super::url::{check_tls_files, resolve_client_options};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::tls;
 
 /// How long a request waits for a writable server. Shorter than every timeout of the locker, which then retries.
-const SELECTION: Duration = Duration::from_millis(900);
-const CONNECT: Duration = Duration::from_secs(5);
+const SERVER_SELECTION_TIMEOUT: Duration = Duration::from_millis(900);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The driver's default.
-const POOL: u32 = 10;
+const DEFAULT_POOL_SIZE: u32 = 10;
 /// How often the driver retries a request, with backoff, if the server rejects a new connection for it. One of the
 /// store's existing connections is free by then.
-const RETRIES: u32 = 4;
+const MAX_ADAPTIVE_RETRIES: u32 = 4;
 
 /// Options for opening a [`MongoDbStore`].
 ///
@@ -44,12 +44,17 @@ pub struct MongoDbOptions {
     database: Option<String>,
     pub(super) collection: String,
     pub(super) notify: bool,
-    pub(super) giver: Option<CredentialsProvider>,
+    pub(super) credentials_provider: Option<CredentialsProvider>,
 }
 
 impl Default for MongoDbOptions {
     fn default() -> Self {
-        Self { database: None, collection: "lockattr_lock".to_owned(), notify: false, giver: None }
+        Self {
+            database: None,
+            collection: "lockattr_lock".to_owned(),
+            notify: false,
+            credentials_provider: None,
+        }
     }
 }
 
@@ -107,7 +112,7 @@ impl MongoDbOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.giver = Some(CredentialsProvider::new(give));
+        self.credentials_provider = Some(CredentialsProvider::new(give));
         self
     }
 
@@ -118,14 +123,15 @@ impl MongoDbOptions {
     /// to journal each write.
     #[must_use]
     pub fn open(self, mut settings: ClientOptions) -> MongoDbStore {
-        settings.server_selection_timeout.get_or_insert(SELECTION);
-        settings.connect_timeout.get_or_insert(CONNECT);
-        settings.max_adaptive_retries.get_or_insert(RETRIES);
+        settings.server_selection_timeout.get_or_insert(SERVER_SELECTION_TIMEOUT);
+        settings.connect_timeout.get_or_insert(CONNECT_TIMEOUT);
+        settings.max_adaptive_retries.get_or_insert(MAX_ADAPTIVE_RETRIES);
         // The change stream occupies one connection. Zero means no limit.
         if self.notify && settings.max_pool_size != Some(0) {
-            settings.max_pool_size = Some(settings.max_pool_size.unwrap_or(POOL).saturating_add(1));
+            settings.max_pool_size =
+                Some(settings.max_pool_size.unwrap_or(DEFAULT_POOL_SIZE).saturating_add(1));
         }
-        self.with(settings, None)
+        self.build_store(settings, None)
     }
 
     /// Creates a store from an existing client, without sending any request.
@@ -138,16 +144,16 @@ impl MongoDbOptions {
         // Only the database's name is used.
         settings.default_database = client.default_database().map(|database| database.name().to_owned());
         settings.hosts.clear();
-        self.with(settings, Some(client.clone()))
+        self.build_store(settings, Some(client.clone()))
     }
 
-    fn with(self, settings: ClientOptions, client: Option<Client>) -> MongoDbStore {
+    fn build_store(self, settings: ClientOptions, client: Option<Client>) -> MongoDbStore {
         let database = self.database.or_else(|| settings.default_database.clone());
         let database = database.unwrap_or_else(|| "lockattr".to_owned());
-        let provider = self.giver.filter(|_| client.is_none());
+        let provider = self.credentials_provider.filter(|_| client.is_none());
         let clients = ClientCache::new(settings, provider, client);
         let connection = Arc::new(Connection::new(clients, database, self.collection));
-        if connection.is_unverified() {
+        if connection.skips_tls_verification() {
             tls::warn_unverified();
         }
         MongoDbStore { connection, listener: self.notify.then(Arc::default) }
@@ -160,14 +166,14 @@ impl MongoDbOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
-        let url = self.read(url).map_err(|reason| LockError::Setup { reason })?;
-        let settings = servers(url).await?;
-        check_files(&settings).map_err(|reason| LockError::Setup { reason })?;
+        let url = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
+        let settings = resolve_client_options(url).await?;
+        check_tls_files(&settings).map_err(|reason| LockError::Setup { reason })?;
         let store = self.open(settings);
-        match store.check().await {
+        match store.check_permissions().await {
             Ok(()) => Ok(store),
             Err(source) => {
-                Err(LockError::store_error(&store.connection.place(), Step::Connect, "mongodb", source))
+                Err(LockError::store_error(&store.connection.describe(), Step::Connect, "mongodb", source))
             }
         }
     }

@@ -9,12 +9,12 @@ use mongodb::bson::{Document, doc};
 
 use super::connection::Connection;
 use super::error;
-use super::records::LEFT_AT;
+use super::records::LEFT_AT_FIELD;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// How long the server delays a response when there is nothing to report.
-const SILENCE: Duration = Duration::from_secs(10);
+const MAX_AWAIT_TIME: Duration = Duration::from_secs(10);
 
 /// Sends wakeups until the stream fails, and returns the reason. After a transient failure the driver resumes the
 /// stream by itself, and misses nothing.
@@ -27,12 +27,12 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
 
 async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), StoreError> {
     let collection = connection.collection().await?;
-    let stream = collection.watch().pipeline(releases()).max_await_time(SILENCE).await;
-    let mut stream = stream.map_err(|error| error::of_read(&error))?.with_type::<Document>();
+    let stream = collection.watch().pipeline(release_events_pipeline()).max_await_time(MAX_AWAIT_TIME).await;
+    let mut stream = stream.map_err(|error| error::read_error(&error))?.with_type::<Document>();
     // The stream does not report earlier releases, so make every waiter poll once.
     wakeups.notify_lagged();
     while stream.is_alive() {
-        let change = stream.next_if_any().await.map_err(|error| error::of_read(&error))?;
+        let change = stream.next_if_any().await.map_err(|error| error::read_error(&error))?;
         let key =
             change.as_ref().and_then(|change| change.get_document("documentKey").ok()?.get_str("_id").ok());
         if let Some(key) = key {
@@ -43,9 +43,9 @@ async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), Sto
 }
 
 /// The server reports a change by the fields that have changed, or by the whole document if that is shorter.
-fn releases() -> [Document; 2] {
+fn release_events_pipeline() -> [Document; 2] {
     let freed = [
-        doc! {"operationType": "update", format!("updateDescription.updatedFields.{LEFT_AT}"): {"$type": "date"}},
+        doc! {"operationType": "update", format!("updateDescription.updatedFields.{LEFT_AT_FIELD}"): {"$type": "date"}},
         doc! {"operationType": "update", "updateDescription.updatedFields.expires_at": {"$type": "null"}},
         doc! {"operationType": "replace", "fullDocument.expires_at": {"$type": "null"}},
     ];

@@ -12,35 +12,35 @@ use mongodb::options::{ClientOptions, Credential, Tls};
 use super::seeds::Seeds;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
-use crate::store::backend::mongodb::error::{self, BadLogin};
+use crate::store::backend::mongodb::error::{self, AuthFailure};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
 /// Without this limit, a provider that returns a new password each time would open ever more connections to a server
 /// that rejects them all.
-const STAYS: Duration = Duration::from_secs(1);
+const MIN_CLIENT_AGE_TO_REPLACE: Duration = Duration::from_secs(1);
 
 /// When the credentials provider was called, and what it returned.
-type Answer = (Moment, Result<Credentials, String>);
+type CachedCredentials = (Moment, Result<Credentials, String>);
 
 pub(crate) struct ClientCache {
     settings: ClientOptions,
     seeds: Seeds,
-    giver: Option<CredentialsProvider>,
-    made: Mutex<Option<Arc<Made>>>,
+    provider: Option<CredentialsProvider>,
+    current: Mutex<Option<Arc<CachedClient>>>,
     /// Whether the application supplied the client.
-    is_borrowed: bool,
+    is_user_supplied: bool,
     /// The provider's latest result. The lock lets only one request at a time call the provider and create a client.
-    answer: tokio::sync::Mutex<Option<Answer>>,
+    last_credentials: tokio::sync::Mutex<Option<CachedCredentials>>,
 }
 
-pub(crate) struct Made {
+pub(crate) struct CachedClient {
     pub(crate) client: Client,
     pub(crate) stalls: Arc<StallDetector>,
     /// The credentials that the provider returned for this client.
-    login: Option<Credentials>,
-    at: Moment,
+    credentials: Option<Credentials>,
+    created_at: Moment,
 }
 
 impl ClientCache {
@@ -50,15 +50,21 @@ impl ClientCache {
         provider: Option<CredentialsProvider>,
         client: Option<Client>,
     ) -> Self {
-        let cached = client
-            .map(|client| Arc::new(Made { client, stalls: Arc::default(), login: None, at: Moment::now() }));
+        let cached = client.map(|client| {
+            Arc::new(CachedClient {
+                client,
+                stalls: Arc::default(),
+                credentials: None,
+                created_at: Moment::now(),
+            })
+        });
         Self {
             settings,
             seeds: Seeds::default(),
-            giver: provider,
-            is_borrowed: cached.is_some(),
-            made: Mutex::new(cached),
-            answer: tokio::sync::Mutex::default(),
+            provider,
+            is_user_supplied: cached.is_some(),
+            current: Mutex::new(cached),
+            last_credentials: tokio::sync::Mutex::default(),
         }
     }
 
@@ -66,7 +72,7 @@ impl ClientCache {
         self.settings.hosts.iter().map(ToString::to_string).collect()
     }
 
-    pub(crate) fn is_unverified(&self) -> bool {
+    pub(crate) fn skips_tls_verification(&self) -> bool {
         matches!(&self.settings.tls, Some(Tls::Enabled(tls)) if tls.allow_invalid_certificates == Some(true))
     }
 
@@ -75,82 +81,83 @@ impl ClientCache {
         self.settings.max_pool_size.unwrap_or(10) as usize
     }
 
-    fn found(&self) -> Option<Arc<Made>> {
-        self.made.lock().clone()
+    fn current_client(&self) -> Option<Arc<CachedClient>> {
+        self.current.lock().clone()
     }
 
-    pub(crate) async fn get(&self) -> Result<Arc<Made>, StoreError> {
-        if let Some(cached) = self.found() {
+    pub(crate) async fn get(&self) -> Result<Arc<CachedClient>, StoreError> {
+        if let Some(cached) = self.current_client() {
             return Ok(cached);
         }
         let sent = Moment::now();
-        let mut fetched = self.answer.lock().await;
-        match self.found() {
+        let mut fetched = self.last_credentials.lock().await;
+        match self.current_client() {
             Some(cached) => Ok(cached),
-            None => self.make(self.login(&mut fetched, sent).await?),
+            None => self.build_and_cache(self.fetch_credentials(&mut fetched, sent).await?),
         }
     }
 
     /// Whether `client` is the current one, and was created by the store.
-    pub(super) fn is_replaceable(&self, client: &Arc<Made>) -> bool {
-        !self.is_borrowed && self.found().is_some_and(|cached| Arc::ptr_eq(&cached, client))
+    pub(super) fn is_replaceable(&self, client: &Arc<CachedClient>) -> bool {
+        !self.is_user_supplied && self.current_client().is_some_and(|cached| Arc::ptr_eq(&cached, client))
     }
 
     /// Creates a client with the same credentials, so that it does not depend on their provider.
-    pub(super) fn duplicate(&self, client: &Made) -> Result<Arc<Made>, StoreError> {
-        self.build(client.login.clone())
+    pub(super) fn duplicate(&self, client: &CachedClient) -> Result<Arc<CachedClient>, StoreError> {
+        self.build(client.credentials.clone())
     }
 
     /// Creates a client with new credentials, if the provider returns any that differ from those of `rejected`.
-    pub(super) async fn with_new_login(&self, rejected: &Made) -> Option<Arc<Made>> {
+    pub(super) async fn with_new_credentials(&self, rejected: &CachedClient) -> Option<Arc<CachedClient>> {
         let sent = Moment::now();
-        let credentials = self.login(&mut *self.answer.lock().await, sent).await.ok()?;
-        if credentials == rejected.login { None } else { self.build(credentials).ok() }
+        let credentials =
+            self.fetch_credentials(&mut *self.last_credentials.lock().await, sent).await.ok()?;
+        if credentials == rejected.credentials { None } else { self.build(credentials).ok() }
     }
 
     /// Makes `new` the current client, unless `old` has been replaced already.
-    pub(super) fn swap(&self, old: &Arc<Made>, new: Arc<Made>) {
-        if let Some(cached) = self.made.lock().as_mut().filter(|cached| Arc::ptr_eq(cached, old)) {
+    pub(super) fn swap(&self, old: &Arc<CachedClient>, new: Arc<CachedClient>) {
+        if let Some(cached) = self.current.lock().as_mut().filter(|cached| Arc::ptr_eq(cached, old)) {
             *cached = new;
         }
     }
 
     /// Handles an authentication failure of a request that was `sent` at that time. Returns whether `rejected` has been
     /// replaced, so that a retry may succeed.
-    pub(crate) async fn replace(
+    pub(crate) async fn replace_after_auth_failure(
         &self,
-        rejected: &Arc<Made>,
-        why: BadLogin,
+        rejected: &Arc<CachedClient>,
+        why: AuthFailure,
         sent: Moment,
     ) -> Result<bool, StoreError> {
         // The store does not know the credentials of a client that the application supplied.
-        let may_log_in_again = why == BadLogin::Forgotten && self.settings.credential.is_some();
-        if self.giver.is_none() && !may_log_in_again {
+        let may_log_in_again = why == AuthFailure::LoggedOut && self.settings.credential.is_some();
+        if self.provider.is_none() && !may_log_in_again {
             return Ok(false);
         }
-        let mut fetched = self.answer.lock().await;
-        if self.found().is_some_and(|cached| !Arc::ptr_eq(&cached, rejected)) {
+        let mut fetched = self.last_credentials.lock().await;
+        if self.current_client().is_some_and(|cached| !Arc::ptr_eq(&cached, rejected)) {
             return Ok(true);
         }
-        if Moment::now().since(rejected.at) < STAYS {
+        if Moment::now().since(rejected.created_at) < MIN_CLIENT_AGE_TO_REPLACE {
             return Ok(false);
         }
-        let credentials = self.login(&mut fetched, sent).await?;
-        if credentials == rejected.login && why == BadLogin::Refused {
+        let credentials = self.fetch_credentials(&mut fetched, sent).await?;
+        if credentials == rejected.credentials && why == AuthFailure::Rejected {
             return Ok(false);
         }
-        self.make(credentials)?;
+        self.build_and_cache(credentials)?;
         Ok(true)
     }
 
     /// Calls the provider, unless it has been called since the request was `sent`. A request therefore waits for at
     /// most two calls, however many requests are waiting.
-    async fn login(
+    async fn fetch_credentials(
         &self,
-        last: &mut Option<Answer>,
+        last: &mut Option<CachedCredentials>,
         sent: Moment,
     ) -> Result<Option<Credentials>, StoreError> {
-        let Some(provider) = &self.giver else { return Ok(None) };
+        let Some(provider) = &self.provider else { return Ok(None) };
         let fetched = match last.take() {
             Some((called_at, fetched)) if called_at > sent => (called_at, fetched),
             _ => (Moment::now(), provider.fetch().await),
@@ -158,13 +165,13 @@ impl ClientCache {
         last.insert(fetched).1.clone().map(Some).map_err(StoreError::refused)
     }
 
-    fn make(&self, credentials: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
+    fn build_and_cache(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
         let cached = self.build(credentials)?;
-        *self.made.lock() = Some(Arc::clone(&cached));
+        *self.current.lock() = Some(Arc::clone(&cached));
         Ok(cached)
     }
 
-    fn build(&self, credentials: Option<Credentials>) -> Result<Arc<Made>, StoreError> {
+    fn build(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
         let mut settings = self.settings.clone();
         self.seeds.apply(&mut settings);
         if let Some(credentials) = &credentials {
@@ -180,14 +187,14 @@ impl ClientCache {
                 .not_retryable());
             }
         }
-        let client = Client::with_options(settings).map_err(|error| error::of_request(&error))?;
-        Ok(Arc::new(Made { client, stalls: Arc::default(), login: credentials, at: Moment::now() }))
+        let client = Client::with_options(settings).map_err(|error| error::request_error(&error))?;
+        Ok(Arc::new(CachedClient { client, stalls: Arc::default(), credentials, created_at: Moment::now() }))
     }
 
     /// Leaks the client after a fork. Its tasks stayed in the parent process, so their queues may be locked forever
     /// here. The same goes for the mutex around the client, so this does not lock it.
-    pub(crate) fn forget(&mut self) {
-        std::mem::forget(self.made.get_mut().take());
+    pub(crate) fn leak_client(&mut self) {
+        std::mem::forget(self.current.get_mut().take());
     }
 }
 
@@ -199,7 +206,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_that_wait_together_share_an_answer() {
+    async fn concurrent_requests_share_a_call_to_the_credentials_provider() {
         let calls = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&calls);
         let provider = CredentialsProvider::new(move || {
@@ -219,12 +226,12 @@ mod tests {
     }
 
     #[test]
-    fn a_fork_forgets_a_client_that_a_thread_of_its_parent_had_locked() {
+    fn leaking_the_client_after_a_fork_does_not_block_on_its_mutex() {
         let mut clients = ClientCache::new(ClientOptions::default(), None, None);
-        std::mem::forget(clients.made.lock());
+        std::mem::forget(clients.current.lock());
         let (done, is_done) = channel();
         std::thread::spawn(move || {
-            clients.forget();
+            clients.leak_client();
             done.send(()).ok();
         });
         assert!(is_done.recv_timeout(Duration::from_secs(30)).is_ok());

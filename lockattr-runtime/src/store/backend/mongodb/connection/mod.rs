@@ -26,13 +26,13 @@ use crate::store::support::batch::Batcher;
 use crate::time::Moment;
 
 /// Longer than the locker's own five-second timeout, and than [`MAX_TIME`](super::MAX_TIME).
-const ANSWER: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The limit on concurrent acquisitions and other non-urgent requests. The driver opens up to ten connections by
 /// default, so a renewal waits behind a few of them at most.
-const SHARED: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 /// Attempts per request while the replica set elects a primary. The driver waits for a primary each time, so together
 /// they take nearly the locker's five-second timeout.
-const TRIES: u32 = 5;
+const MAX_ELECTION_ATTEMPTS: u32 = 5;
 
 pub(super) struct Connection {
     clients: ClientCache,
@@ -41,7 +41,7 @@ pub(super) struct Connection {
     database: String,
     collection: String,
     pub(super) dispatcher: Dispatcher,
-    pub(super) groups: StripedMutex,
+    pub(super) key_locks: StripedMutex,
     pub(super) batcher: Batcher,
 }
 
@@ -49,15 +49,19 @@ impl Connection {
     /// Does not connect yet, though a client supplied by the application may already be connected.
     pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
         // Renewals that hang on a former primary must leave room for those to the new one, which has its own pool.
-        let renewals = clients.pool_size().saturating_mul(4).clamp(4 * SHARED, 4096);
+        let renewals = clients.pool_size().saturating_mul(4).clamp(4 * MAX_CONCURRENT_REQUESTS, 4096);
         Self {
             clients,
             last_replacement: Arc::default(),
             database,
             collection,
-            dispatcher: Dispatcher::new(Limits { renewals, releases: SHARED, others: SHARED }),
-            groups: StripedMutex::default(),
-            batcher: Batcher::new(SHARED),
+            dispatcher: Dispatcher::new(Limits {
+                renewals,
+                releases: MAX_CONCURRENT_REQUESTS,
+                others: MAX_CONCURRENT_REQUESTS,
+            }),
+            key_locks: StripedMutex::default(),
+            batcher: Batcher::new(MAX_CONCURRENT_REQUESTS),
         }
     }
 
@@ -65,8 +69,8 @@ impl Connection {
         self.clients.hosts()
     }
 
-    pub(super) fn is_unverified(&self) -> bool {
-        self.clients.is_unverified()
+    pub(super) fn skips_tls_verification(&self) -> bool {
+        self.clients.skips_tls_verification()
     }
 
     pub(super) fn location(&self) -> String {
@@ -74,7 +78,7 @@ impl Connection {
     }
 
     /// Servers, database and collection, for error messages.
-    pub(super) fn place(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let hosts = self.hosts();
         // The servers of the application's own client are unknown.
         let prefix = if hosts.is_empty() { String::new() } else { format!("{}, ", hosts.join(",")) };
@@ -88,7 +92,7 @@ impl Connection {
     /// Runs `work` on the keeper once the dispatcher admits it, and retries while the replica set has no primary. After
     /// an unknown outcome only acquisitions and renewals are retried: a second release would find nothing to release.
     /// Dropping this future does not cancel a request in flight.
-    pub(super) async fn ask<T, W>(
+    pub(super) async fn send<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
     ) -> Result<T, StoreError>
@@ -99,11 +103,11 @@ impl Connection {
         let may_repeat = |error: &StoreError| {
             !error.is_unknown() || matches!(Priority::current(), Priority::Renewal | Priority::Acquisition(_))
         };
-        let (response, _) = until_elected(move || self.ask_once(work.clone()), may_repeat).await?;
+        let (response, _) = retry_during_election(move || self.send_once(work.clone()), may_repeat).await?;
         Ok(response)
     }
 
-    pub(super) async fn ask_once<T, W>(
+    pub(super) async fn send_once<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
     ) -> Result<T, StoreError>
@@ -112,10 +116,10 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.answer(work).await }).await
+        self.dispatcher.send(async move { this.execute(work).await }).await
     }
 
-    async fn answer<T, W>(
+    async fn execute<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone,
     ) -> Result<T, StoreError>
@@ -123,16 +127,16 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>>,
     {
         let with_timeout = async |work: W| {
-            tokio::time::timeout(ANSWER, work).await.unwrap_or_else(|_| {
-                Err(StoreError::unknown(format!("MongoDB did not respond within {ANSWER:?}")))
+            tokio::time::timeout(RESPONSE_TIMEOUT, work).await.unwrap_or_else(|_| {
+                Err(StoreError::unknown(format!("MongoDB did not respond within {RESPONSE_TIMEOUT:?}")))
             })
         };
         let sent = Moment::now();
         let cached = self.clients.get().await?;
         let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
         let response = cached.stalls.watch(request, || self.recover(&cached)).await;
-        match response.as_ref().err().and_then(error::of_login) {
-            Some(why) if self.clients.replace(&cached, why, sent).await? => {
+        match response.as_ref().err().and_then(error::auth_failure) {
+            Some(why) if self.clients.replace_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await
             }
             _ => response,
@@ -159,7 +163,7 @@ impl Connection {
 
 /// Retries `send` while the replica set elects a primary, after errors that `may_repeat` allows. Also returns whether
 /// an earlier attempt may have had an effect.
-pub(super) async fn until_elected<T, W>(
+pub(super) async fn retry_during_election<T, W>(
     send: impl Fn() -> W,
     may_repeat: impl Fn(&StoreError) -> bool,
 ) -> Result<(T, bool), StoreError>
@@ -170,11 +174,13 @@ where
     loop {
         match send().await {
             Ok(response) => return Ok((response, unknown)),
-            Err(error) if attempts < TRIES && may_repeat(&error) && error::is_of_an_election(&error) => {
+            Err(error)
+                if attempts < MAX_ELECTION_ATTEMPTS && may_repeat(&error) && error::is_election(&error) =>
+            {
                 attempts += 1;
                 unknown |= error.is_unknown();
             }
-            Err(error) => return Err(if unknown { error::after_unknown(error) } else { error }),
+            Err(error) => return Err(if unknown { error::into_unknown_outcome(error) } else { error }),
         }
     }
 }
@@ -182,7 +188,7 @@ where
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.is_forked() {
-            self.clients.forget();
+            self.clients.leak_client();
         }
     }
 }
@@ -190,6 +196,6 @@ impl Drop for Connection {
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The driver's options contain the password.
-        f.debug_struct("Connection").field("place", &self.place()).finish_non_exhaustive()
+        f.debug_struct("Connection").field("place", &self.describe()).finish_non_exhaustive()
     }
 }

@@ -10,15 +10,15 @@ use mongodb::options::{ReadConcern, ReadPreference, ReturnDocument};
 
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::backend::mongodb::codec::Found;
-use crate::store::backend::mongodb::connection::until_elected;
-use crate::store::backend::mongodb::queries::{self, Args};
-use crate::store::backend::mongodb::{MAX_TIME, MongoDbStore, documents, error};
+use crate::store::backend::mongodb::codec::LockDocument;
+use crate::store::backend::mongodb::connection::retry_during_election;
+use crate::store::backend::mongodb::queries::{self, LeaseArgs};
+use crate::store::backend::mongodb::{MAX_TIME, MongoDbStore, error, run_aggregation};
 use crate::store::support::batch::{
     self, Applied, Batch, BatchBackend, BatchKind, BatchResult, Batcher, Route,
 };
 
-type Records = Collection<Document>;
+type LockCollection = Collection<Document>;
 
 impl BatchBackend for MongoDbStore {
     fn batcher(&self) -> &Batcher {
@@ -27,7 +27,7 @@ impl BatchBackend for MongoDbStore {
 
     async fn send(&self, batch: Arc<Batch>) -> BatchResult {
         let kind = batch.kind;
-        let work = move |records: Records| async move {
+        let work = move |records: LockCollection| async move {
             match (kind, batch.leases()) {
                 (_, []) => Ok(Vec::new()),
                 (BatchKind::Acquire, leases) => acquire(&records, leases).await,
@@ -36,63 +36,64 @@ impl BatchBackend for MongoDbStore {
             }
         };
         match kind {
-            BatchKind::Release => self.connection.ask(work).await,
+            BatchKind::Release => self.connection.send(work).await,
             // `route` retries these, unless their callers have gone.
-            BatchKind::Acquire | BatchKind::Renew => self.connection.ask_once(work).await,
+            BatchKind::Acquire | BatchKind::Renew => self.connection.send_once(work).await,
         }
     }
 
     async fn release_unbatched(&self, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
-        let pipeline = move || queries::for_one(&owned, queries::give_back);
-        let before = self.step(&lease.key, pipeline, ReturnDocument::Before).await?;
+        let pipeline = move || queries::pipeline_for_lease(&owned, queries::try_release);
+        let before = self.find_and_modify(&lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
-        Ok(Found::read(&lease.key, &before)?.entry.owner == Some(lease.owner))
+        Ok(LockDocument::decode(&lease.key, &before)?.record.owner == Some(lease.owner))
     }
 
     fn copy_error(error: &StoreError) -> StoreError {
-        error::copy_of_election(error).unwrap_or_else(|| batch::copy_error(error))
+        error::clone_election_error(error).unwrap_or_else(|| batch::copy_error(error))
     }
 }
 
 /// [`batch::route`], retried during an election. Also returns whether an earlier attempt may have had an effect.
-pub(super) async fn route<'a>(
+pub(super) async fn route_with_election_retry<'a>(
     store: &'a MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
 ) -> Result<(Route<'a>, bool), StoreError> {
-    until_elected(|| batch::route(store, kind, lease), |_| true).await
+    retry_during_election(|| batch::route(store, kind, lease), |_| true).await
 }
 
-async fn acquire(records: &Records, leases: &[Lease]) -> BatchResult {
-    let acquire_statement = || statement(leases, queries::take);
-    if update(records, vec![acquire_statement()], "n").await? < leases.len() {
-        let statements = leases.iter().map(create).chain([acquire_statement()]).collect();
-        update(records, statements, "n").await.map_err(error::after_write)?;
+async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
+    let acquire_statement = || update_statement(leases, queries::try_acquire);
+    if run_update(records, vec![acquire_statement()], "n").await? < leases.len() {
+        let statements = leases.iter().map(insert_if_absent).chain([acquire_statement()]).collect();
+        run_update(records, statements, "n").await.map_err(error::unknown_after_write)?;
     }
-    live(records, leases).await
+    read_live_leases(records, leases).await
 }
 
-async fn renew(records: &Records, leases: &[Lease]) -> BatchResult {
+async fn renew(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     // A rejected document stops the statement, and the leases after it would look live without having been renewed.
-    if update(records, vec![statement(leases, queries::prolong)], "n").await? == 0 {
+    if run_update(records, vec![update_statement(leases, queries::try_renew)], "n").await? == 0 {
         return Ok(Vec::new());
     }
-    live(records, leases).await
+    read_live_leases(records, leases).await
 }
 
 /// Reads before writing: afterwards, the next holder may already have overwritten the evidence of who held the lease.
-async fn release(records: &Records, leases: &[Lease]) -> BatchResult {
+async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     // A grant that has not yet reached a majority must be released too.
-    let found = read(records, leases, ReadConcern::local()).await?;
+    let found = read_records(records, leases, ReadConcern::local()).await?;
     let (mut held, mut others): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|(index, found)| found.entry.owner == Some(leases[*index].owner));
-    others.retain(|(index, found)| found.entry.last_owner != Some(leases[*index].owner));
+        found.into_iter().partition(|(index, found)| found.record.owner == Some(leases[*index].owner));
+    others.retain(|(index, found)| found.record.last_owner != Some(leases[*index].owner));
     let releases: Vec<_> = held.iter().map(|(index, _)| leases[*index].clone()).collect();
     if !held.is_empty()
-        && update(records, vec![statement(&releases, queries::give_back)], "nModified").await? < held.len()
+        && run_update(records, vec![update_statement(&releases, queries::try_release)], "nModified").await?
+            < held.len()
     {
-        let still_held = owned(records, leases).await.map_err(error::after_write)?;
+        let still_held = read_owned_records(records, leases).await.map_err(error::unknown_after_write)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
     let not_held = others.into_iter().map(|(index, _)| (index, Applied::NOT_HELD));
@@ -100,45 +101,54 @@ async fn release(records: &Records, leases: &[Lease]) -> BatchResult {
 }
 
 /// The leases that are live after a write.
-async fn live(records: &Records, leases: &[Lease]) -> BatchResult {
-    let applied =
-        |(index, found): (usize, Found)| Some((index, Applied::new(found.entry.token, found.left()?)));
-    Ok(owned(records, leases).await.map_err(error::after_write)?.into_iter().filter_map(applied).collect())
+async fn read_live_leases(records: &LockCollection, leases: &[Lease]) -> BatchResult {
+    let applied = |(index, found): (usize, LockDocument)| {
+        Some((index, Applied::new(found.record.token, found.remaining_ttl()?)))
+    };
+    Ok(read_owned_records(records, leases)
+        .await
+        .map_err(error::unknown_after_write)?
+        .into_iter()
+        .filter_map(applied)
+        .collect())
 }
 
 /// The valid records that belong to the owners of `leases`.
-async fn owned(records: &Records, leases: &[Lease]) -> Result<Vec<(usize, Found)>, StoreError> {
-    let mut found = read(records, leases, ReadConcern::majority()).await?;
-    found.retain(|(index, found)| found.entry.owner == Some(leases[*index].owner));
+async fn read_owned_records(
+    records: &LockCollection,
+    leases: &[Lease],
+) -> Result<Vec<(usize, LockDocument)>, StoreError> {
+    let mut found = read_records(records, leases, ReadConcern::majority()).await?;
+    found.retain(|(index, found)| found.record.owner == Some(leases[*index].owner));
     Ok(found)
 }
 
 /// The valid records of the keys of `leases`.
-async fn read(
-    records: &Records,
+async fn read_records(
+    records: &LockCollection,
     leases: &[Lease],
     concern: ReadConcern,
-) -> Result<Vec<(usize, Found)>, StoreError> {
-    let pipeline = vec![doc! {"$match": filter(leases)}, queries::with_now()];
-    let found = documents(records, pipeline, leases.len(), concern).await;
+) -> Result<Vec<(usize, LockDocument)>, StoreError> {
+    let pipeline = vec![doc! {"$match": keys_filter(leases)}, queries::add_server_time()];
+    let found = run_aggregation(records, pipeline, leases.len(), concern).await;
     let valid = |document: &Document| {
         let key = document.get_str("_id").ok()?;
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
-        Some((index, Found::read(key, document).ok()?))
+        Some((index, LockDocument::decode(key, document).ok()?))
     };
-    Ok(found.map_err(|error| error::of_read(&error))?.iter().filter_map(valid).collect())
+    Ok(found.map_err(|error| error::read_error(&error))?.iter().filter_map(valid).collect())
 }
 
-fn filter(leases: &[Lease]) -> Document {
+fn keys_filter(leases: &[Lease]) -> Document {
     doc! {"_id": {"$in": leases.iter().map(|lease| &*lease.key).collect::<Vec<_>>()}}
 }
 
-fn statement(leases: &[Lease], body: fn(Args) -> Bson) -> Document {
-    doc! {"q": filter(leases), "u": queries::for_each(leases, body), "multi": true}
+fn update_statement(leases: &[Lease], body: fn(LeaseArgs) -> Bson) -> Document {
+    doc! {"q": keys_filter(leases), "u": queries::pipeline_for_batch(leases, body), "multi": true}
 }
 
 /// Creates a free record if there is none.
-fn create(lease: &Lease) -> Document {
+fn insert_if_absent(lease: &Lease) -> Document {
     let never = DateTime::from_millis(0);
     doc! {"q": {"_id": &*lease.key}, "upsert": true, "u": {"$setOnInsert": {
         "owner": null, "last_owner": null, "token": 0_i64, "expires_at": null, "ttl": 0_i64, "granted_at": never,
@@ -149,15 +159,19 @@ fn create(lease: &Lease) -> Document {
 /// Returns the response's field `count`, or zero if a document was rejected.
 ///
 /// The driver's `update_many` lacks the time limit that `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
-async fn update(records: &Records, statements: Vec<Document>, count: &str) -> Result<usize, StoreError> {
-    let limit = queries::millis_up(MAX_TIME);
+async fn run_update(
+    records: &LockCollection,
+    statements: Vec<Document>,
+    count: &str,
+) -> Result<usize, StoreError> {
+    let limit = queries::millis_rounded_up(MAX_TIME);
     let command = doc! {
         "update": records.name(), "updates": statements, "ordered": false, "maxTimeMS": limit,
         "writeConcern": {"w": "majority", "j": true, "wtimeout": limit},
     };
     let database = records.client().database(&records.namespace().db);
     let response = database.run_command(command).selection_criteria(ReadPreference::Primary.into()).await;
-    let response = response.map_err(|error| error::of_request(&error))?;
+    let response = response.map_err(|error| error::request_error(&error))?;
     error::check_update(&response)?;
     if response.contains_key("writeErrors") {
         return Ok(0);

@@ -7,8 +7,11 @@ use std::time::Duration;
 use mongodb::bson::{Bson, DateTime, Document, bson, doc};
 use mongodb::options::{ReadConcern, ReturnDocument};
 
-use super::codec::Found;
-use super::queries::{self, Args, WHOLE, binary, date, integer, millis_up, step};
+use super::codec::LockDocument;
+use super::queries::{
+    self, LeaseArgs, ROOT_DOCUMENT, date_from_millis, encode_owner, encode_token, millis_rounded_up,
+    update_pipeline,
+};
 use super::{MAX_TIME, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
@@ -22,7 +25,7 @@ use crate::time::Moment;
 
 /// The field with the time at which a permit was last released while other holders kept theirs. The change stream
 /// detects such a release by this field.
-pub(super) const LEFT_AT: &str = "left_at";
+pub(super) const LEFT_AT_FIELD: &str = "left_at";
 
 impl CasBackend for MongoDbStore {
     /// The document's own fields serve as its version.
@@ -31,18 +34,18 @@ impl CasBackend for MongoDbStore {
     const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
 
     fn key_locks(&self) -> &StripedMutex {
-        &self.connection.groups
+        &self.connection.key_locks
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<()>, StoreError> {
         // A response that needs no write relies on this read alone, so a failover must not roll the record back.
-        let mut found = self.look(key, ReadConcern::majority()).await?;
+        let mut found = self.read_document(key, ReadConcern::majority()).await?;
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // The server returns its time only with a document, so there must be one.
-            self.step(key, make, ReturnDocument::After).await?;
-            found = self.look(key, ReadConcern::majority()).await?;
+            self.find_and_modify(key, insert_if_absent, ReturnDocument::After).await?;
+            found = self.read_document(key, ReadConcern::majority()).await?;
         }
-        let (record, at) = found.map(|found| (found.entry, found.at)).unwrap_or_default();
+        let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
         Ok(Snapshot { record, version: (), at })
     }
 
@@ -57,37 +60,43 @@ impl CasBackend for MongoDbStore {
         if snapshot.at.wall.is_zero() {
             return Ok(CasResult::Conflict);
         }
-        let (filter, mut update) = (still(key, &snapshot.record), replace(after, snapshot.at));
+        let (filter, mut update) =
+            (unchanged_filter(key, &snapshot.record), encode_record(after, snapshot.at));
         if after.expires.is_some() && matches!(event, Some(Event::Freed(_))) {
-            update.insert(LEFT_AT, stored(Some(snapshot.at.now)));
+            update.insert(LEFT_AT_FIELD, encode_date(Some(snapshot.at.now)));
         }
         let update = doc! {"$set": update};
         self.connection
-            .ask(|collection| async move {
+            .send(|collection| async move {
                 match collection.find_one_and_update(filter, update).max_time(MAX_TIME).await {
                     Ok(Some(_)) => Ok(CasResult::Written),
                     Ok(None) => Ok(CasResult::Conflict),
                     Err(error) if error::is_conflict(&error) => Ok(CasResult::Conflict),
-                    Err(error) => Err(error::of_request(&error)),
+                    Err(error) => Err(error::request_error(&error)),
                 }
             })
             .await
     }
 
     async fn try_acquire(&self, lease: &Lease) -> Result<FastAcquire<()>, StoreError> {
-        let Some(applied) = own(self, BatchKind::Acquire, lease, queries::take).await? else {
+        let Some(applied) = update_as_owner(self, BatchKind::Acquire, lease, queries::try_acquire).await?
+        else {
             // The reason for a rejection is only advisory, so it may come from data that has not reached a majority.
-            let found = self.look(&lease.key, ReadConcern::local()).await?;
-            let is_held_by_other =
-                |found: &Found| found.entry.expires.is_some() && found.entry.owner != Some(lease.owner);
-            let to_snapshot = |found: Found| Snapshot { record: found.entry, version: (), at: found.at };
+            let found = self.read_document(&lease.key, ReadConcern::local()).await?;
+            let is_held_by_other = |found: &LockDocument| {
+                found.record.expires.is_some() && found.record.owner != Some(lease.owner)
+            };
+            let to_snapshot =
+                |found: LockDocument| Snapshot { record: found.record, version: (), at: found.server_time };
             return Ok(Err(found.filter(is_held_by_other).map(to_snapshot)));
         };
         Ok(Ok(applied.into_grant(lease)))
     }
 
     async fn try_renew(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        Ok(own(self, BatchKind::Renew, lease, queries::prolong).await?.map(|applied| applied.remaining))
+        Ok(update_as_owner(self, BatchKind::Renew, lease, queries::try_renew)
+            .await?
+            .map(|applied| applied.remaining))
     }
 
     async fn try_release(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
@@ -97,62 +106,63 @@ impl CasBackend for MongoDbStore {
 
 /// Runs a pipeline that stamps the document with the current time if this owner holds the key. Returns the last fencing
 /// token, and the time remaining on the lease.
-async fn own(
+async fn update_as_owner(
     store: &MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
-    body: fn(Args) -> Bson,
+    body: fn(LeaseArgs) -> Bson,
 ) -> Result<Option<Applied>, StoreError> {
-    let (_in_progress, is_unknown) = match batch::route(store, kind, lease).await? {
+    let (_in_progress, is_unknown) = match batch::route_with_election_retry(store, kind, lease).await? {
         (Route::Batched(applied), _) => return Ok(Some(applied)),
         (Route::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
     };
     let owned = lease.clone();
-    let pipeline = move || queries::for_one(&owned, body);
-    let document = store.step(&lease.key, pipeline, ReturnDocument::After).await;
-    let document = document.map_err(|error| if is_unknown { error::after_unknown(error) } else { error })?;
-    let found = document.map(|document| Found::read(&lease.key, &document)).transpose()?;
-    let held = found.filter(|found| found.entry.owner == Some(lease.owner));
-    Ok(held.and_then(|found| Some(Applied::new(found.entry.token, found.left()?))))
+    let pipeline = move || queries::pipeline_for_lease(&owned, body);
+    let document = store.find_and_modify(&lease.key, pipeline, ReturnDocument::After).await;
+    let document =
+        document.map_err(|error| if is_unknown { error::into_unknown_outcome(error) } else { error })?;
+    let found = document.map(|document| LockDocument::decode(&lease.key, &document)).transpose()?;
+    let held = found.filter(|found| found.record.owner == Some(lease.owner));
+    Ok(held.and_then(|found| Some(Applied::new(found.record.token, found.remaining_ttl()?))))
 }
 
 /// Creates a free record if there is none. `granted_at` is zero, because the store's first version treats a record that
 /// was granted within a window as having used that window.
-fn make() -> Vec<Document> {
+fn insert_if_absent() -> Vec<Document> {
     let free = bson!({
         "_id": "$_id", "owner": null, "last_owner": null, "token": {"$literal": 0_i64}, "expires_at": null,
-        "ttl": {"$literal": 0_i64}, "granted_at": date(0_i64.into()), "window_end": null,
-        "changed_at": date("$$now".into()), "holder": {"$literal": {"host": "", "pid": 0_i64, "label": ""}},
+        "ttl": {"$literal": 0_i64}, "granted_at": date_from_millis(0_i64.into()), "window_end": null,
+        "changed_at": date_from_millis("$$now".into()), "holder": {"$literal": {"host": "", "pid": 0_i64, "label": ""}},
     });
-    step(bson!({"$cond": [{"$eq": [WHOLE, {"_id": "$_id"}]}, free, WHOLE]}))
+    update_pipeline(bson!({"$cond": [{"$eq": [ROOT_DOCUMENT, {"_id": "$_id"}]}, free, ROOT_DOCUMENT]}))
 }
 
 /// Matches the record of `key` if it still equals `record`.
-fn still(key: &str, record: &RecordData) -> Document {
+fn unchanged_filter(key: &str, record: &RecordData) -> Document {
     doc! {
-        "_id": key, "owner": optional(record.owner), "token": integer(record.token),
-        "expires_at": stored(record.expires), "holder.label": &record.holder.label,
+        "_id": key, "owner": encode_optional_owner(record.owner), "token": encode_token(record.token),
+        "expires_at": encode_date(record.expires), "holder.label": &record.holder.label,
     }
 }
 
-fn replace(record: &RecordData, at: ClockReading) -> Document {
+fn encode_record(record: &RecordData, at: ClockReading) -> Document {
     doc! {
-        "owner": optional(record.owner), "last_owner": optional(record.last_owner), "token": integer(record.token),
-        "expires_at": stored(record.expires), "ttl": millis_up(record.ttl), "granted_at": stored(Some(record.granted)),
-        "window_end": stored((!record.window_end.is_zero()).then(|| Moment::default() + record.window_end)),
-        "changed_at": stored(Some(at.now)),
+        "owner": encode_optional_owner(record.owner), "last_owner": encode_optional_owner(record.last_owner), "token": encode_token(record.token),
+        "expires_at": encode_date(record.expires), "ttl": millis_rounded_up(record.ttl), "granted_at": encode_date(Some(record.granted)),
+        "window_end": encode_date((!record.window_end.is_zero()).then(|| Moment::default() + record.window_end)),
+        "changed_at": encode_date(Some(at.now)),
         "holder": {
             "host": &record.holder.host, "pid": i64::from(record.holder.pid), "label": &record.holder.label,
         },
     }
 }
 
-fn optional(owner: Option<Owner>) -> Bson {
-    owner.map_or(Bson::Null, binary)
+fn encode_optional_owner(owner: Option<Owner>) -> Bson {
+    owner.map_or(Bson::Null, encode_owner)
 }
 
 /// Encodes a time of the server's clock as a BSON date.
-fn stored(moment: Option<Moment>) -> Bson {
-    let millis = |moment: Moment| millis_up(moment.since(Moment::default()));
+fn encode_date(moment: Option<Moment>) -> Bson {
+    let millis = |moment: Moment| millis_rounded_up(moment.since(Moment::default()));
     moment.map_or(Bson::Null, |moment| Bson::DateTime(DateTime::from_millis(millis(moment))))
 }

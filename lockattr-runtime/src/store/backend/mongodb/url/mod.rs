@@ -13,11 +13,13 @@ use crate::store::support::url::{extract_lockattr_parameters, split, unknown_par
 
 impl MongoDbOptions {
     /// Errors must not repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn read(&mut self, url: &str) -> Result<ConnectionString, String> {
+    pub(crate) fn parse_url(&mut self, url: &str) -> Result<ConnectionString, String> {
         let (for_driver, ours) = extract_lockattr_parameters(url)?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
-                ("lockattr_collection", name) if is_plain(name) => name.clone_into(&mut self.collection),
+                ("lockattr_collection", name) if is_valid_collection_name(name) => {
+                    name.clone_into(&mut self.collection)
+                }
                 ("lockattr_notify", "true") => self.notify = true,
                 ("lockattr_notify", "false") => self.notify = false,
                 _ => {
@@ -41,13 +43,13 @@ impl MongoDbOptions {
         }
         let url = translate(&url)?;
         let names_user = split::at_query(&url).0.contains('@');
-        if self.giver.is_none() || names_user {
-            return ConnectionString::parse(url).map_err(|_| WRONG.to_owned());
+        if self.credentials_provider.is_none() || names_user {
+            return ConnectionString::parse(url).map_err(|_| INVALID_URL_MESSAGE.to_owned());
         }
         // The driver reads `authSource=` only if the URL has a user, so add a placeholder. The provider supplies the
         // real one.
         let url = url.replacen("://", "://user@", 1);
-        let mut parsed = ConnectionString::parse(url).map_err(|_| WRONG.to_owned())?;
+        let mut parsed = ConnectionString::parse(url).map_err(|_| INVALID_URL_MESSAGE.to_owned())?;
         if let Some(credential) = &mut parsed.credential {
             credential.username = None;
         }
@@ -55,26 +57,26 @@ impl MongoDbOptions {
     }
 }
 
-const WRONG: &str = "invalid MongoDB URL or parameters; expected \
+const INVALID_URL_MESSAGE: &str = "invalid MongoDB URL or parameters; expected \
                      `mongodb://user:password@host:27017/database?authSource=admin`, with each special \
                      character in the credentials percent-encoded";
 
 /// Looks up the hosts of a `mongodb+srv:` URL in DNS. Runs on the keeper, since that needs tokio.
-pub(super) async fn servers(url: ConnectionString) -> Result<ClientOptions, LockError> {
+pub(super) async fn resolve_client_options(url: ConnectionString) -> Result<ClientOptions, LockError> {
     let failed = |source| LockError::store_error("mongodb+srv:", Step::Connect, "mongodb", source);
     let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
     let found = keeper.spawn(async move { ClientOptions::parse(url).await }).await;
     match found.map_err(|error| failed(StoreError::refused(error)))? {
         Ok(settings) => Ok(settings),
-        Err(error) if error::is_of_lookup(&error) => Err(failed(StoreError::refused(
+        Err(error) if error::is_dns_failure(&error) => Err(failed(StoreError::refused(
             "the DNS lookup failed or found no MongoDB servers; check the host name",
         ))),
-        Err(_) => Err(LockError::Setup { reason: WRONG.to_owned() }),
+        Err(_) => Err(LockError::Setup { reason: INVALID_URL_MESSAGE.to_owned() }),
     }
 }
 
 /// The driver would report a missing client certificate as a broken connection.
-pub(super) fn check_files(settings: &ClientOptions) -> Result<(), String> {
+pub(super) fn check_tls_files(settings: &ClientOptions) -> Result<(), String> {
     let Some(Tls::Enabled(options)) = &settings.tls else { return Ok(()) };
     for (name, path) in
         [("tlsCAFile", &options.ca_file_path), ("tlsCertificateKeyFile", &options.cert_key_file_path)]
@@ -86,7 +88,7 @@ pub(super) fn check_files(settings: &ClientOptions) -> Result<(), String> {
     Ok(())
 }
 
-fn is_plain(name: &str) -> bool {
+fn is_valid_collection_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
@@ -96,10 +98,10 @@ mod tests {
     use crate::store::support::credentials::Credentials;
 
     #[tokio::test]
-    async fn urls_are_read() {
+    async fn urls_set_connection_and_store_options() {
         let mut options = MongoDbOptions::new();
         let url = "mongodb://ann:p%40ss@one:7000,two/app?lockattr_collection=locks&lockattr_notify=true&replicaSet=rs0";
-        let settings = servers(options.read(url).unwrap()).await.unwrap();
+        let settings = resolve_client_options(options.parse_url(url).unwrap()).await.unwrap();
         assert_eq!(
             settings.hosts.iter().map(ToString::to_string).collect::<Vec<_>>(),
             ["one:7000", "two:27017"]
@@ -110,18 +112,21 @@ mod tests {
             shown.contains("one:7000") && shown.contains("app.locks") && !shown.contains("p@ss"),
             "{shown}"
         );
-        let settings = servers(MongoDbOptions::new().read("mongodb://host").unwrap()).await.unwrap();
-        assert!(MongoDbOptions::new().open(settings).connection.place().ends_with("lockattr.lockattr_lock"));
+        let settings =
+            resolve_client_options(MongoDbOptions::new().parse_url("mongodb://host").unwrap()).await.unwrap();
+        assert!(
+            MongoDbOptions::new().open(settings).connection.describe().ends_with("lockattr.lockattr_lock")
+        );
     }
 
     /// The DNS lookup itself is the driver's job, and is not tested.
     #[cfg(feature = "mongodb-srv")]
     #[test]
-    fn the_short_form_names_one_host_to_ask_for() {
+    fn an_srv_url_has_one_host_and_no_port() {
         use mongodb::options::HostInfo;
 
         let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
-        let parsed = MongoDbOptions::new().read(url).unwrap();
+        let parsed = MongoDbOptions::new().parse_url(url).unwrap();
         assert_eq!(parsed.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
         assert!(
             matches!(parsed.tls, Some(Tls::Enabled(_))) && parsed.default_database.as_deref() == Some("app")
@@ -129,20 +134,20 @@ mod tests {
         for wrong in
             ["mongodb+srv://a.example.net,b.example.net/app", "mongodb+srv://a.example.net:27017/app"]
         {
-            assert!(MongoDbOptions::new().read(wrong).is_err(), "{wrong}");
+            assert!(MongoDbOptions::new().parse_url(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn the_source_of_users_is_read_without_a_user() {
+    fn auth_source_is_parsed_without_a_user() {
         let mut options =
             MongoDbOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "x")) });
-        let parsed = options.read("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
+        let parsed = options.parse_url("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
         assert_eq!((parsed.username, parsed.source.as_deref()), (None, Some("people")));
     }
 
     #[test]
-    fn wrong_urls_are_explained_and_not_shown() {
+    fn invalid_urls_are_explained_without_leaking_secrets() {
         for (url, word) in [
             ("mongodb://ann:hunter2@host:port/app", "special character"),
             ("mongodb://ann:hunt@er2:hunter2@host/app", "special character"),
@@ -152,7 +157,7 @@ mod tests {
             #[cfg(not(feature = "mongodb-srv"))]
             ("mongodb+srv://ann:hunter2@host.net/app", "`mongodb-srv`"),
         ] {
-            let why = MongoDbOptions::new().read(url).unwrap_err();
+            let why = MongoDbOptions::new().parse_url(url).unwrap_err();
             assert!(
                 why.contains(word) && !why.contains("hunter2") && !why.contains("host.net"),
                 "{url}: {why}"

@@ -37,7 +37,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
             | "readpreferencetags"
             | "srvmaxhosts"
             | "srvservicename" => kept.push(format!("{key}={value}")),
-            _ if !UNIMPLEMENTED.contains(&&*key) && accepts(&key, value) => {
+            _ if !UNIMPLEMENTED.contains(&&*key) && driver_accepts(&key, value) => {
                 kept.push(format!("{key}={value}"));
             }
             // This may be the end of a password. If it were dropped, the password's start would be parsed as a port.
@@ -47,7 +47,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
                 ignored.push(name);
             }
             // Python writes `True`.
-            _ if accepts(&key, &lowercase) => kept.push(format!("{key}={lowercase}")),
+            _ if driver_accepts(&key, &lowercase) => kept.push(format!("{key}={lowercase}")),
             // Ignoring these only makes verification stricter.
             "tlsallowinvalidhostnames" | "sslinvalidhostnameallowed" => {
                 ignored.push(name);
@@ -80,7 +80,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
 }
 
 /// Lets the driver decide, since the result depends on its version and features. Parsing does not connect.
-fn accepts(key: &str, value: &str) -> bool {
+fn driver_accepts(key: &str, value: &str) -> bool {
     // Some parameters are only valid together with others.
     let context = match key {
         "authmechanism" => return value.parse::<mongodb::options::AuthMechanism>().is_ok(),
