@@ -16,7 +16,10 @@ pub(super) async fn check_version(connection: &Arc<Connection>) -> Result<bool, 
         return Ok(false);
     }
     // Managed services report versions such as `31+`.
-    match response.ok()?["minor"].as_str().and_then(|minor| minor.trim_end_matches('+').parse::<u32>().ok()) {
+    match response.success_body()?["minor"]
+        .as_str()
+        .and_then(|minor| minor.trim_end_matches('+').parse::<u32>().ok())
+    {
         Some(..25) => Err(StoreError::refused("the cluster is too old; use 1.25 or later").lasting()),
         minor => Ok(minor.is_some()),
     }

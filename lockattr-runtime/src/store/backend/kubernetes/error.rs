@@ -10,16 +10,16 @@ use kube_client::config::{Kubeconfig, KubeconfigError, LoadDataError};
 use crate::error::StoreError;
 
 /// For a response without `Retry-After`.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// How error messages refer to the selected cluster and user.
-pub(super) struct Entries {
+pub(super) struct ConfigEntryNames {
     pub(super) cluster: String,
     pub(super) user: String,
 }
 
-impl Entries {
-    pub(super) fn of(file: &Kubeconfig) -> Self {
+impl ConfigEntryNames {
+    pub(super) fn from_kubeconfig(file: &Kubeconfig) -> Self {
         let named = file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref());
         let context = named.and_then(|named| named.context.clone()).unwrap_or_default();
         Self {
@@ -33,32 +33,35 @@ impl Entries {
     }
 }
 
-pub(super) fn of_status(status: u16, message: &str) -> StoreError {
+pub(super) fn status_error(status: u16, message: &str) -> StoreError {
     let text = format!("the API server returned {status}: {message}");
     match status {
         // The server also returns this while its authenticator is unavailable.
         401 => StoreError::refused(format!("{text}; check the token or client certificate"))
             .not_retryable()
-            .with_retry_after(RETRY_AFTER),
+            .with_retry_after(DEFAULT_RETRY_AFTER),
         403 => StoreError::refused(format!("{text}; check the namespace's Role and quota")).lasting(),
         400 | 404 | 405 | 413 | 415 | 422 => StoreError::refused(text).lasting(),
         410 => StoreError::refused(text),
         429 => StoreError::refused(
             "the API server is throttling this client (429); give it a FlowSchema with a higher priority, or wait longer",
         )
-        .with_retry_after(RETRY_AFTER),
+        .with_retry_after(DEFAULT_RETRY_AFTER),
         _ => StoreError::unknown(text),
     }
 }
 
 /// A 403 from a server that does not report itself as ready.
-pub(super) fn of_unready(message: &str) -> StoreError {
+pub(super) fn server_not_ready_error(message: &str) -> StoreError {
     StoreError::refused(format!(
         "the API server returned 403 and may still be starting: {message}; if this persists, check the namespace's Role"
     ))
 }
 
-pub(super) fn of_kubeconfig(error: &KubeconfigError, Entries { cluster, user }: &Entries) -> String {
+pub(super) fn kubeconfig_error_message(
+    error: &KubeconfigError,
+    ConfigEntryNames { cluster, user }: &ConfigEntryNames,
+) -> String {
     // A path is not shown, because it may be a key that was pasted into the wrong field.
     let unloadable = |entry: &str, field: &str, cause: &LoadDataError| match cause {
         LoadDataError::DecodeBase64(_) => format!("{entry}: `{field}-data` is not valid base64"),
@@ -80,7 +83,10 @@ pub(super) fn of_kubeconfig(error: &KubeconfigError, Entries { cluster, user }: 
     }
 }
 
-fn of_tls(error: &RustlsTlsError, Entries { cluster, user }: &Entries) -> String {
+fn tls_error_message(
+    error: &RustlsTlsError,
+    ConfigEntryNames { cluster, user }: &ConfigEntryNames,
+) -> String {
     match error {
         // The TLS library uses the same error for our certificate as for the peer's.
         RustlsTlsError::InvalidPrivateKey(rustls::Error::InvalidCertificate(cause)) => {
@@ -115,16 +121,16 @@ fn of_tls(error: &RustlsTlsError, Entries { cluster, user }: &Entries) -> String
     }
 }
 
-pub(super) fn of_driver(error: &Error, entries: &Entries) -> StoreError {
-    let Entries { cluster, user } = entries;
+pub(super) fn driver_error(error: &Error, entries: &ConfigEntryNames) -> StoreError {
+    let ConfigEntryNames { cluster, user } = entries;
     let causes = || std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
     let cause = causes().last().map(ToString::to_string).unwrap_or_default();
     let permanent = match error {
         _ if causes().any(<dyn StdError>::is::<AuthError>) => {
             return StoreError::refused(format!("{user}: `auth-provider` failed; run `kubectl` to see why"));
         }
-        Error::InferKubeconfig(error) => of_kubeconfig(error, entries),
-        Error::RustlsTls(error) => of_tls(error, entries),
+        Error::InferKubeconfig(error) => kubeconfig_error_message(error, entries),
+        Error::RustlsTls(error) => tls_error_message(error, entries),
         Error::ProxyProtocolDisabled { .. } | Error::ProxyProtocolUnsupported { .. } => {
             format!("{cluster}: `proxy-url` is not supported; use an `http:` proxy")
         }

@@ -47,9 +47,9 @@ impl KubernetesStore {
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let url = Url::parse(url).map_err(setup)?;
-        let (config, entries) = url.config().map_err(setup)?;
+        let (config, entries) = url.load_config().map_err(setup)?;
         let connection = Arc::new(Connection::new(config, entries));
-        let location = format!("{}, namespace {}, set {}", connection.server(), url.namespace, url.set);
+        let location = format!("{}, namespace {}, set {}", connection.server(), url.namespace, url.set_name);
         if let Some(warning) = audit::tls_warning(connection.config()) {
             tracing::warn!("{warning}");
         }
@@ -94,11 +94,11 @@ impl Cells for Kubernetes {
     }
 
     async fn read(&self, key: &str) -> Result<Cell<Version>, StoreError> {
-        let response = self.connection.get(self.codec.path(key)).await?;
-        if response.is_missing() {
+        let response = self.connection.get(self.codec.lease_path(key)).await?;
+        if response.is_lease_missing() {
             return Ok(Cell::new([], None));
         }
-        codec::cell(response.ok()?, response.date)
+        codec::decode_cell(response.success_body()?, response.date)
     }
 
     async fn replace(
@@ -110,33 +110,35 @@ impl Cells for Kubernetes {
         let deletes = change.bytes().is_empty();
         let (method, path) = match (seen, deletes) {
             (None, true) => return Ok(Some(None)),
-            (None, false) => (Method::POST, self.codec.leases.clone()),
+            (None, false) => (Method::POST, self.codec.leases_path.clone()),
             // PUT would recreate a deleted Lease, whatever version it names.
-            (Some(_), false) => (Method::PATCH, self.codec.path(key)),
-            (Some(_), true) => (Method::DELETE, self.codec.path(key)),
+            (Some(_), false) => (Method::PATCH, self.codec.lease_path(key)),
+            (Some(_), true) => (Method::DELETE, self.codec.lease_path(key)),
         };
         let body = if change.only_starts_timing() {
-            codec::sighting(seen.as_deref(), change.bytes(), self.connection.clock.now())
+            codec::first_seen_patch(seen.as_deref(), change.bytes(), self.connection.clock.now())
         } else {
-            self.codec.body(key, seen.as_deref(), change)
+            self.codec.write_body(key, seen.as_deref(), change)
         };
-        let path = format!("{path}?fieldManager={}", codec::MANAGER);
+        let path = format!("{path}?fieldManager={}", codec::FIELD_MANAGER);
         let response = self.connection.request(method, path, body.to_string()).await?;
-        if response.status == 409 || response.is_missing() {
+        if response.status == 409 || response.is_lease_missing() {
             return Ok(None);
         }
-        let lease = response.ok()?;
-        Ok(Some(if deletes { None } else { Some(codec::version(lease)?) }))
+        let lease = response.success_body()?;
+        Ok(Some(if deletes { None } else { Some(codec::resource_version(lease)?) }))
     }
 
     async fn scan(&self, _: &str, _: Option<&str>, limit: usize) -> Result<Page<Version>, StoreError> {
         let (mut found, mut cursor) = (Vec::new(), String::new());
         loop {
-            let page =
-                self.connection.get(format!("{}&limit={limit}&continue={cursor}", self.codec.all())).await?;
-            for lease in page.ok()?["items"].as_array().into_iter().flatten() {
-                let Some(key) = codec::key(lease) else { continue };
-                found.push((key.to_owned(), codec::cell(lease, page.date)?));
+            let page = self
+                .connection
+                .get(format!("{}&limit={limit}&continue={cursor}", self.codec.list_path()))
+                .await?;
+            for lease in page.success_body()?["items"].as_array().into_iter().flatten() {
+                let Some(key) = codec::decode_key(lease) else { continue };
+                found.push((key.to_owned(), codec::decode_cell(lease, page.date)?));
             }
             match page.body["metadata"]["continue"].as_str() {
                 None | Some("") => return Ok(found),

@@ -6,17 +6,17 @@ use std::time::Duration;
 use http_body_util::BodyExt as _;
 use k8s_openapi::serde_json::{self, Value};
 
-use super::codec::{self, Codec, FREED};
+use super::codec::{self, Codec, FREED_LABEL};
 use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// A dead connection looks like an idle one, so the watch is reopened after this time.
-const LIFETIME: Duration = Duration::from_secs(120);
+const REOPEN_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Sends notifications until the watch ends, and returns the reason.
 pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: Broadcast) -> StoreError {
-    match tokio::time::timeout(LIFETIME, receive(&connection, &codec, &wakeups)).await {
+    match tokio::time::timeout(REOPEN_INTERVAL, receive(&connection, &codec, &wakeups)).await {
         Ok(Err(error)) => error,
         _ => StoreError::refused("the watch has ended"),
     }
@@ -24,11 +24,13 @@ pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: B
 
 async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcast) -> Result<(), StoreError> {
     // Without a version to start from, the server would first send every free Lease.
-    let version = codec::version(connection.get(format!("{}?limit=1", codec.leases)).await?.ok()?)?;
-    let path = format!("{},{FREED}%3Dtrue&watch=1&resourceVersion={version}", codec.all());
+    let version = codec::resource_version(
+        connection.get(format!("{}?limit=1", codec.leases_path)).await?.success_body()?,
+    )?;
+    let path = format!("{},{FREED_LABEL}%3Dtrue&watch=1&resourceVersion={version}", codec.list_path());
     let mut response = connection.stream(&path).await?;
     if !response.status().is_success() {
-        return Err(super::error::of_status(response.status().as_u16(), "cannot watch"));
+        return Err(super::error::status_error(response.status().as_u16(), "cannot watch"));
     }
     wakeups.notify_lagged();
     let mut buffer = Vec::new();
@@ -37,7 +39,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcas
         while let Some(end) = buffer.iter().position(|&byte| byte == b'\n') {
             let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
             // A Lease that is acquired again leaves the selection, which is reported as a deletion.
-            if let Some(key) = codec::key(&event["object"]).filter(|_| event["type"] != "DELETED") {
+            if let Some(key) = codec::decode_key(&event["object"]).filter(|_| event["type"] != "DELETED") {
                 wakeups.notify_freed(&key.into());
             }
         }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::credentials::Credentials;
 use crate::error::StoreError;
-use crate::store::backend::kubernetes::error::{Entries, of_driver};
+use crate::store::backend::kubernetes::error::{ConfigEntryNames, driver_error};
 use crate::store::dispatch::{self, Priority};
 use crate::store::support::stall::StallDetector;
 
@@ -28,9 +28,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PROBES: usize = 8;
 
-pub(super) struct Clients {
+pub(super) struct ClientCache {
     pub(super) config: Config,
-    entries: Arc<Entries>,
+    entry_names: Arc<ConfigEntryNames>,
     current: Mutex<Option<Client>>,
     /// Locked during a reload. Holds the earliest time for the next one in the background.
     next_refresh: Arc<AsyncMutex<Option<Instant>>>,
@@ -44,22 +44,27 @@ pub(super) struct Client {
 
 struct Pool {
     driver: kube_client::Client,
-    entries: Arc<Entries>,
+    entry_names: Arc<ConfigEntryNames>,
     stalls: StallDetector,
     is_being_replaced: AtomicBool,
 }
 
 /// Why credentials are loaded.
 #[derive(Clone, Copy, PartialEq)]
-enum Reason {
+enum ReloadReason {
     Expiry,
     /// The cause may also be a client certificate, whose file only a new pool reads.
     Rejection,
 }
 
-impl Clients {
-    pub(super) fn new(config: Config, entries: Entries) -> Self {
-        Self { config, entries: Arc::new(entries), current: Mutex::default(), next_refresh: Arc::default() }
+impl ClientCache {
+    pub(super) fn new(config: Config, entries: ConfigEntryNames) -> Self {
+        Self {
+            config,
+            entry_names: Arc::new(entries),
+            current: Mutex::default(),
+            next_refresh: Arc::default(),
+        }
     }
 
     fn current(&self) -> MutexGuard<'_, Option<Client>> {
@@ -67,29 +72,31 @@ impl Clients {
     }
 
     pub(super) async fn get(self: &Arc<Self>) -> Result<Client, StoreError> {
-        let Some(client) = self.current().clone() else { return self.reload(None, Reason::Expiry).await };
+        let Some(client) = self.current().clone() else {
+            return self.reload(None, ReloadReason::Expiry).await;
+        };
         if client.credentials.is_expired() {
-            return self.replace_credentials(client, Reason::Expiry).await;
+            return self.replace_credentials(client, ReloadReason::Expiry).await;
         }
         if client.credentials.is_expiring()
             && let Ok(next_refresh) = Arc::clone(&self.next_refresh).try_lock_owned()
             && next_refresh.is_none_or(|at| at <= Instant::now())
         {
             // A failure is reported once the credentials have expired.
-            tokio::spawn(Arc::clone(self).load(next_refresh, Reason::Expiry));
+            tokio::spawn(Arc::clone(self).load(next_refresh, ReloadReason::Expiry));
         }
         Ok(client)
     }
 
     /// The client with which to repeat a request after a 401.
     pub(super) async fn reauthenticate(self: &Arc<Self>, rejected: Client) -> Result<Client, StoreError> {
-        self.replace_credentials(rejected, Reason::Rejection).await
+        self.replace_credentials(rejected, ReloadReason::Rejection).await
     }
 
     async fn replace_credentials(
         self: &Arc<Self>,
         old: Client,
-        reason: Reason,
+        reason: ReloadReason,
     ) -> Result<Client, StoreError> {
         let reload = self.reload(Some(&old), reason);
         if !matches!(Priority::current(), Priority::Renewal) {
@@ -101,7 +108,11 @@ impl Clients {
     }
 
     /// Loads new credentials, unless another request has replaced those of `old`.
-    async fn reload(self: &Arc<Self>, old: Option<&Client>, reason: Reason) -> Result<Client, StoreError> {
+    async fn reload(
+        self: &Arc<Self>,
+        old: Option<&Client>,
+        reason: ReloadReason,
+    ) -> Result<Client, StoreError> {
         let next_refresh = Arc::clone(&self.next_refresh).lock_owned().await;
         let is_new =
             |client: &Client| old.is_none_or(|old| !Arc::ptr_eq(&old.credentials, &client.credentials));
@@ -116,13 +127,14 @@ impl Clients {
     async fn load(
         self: Arc<Self>,
         mut next_refresh: OwnedMutexGuard<Option<Instant>>,
-        reason: Reason,
+        reason: ReloadReason,
     ) -> Result<Client, StoreError> {
         let this = Arc::clone(&self);
         let task = spawn_blocking(move || {
             let old = this.current().clone().map(|client| client.credentials);
-            let new = Credentials::load(&this.config.auth_info, &this.entries.user, old.as_deref())?;
-            let keeps_pool = reason == Reason::Expiry && old.is_some_and(|old| old.identity == new.identity);
+            let new = Credentials::load(&this.config.auth_info, &this.entry_names.user, old.as_deref())?;
+            let keeps_pool =
+                reason == ReloadReason::Expiry && old.is_some_and(|old| old.identity == new.identity);
             let pool = if keeps_pool { None } else { Some(this.new_pool(&new)?) };
             Ok::<_, StoreError>((Arc::new(new), pool))
         });
@@ -140,8 +152,8 @@ impl Clients {
     fn new_pool(&self, credentials: &Credentials) -> Result<Arc<Pool>, StoreError> {
         let driver = kube_client::Client::try_from(credentials.apply(self.config.clone()));
         Ok(Arc::new(Pool {
-            driver: driver.map_err(|error| of_driver(&error, &self.entries))?,
-            entries: Arc::clone(&self.entries),
+            driver: driver.map_err(|error| driver_error(&error, &self.entry_names))?,
+            entry_names: Arc::clone(&self.entry_names),
             stalls: StallDetector::default(),
             is_being_replaced: AtomicBool::new(false),
         }))
@@ -154,7 +166,7 @@ impl Clients {
         }
         let (this, stalled) = (Arc::clone(self), stalled.clone());
         tokio::spawn(async move {
-            if let Some(pool) = Arc::clone(&this).working_pool(stalled.credentials).await
+            if let Some(pool) = Arc::clone(&this).find_working_pool(stalled.credentials).await
                 && let Some(client) = this.current().as_mut()
                 && Arc::ptr_eq(&client.pool, &stalled.pool)
             {
@@ -165,7 +177,7 @@ impl Clients {
         });
     }
 
-    async fn working_pool(self: Arc<Self>, credentials: Arc<Credentials>) -> Option<Arc<Pool>> {
+    async fn find_working_pool(self: Arc<Self>, credentials: Arc<Credentials>) -> Option<Arc<Pool>> {
         let task =
             spawn_blocking(move || self.new_pool(&credentials).map(|pool| Client { credentials, pool }));
         let (client, mut probes) = (task.await.ok()?.ok()?, JoinSet::new());
@@ -202,7 +214,7 @@ impl Client {
         }
         let request = request.header(header::USER_AGENT, "lockattr").body(Vec::from(body).into());
         let response = self.pool.driver.send(request.map_err(StoreError::refused)?).await;
-        response.map_err(|error| of_driver(&error, &self.pool.entries))
+        response.map_err(|error| driver_error(&error, &self.pool.entry_names))
     }
 
     /// Whether the API server responds. A load balancer without a backend returns a server error.

@@ -14,9 +14,9 @@ use kube_client::config::{AuthInfo, ExecConfig, ExecInteractiveMode};
 use crate::error::StoreError;
 
 /// How many seconds before their expiry credentials are refreshed.
-const REFRESH_MARGIN: i64 = 60;
+const REFRESH_MARGIN_SECS: i64 = 60;
 /// For how many seconds the contents of a token file are used.
-const FILE_LIFETIME: i64 = 60 + REFRESH_MARGIN;
+const TOKEN_FILE_TTL_SECS: i64 = 60 + REFRESH_MARGIN_SECS;
 
 #[derive(Default)]
 pub(super) struct Credentials {
@@ -43,7 +43,8 @@ impl Credentials {
     }
 
     fn from_file(path: &str, entry: &str, previous: Option<&Self>) -> Result<Self, StoreError> {
-        let authorization = match (std::fs::read_to_string(path).map(|token| bearer(&token)), previous) {
+        let authorization = match (std::fs::read_to_string(path).map(|token| bearer_header(&token)), previous)
+        {
             // The file is being rewritten, or was removed after the start to limit its exposure.
             (Ok(None) | Err(_), Some(previous)) => previous.authorization.clone(),
             (Ok(authorization), _) => authorization,
@@ -52,7 +53,7 @@ impl Credentials {
                 return Err(StoreError::refused(text).not_retryable());
             }
         };
-        Ok(Self { authorization, identity: None, expires: Some(now() + FILE_LIFETIME) })
+        Ok(Self { authorization, identity: None, expires: Some(unix_seconds_now() + TOKEN_FILE_TTL_SECS) })
     }
 
     /// No error quotes the plugin's arguments or output, which may be secret.
@@ -61,7 +62,7 @@ impl Credentials {
             |problem: String| StoreError::refused(format!("{entry}: the credential plugin {problem}"));
         let program =
             exec.command.as_ref().ok_or_else(|| failure("has no `command`".into()).not_retryable())?;
-        let output = command(program, exec).output();
+        let output = plugin_command(program, exec).output();
         let output =
             output.map_err(|error| failure(format!("`{program}` cannot be run: {error}")).not_retryable())?;
         if !output.status.success() {
@@ -76,7 +77,7 @@ impl Credentials {
         let field = |name: &str| status.get(name)?.as_str().filter(|text| !text.is_empty());
         let pem = |name: &str| field(name).map(str::to_owned);
         let expires = field("expirationTimestamp").map(str::parse::<Timestamp>).transpose().ok()?;
-        let authorization = field("token").and_then(bearer);
+        let authorization = field("token").and_then(bearer_header);
         let identity = pem("clientCertificateData").zip(pem("clientKeyData"));
         // Empty credentials would replace valid ones for good: anonymous requests get no 401 that reloads them.
         let is_usable = authorization.is_some() || identity.is_some();
@@ -84,11 +85,11 @@ impl Credentials {
     }
 
     pub(super) fn is_expiring(&self) -> bool {
-        self.expires.is_some_and(|expires| expires <= now() + REFRESH_MARGIN)
+        self.expires.is_some_and(|expires| expires <= unix_seconds_now() + REFRESH_MARGIN_SECS)
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.expires.is_some_and(|expires| expires <= now())
+        self.expires.is_some_and(|expires| expires <= unix_seconds_now())
     }
 
     /// The configuration for a driver that uses this identity, and loads no rotating credentials itself.
@@ -103,7 +104,7 @@ impl Credentials {
     }
 }
 
-fn command(program: &str, exec: &ExecConfig) -> Command {
+fn plugin_command(program: &str, exec: &ExecConfig) -> Command {
     let is_interactive = exec.interactive_mode != Some(ExecInteractiveMode::Never);
     let mut spec = json!({ "interactive": is_interactive });
     if let Some(cluster) = &exec.cluster {
@@ -120,13 +121,13 @@ fn command(program: &str, exec: &ExecConfig) -> Command {
 }
 
 /// Returns `None` for a blank token.
-fn bearer(token: &str) -> Option<HeaderValue> {
+fn bearer_header(token: &str) -> Option<HeaderValue> {
     let token = Some(token.trim().replace(char::is_control, "")).filter(|token| !token.is_empty())?;
     let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
     header.set_sensitive(true);
     Some(header)
 }
 
-fn now() -> i64 {
+fn unix_seconds_now() -> i64 {
     Timestamp::now().as_second()
 }

@@ -13,20 +13,20 @@ use k8s_openapi::jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use k8s_openapi::serde_json::{self, Value};
 use kube_client::{Config, client::Body};
 
-use self::client::{Client, Clients};
-use super::error::{Entries, of_status, of_unready};
+use self::client::{Client, ClientCache};
+use super::error::{ConfigEntryNames, server_not_ready_error, status_error};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Limits};
 use crate::store::rules::server_clock::ServerClock;
 
 /// Longer than the locker's own five seconds.
-const TIMEOUT: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Each request in flight needs a connection, and an API server gains nothing from more.
 const LIMITS: Limits = Limits { releases: 32, others: 32, ..Limits::MULTIPLEXED };
 
 pub(super) struct Connection {
     pub(super) clock: Arc<ServerClock>,
-    clients: Arc<Clients>,
+    clients: Arc<ClientCache>,
     pub(super) dispatcher: Dispatcher,
 }
 
@@ -38,10 +38,10 @@ pub(super) struct Response {
 }
 
 impl Response {
-    pub(super) fn ok(&self) -> Result<&Value, StoreError> {
+    pub(super) fn success_body(&self) -> Result<&Value, StoreError> {
         match self.status {
             200..=202 if self.body.is_object() => Ok(&self.body),
-            status => Err(match (of_status(status, self.message()), self.retry_after) {
+            status => Err(match (status_error(status, self.message()), self.retry_after) {
                 (error, Some(delay)) => error.with_retry_after(delay),
                 (error, None) => error,
             }),
@@ -53,19 +53,19 @@ impl Response {
     }
 
     /// A 404 for the namespace or from a proxy says nothing about the Lease.
-    pub(super) fn is_missing(&self) -> bool {
+    pub(super) fn is_lease_missing(&self) -> bool {
         self.status == 404 && self.body["details"]["kind"] == "leases"
     }
 }
 
 impl Connection {
-    pub(super) fn new(mut config: Config, entries: Entries) -> Self {
+    pub(super) fn new(mut config: Config, entries: ConfigEntryNames) -> Self {
         // The driver panics if two providers are compiled in and neither is installed.
         #[cfg(feature = "kubernetes")]
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
         rustls::crypto::ring::default_provider().install_default().ok();
         config.default_retry = false;
-        let clients = Arc::new(Clients::new(config, entries));
+        let clients = Arc::new(ClientCache::new(config, entries));
         Self { clock: Arc::default(), clients, dispatcher: Dispatcher::new(LIMITS) }
     }
 
@@ -105,7 +105,7 @@ impl Connection {
                     // A starting server denies everything until it has loaded the Roles, even this check.
                     let readiness = this.attempt(&client, &Method::GET, "/readyz", "").await;
                     if readiness.ok().is_none_or(|readiness| matches!(readiness.status, 403 | 500..)) {
-                        return Err(of_unready(response.message()));
+                        return Err(server_not_ready_error(response.message()));
                     }
                     this.attempt(&client, &method, &path, &body).await
                 }
@@ -140,10 +140,11 @@ impl Connection {
             Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date, retry_after })
         };
         let reconnect = || self.clients.reconnect(client);
-        let response = tokio::time::timeout(TIMEOUT, client.stalls().watch(exchange, reconnect)).await;
+        let response =
+            tokio::time::timeout(RESPONSE_TIMEOUT, client.stalls().watch(exchange, reconnect)).await;
         response.map_err(|_| {
             reconnect();
-            StoreError::unknown(format!("no response within {TIMEOUT:?}"))
+            StoreError::unknown(format!("no response within {RESPONSE_TIMEOUT:?}"))
         })?
     }
 }

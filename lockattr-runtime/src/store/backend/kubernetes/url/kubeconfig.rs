@@ -9,25 +9,25 @@ use kube_client::Config;
 use kube_client::config::Kubeconfig;
 use serde_saphyr::DuplicateKeyPolicy;
 
-use crate::store::backend::kubernetes::error::{Entries, of_kubeconfig};
+use crate::store::backend::kubernetes::error::{ConfigEntryNames, kubeconfig_error_message};
 
 /// Unlike `Config::infer`, never falls back from a broken kubeconfig to what may be another cluster.
-pub(super) fn load(path: Option<&str>, context: Option<&str>) -> Result<(Config, Entries), String> {
+pub(super) fn load(path: Option<&str>, context: Option<&str>) -> Result<(Config, ConfigEntryNames), String> {
     let is_set = |name| var_os(name).is_some_and(|value| !value.is_empty());
     let mut file = match path {
         Some(path) => merge(&[path.into()])?,
         None if context.is_none() && !is_set("KUBECONFIG") && is_set("KUBERNETES_SERVICE_HOST") => {
             let config = Config::incluster();
             let config = config.map_err(|error| format!("{error}; enable `automountServiceAccountToken`"))?;
-            return Ok((config, Entries::in_cluster()));
+            return Ok((config, ConfigEntryNames::in_cluster()));
         }
         None => merge(&default_paths())?,
     };
     file.current_context = context.map(str::to_owned).or(file.current_context);
-    let entries = Entries::of(&file);
+    let entries = ConfigEntryNames::from_kubeconfig(&file);
     let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
-    let mut config = Config::try_from(file).map_err(|error| of_kubeconfig(&error, &entries))?;
+    let mut config = Config::try_from(file).map_err(|error| kubeconfig_error_message(&error, &entries))?;
     // The driver panics without a scheme.
     if !matches!(config.cluster_url.scheme_str(), Some("http" | "https")) {
         return Err(format!("{}: `server` must start with `https://` or `http://`", entries.cluster));
@@ -130,7 +130,7 @@ fn normalize_fields(fields: &mut Map<String, Value>, directory: &Path) {
                 "certificate-authority" | "client-certificate" | "client-key" | "tokenFile",
                 Value::String(path),
             ) => resolve(path, directory),
-            ("command", Value::String(command)) if is_beside_kubeconfig(command.as_ref(), directory) => {
+            ("command", Value::String(command)) if is_relative_to_kubeconfig(command.as_ref(), directory) => {
                 resolve(command, directory);
             }
             _ => {}
@@ -144,7 +144,7 @@ fn is_unset(value: &Value) -> bool {
 }
 
 /// A bare name is looked up in `PATH`. A path that only exists in the working directory is also left alone.
-fn is_beside_kubeconfig(command: &Path, directory: &Path) -> bool {
+fn is_relative_to_kubeconfig(command: &Path, directory: &Path) -> bool {
     command.components().count() > 1 && (directory.join(command).exists() || !command.exists())
 }
 

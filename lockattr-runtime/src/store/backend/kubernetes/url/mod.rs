@@ -4,27 +4,30 @@ mod kubeconfig;
 
 use kube_client::Config;
 
-use super::error::Entries;
+use super::error::ConfigEntryNames;
 use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
 
-const FORM: &str = "use `kubernetes://NAMESPACE` or `kubernetes://NAMESPACE/SET`, with up to 63 lowercase letters, digits \
+const INVALID_URL_MESSAGE: &str = "use `kubernetes://NAMESPACE` or `kubernetes://NAMESPACE/SET`, with up to 63 lowercase letters, digits \
                     and hyphens in each name; the server and credentials come from the pod or a kubeconfig";
 
 pub(crate) struct Url {
     pub(super) namespace: String,
-    pub(super) set: String,
+    pub(super) set_name: String,
     kubeconfig: Option<String>,
     context: Option<String>,
 }
 
 impl Url {
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
-        let (scheme, rest) = url.trim().split_once("://").ok_or(FORM)?;
+        let (scheme, rest) = url.trim().split_once("://").ok_or(INVALID_URL_MESSAGE)?;
         let (names, query) = split::at_query(rest);
         let (namespace, set) = names.split_once('/').unwrap_or((names, ""));
         let set = if set.is_empty() { "lockattr" } else { set };
-        if !scheme.eq_ignore_ascii_case("kubernetes") || label(namespace) != namespace || label(set) != set {
-            return Err(FORM.to_owned());
+        if !scheme.eq_ignore_ascii_case("kubernetes")
+            || to_dns_label(namespace) != namespace
+            || to_dns_label(set) != set
+        {
+            return Err(INVALID_URL_MESSAGE.to_owned());
         }
         let (mut kubeconfig, mut context) = (None, None);
         for (name, value) in split::parameters(query) {
@@ -34,16 +37,16 @@ impl Url {
                 _ => return Err(unknown_parameter_error(url, name, "`kubeconfig` and `context`, once each")),
             }
         }
-        Ok(Self { namespace: namespace.to_owned(), set: set.to_owned(), kubeconfig, context })
+        Ok(Self { namespace: namespace.to_owned(), set_name: set.to_owned(), kubeconfig, context })
     }
 
-    pub(super) fn config(&self) -> Result<(Config, Entries), String> {
+    pub(super) fn load_config(&self) -> Result<(Config, ConfigEntryNames), String> {
         kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())
     }
 }
 
 /// Turns `text` into a DNS label. A valid label is unchanged.
-pub(super) fn label(text: &str) -> String {
+pub(super) fn to_dns_label(text: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     match text.chars().take(63).map(plain).collect::<String>().trim_matches('-') {
         "" => "key".to_owned(),
