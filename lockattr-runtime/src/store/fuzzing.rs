@@ -81,14 +81,14 @@ pub fn group_label(label: &str) {
 
 /// Parses the fields of a Redis record, and applies every request to it.
 pub fn redis_record(fields: &[redis::Value]) {
-    if let Ok(record) = records::entry(fields) {
+    if let Ok(record) = records::decode_record(fields) {
         records_after_each_request(&record, AT);
     }
 }
 
 /// Parses a Pub/Sub message to waiters.
 pub fn redis_message(message: &str) {
-    codec::told(message);
+    codec::decode_message(message);
 }
 
 /// Parses the MongoDB document of the key `k`, and applies every request to it.

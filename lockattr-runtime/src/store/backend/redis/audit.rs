@@ -14,15 +14,15 @@ use crate::store::support::tls;
 
 /// What an audit needs besides the server's `INFO`.
 #[derive(Clone, Copy, Debug, Default)]
-struct Setting {
+struct AuditContext {
     /// The server is Amazon `MemoryDB`, whose transaction log does not show in `INFO`.
     is_memorydb: bool,
     /// The store uses the whole cluster that the server belongs to, so no key is rejected.
-    is_node: bool,
+    uses_whole_cluster: bool,
     /// How many replicas its Sentinels know (including unreachable ones), or its cluster knows (excluding them).
-    known: u32,
+    known_replicas: u32,
     /// How many replicas must acknowledge a grant.
-    demanded: u32,
+    required_replicas: u32,
 }
 
 /// Audits the server, or all primaries of a cluster. The weakest determines the level.
@@ -32,7 +32,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
         let server = request::info(&node).await?;
         node.eviction.update_policy(&server);
         let known = match connection.endpoint.sentinels() {
-            Some(sentinels) => watched(&node, Arc::clone(sentinels)).await?,
+            Some(sentinels) => sentinel_replica_count(&node, Arc::clone(sentinels)).await?,
             None => Ok(replicas),
         };
         let known = known.unwrap_or_else(|why| {
@@ -45,7 +45,15 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
         });
         let is_memorydb = connection.endpoint.is_memorydb();
         let is_node = matches!(connection.endpoint.topology, Topology::Cluster(_));
-        let audit = of_server(&server, Setting { is_memorydb, is_node, known, demanded: node.replicas() });
+        let audit = audit_server(
+            &server,
+            AuditContext {
+                is_memorydb,
+                uses_whole_cluster: is_node,
+                known_replicas: known,
+                required_replicas: node.replicas(),
+            },
+        );
         all.level = all.level.min(audit.level);
         for finding in audit.findings {
             if !all.findings.contains(&finding) {
@@ -60,13 +68,16 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
 }
 
 /// How many replicas the Sentinels know, or why the query failed.
-async fn watched(node: &Node, sentinels: Arc<Sentinels>) -> Result<Result<u32, String>, StoreError> {
+async fn sentinel_replica_count(
+    node: &Node,
+    sentinels: Arc<Sentinels>,
+) -> Result<Result<u32, String>, StoreError> {
     // The keeper has timers, which the caller's executor may lack.
     let known = node.keeper().map_err(StoreError::refused)?.spawn(async move { sentinels.replicas().await });
     known.await.map_err(StoreError::refused)
 }
 
-fn of_server(server: &ServerInfo, context: Setting) -> Audit {
+fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
     let is_memorydb = context.is_memorydb;
     let mut findings = Vec::new();
     let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
@@ -75,13 +86,13 @@ fn of_server(server: &ServerInfo, context: Setting) -> Audit {
              and grant the user `+info`";
         return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
     }
-    for (field, question) in unanswered(server, is_memorydb) {
+    for (field, question) in invalid_info_fields(server, is_memorydb) {
         let text = format!(
             "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
         );
         add_finding(Level::None, text);
     }
-    if let Some(why) = server.eviction() {
+    if let Some(why) = server.eviction_risk() {
         add_finding(Level::None, why);
     }
     if is_memorydb {
@@ -109,13 +120,13 @@ fn of_server(server: &ServerInfo, context: Setting) -> Audit {
                 .to_owned(),
         );
     }
-    if server.is_cluster() && !context.is_node {
+    if server.is_cluster() && !context.uses_whole_cluster {
         let text = "the server is a Redis Cluster node and rejects other nodes' keys; use `redis+cluster:`";
         add_finding(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
-    } else if !is_memorydb && let Some((level, text)) = replication(server, context) {
+    } else if !is_memorydb && let Some((level, text)) = replication_finding(server, context) {
         add_finding(level, text);
     }
-    if context.is_node && context.demanded > 0 && !is_memorydb {
+    if context.uses_whole_cluster && context.required_replicas > 0 && !is_memorydb {
         let text = "`replicas` does not cover a failover during resharding: Redis does not replicate a slot's migration \
              state, so a promoted replica may grant a key that has moved and is still held; reshard while no locks are \
              held, and finish an interrupted resharding with `redis-cli --cluster fix`";
@@ -130,8 +141,8 @@ fn of_server(server: &ServerInfo, context: Setting) -> Audit {
 }
 
 /// The fields that are missing or have an unknown value, each with the question that it leaves open.
-fn unanswered(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
-    const RESTART: &str = "held locks survive a restart";
+fn invalid_info_fields(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
+    const RESTART_QUESTION: &str = "held locks survive a restart";
     let mut open = Vec::new();
     let mut check = |field, is_valid: fn(&str) -> bool, question| {
         if !is_valid(server.field(field)) {
@@ -140,9 +151,9 @@ fn unanswered(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'st
     };
     check("maxmemory_policy", |policy| !policy.is_empty(), "the server evicts held locks");
     if !is_memorydb {
-        check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART);
+        check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART_QUESTION);
         if server.field("aof_enabled") == "1" {
-            check("aof_last_write_status", |status| matches!(status, "ok" | "err"), RESTART);
+            check("aof_last_write_status", |status| matches!(status, "ok" | "err"), RESTART_QUESTION);
         }
         check("connected_slaves", |count| count.parse::<u32>().is_ok(), "a failover may lose locks");
     }
@@ -152,9 +163,9 @@ fn unanswered(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'st
 /// The finding about failover; `None` without replicas.
 ///
 /// `WAIT` counts replicas without naming them, so the promoted one is only certain to have a grant if all of them do.
-fn replication(
+fn replication_finding(
     server: &ServerInfo,
-    Setting { known, demanded: required_replicas, is_node, .. }: Setting,
+    AuditContext { known_replicas: known, required_replicas, uses_whole_cluster: is_node, .. }: AuditContext,
 ) -> Option<(Level, String)> {
     let connected = server.field("connected_slaves").parse().unwrap_or_default();
     let replicas = known.max(connected);
@@ -194,14 +205,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_single_durable_server_reaches_all() {
+    fn a_single_durable_server_gets_the_highest_level() {
         let server = ServerInfo::durable(&[]);
-        assert_eq!(server.refusal(), None);
-        assert_eq!(of_server(&server, Setting::default()).level, Level::P2);
+        assert_eq!(server.rejection_reason(), None);
+        assert_eq!(audit_server(&server, AuditContext::default()).level, Level::P2);
     }
 
     #[test]
-    fn what_may_forget_reaches_nothing_and_is_named() {
+    fn settings_that_may_lose_locks_are_reported_with_level_none() {
         for (changes, word) in [
             (&[("aof_enabled", "0")][..], "append-only"),
             (&[("aof_last_write_status", "err")], "append-only"),
@@ -214,7 +225,7 @@ mod tests {
             (&[("connected_slaves", "")], "`connected_slaves`"),
             (&[("maxmemory", "1048576"), ("maxmemory_policy", "allkeys-lfu")], "allkeys-lfu"),
         ] {
-            let audit = of_server(&ServerInfo::durable(changes), Setting::default());
+            let audit = audit_server(&ServerInfo::durable(changes), AuditContext::default());
             assert_eq!(audit.level, Level::None, "{word}");
             assert!(
                 audit.findings.iter().any(|f| f.level == Level::None && f.text.contains(word)),
@@ -233,17 +244,22 @@ mod tests {
             ("0", 0, 1, Level::P2, "acquisitions fail"),
         ] {
             let server = ServerInfo::durable(&[("connected_slaves", connected)]);
-            let audit =
-                of_server(&server, Setting { known, demanded: required_replicas, ..Setting::default() });
+            let audit = audit_server(
+                &server,
+                AuditContext { known_replicas: known, required_replicas, ..AuditContext::default() },
+            );
             assert_eq!(audit.level, level, "{connected} {known} {required_replicas}");
             assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{audit:?}");
         }
     }
 
     #[test]
-    fn replicas_are_not_promised_to_cover_resharding() {
+    fn audit_warns_that_replicas_do_not_cover_resharding() {
         let server = ServerInfo::durable(&[("cluster_enabled", "1"), ("connected_slaves", "1")]);
-        let audit = of_server(&server, Setting { is_node: true, demanded: 1, ..Setting::default() });
+        let audit = audit_server(
+            &server,
+            AuditContext { uses_whole_cluster: true, required_replicas: 1, ..AuditContext::default() },
+        );
         assert!(
             audit.findings.iter().any(|finding| finding.text.contains("failover during resharding")),
             "{audit:?}"
@@ -251,17 +267,23 @@ mod tests {
     }
 
     #[test]
-    fn the_log_of_memorydb_counts() {
+    fn memorydb_is_durable_without_an_append_only_file() {
         let server =
             ServerInfo::durable(&[("aof_enabled", "0"), ("connected_slaves", "1"), ("cluster_enabled", "1")]);
-        assert_eq!(of_server(&server, Setting::default()).level, Level::None);
-        assert_eq!(of_server(&server, Setting { is_memorydb: true, ..Setting::default() }).level, Level::P2);
+        assert_eq!(audit_server(&server, AuditContext::default()).level, Level::None);
+        assert_eq!(
+            audit_server(&server, AuditContext { is_memorydb: true, ..AuditContext::default() }).level,
+            Level::P2
+        );
     }
 
     #[test]
-    fn a_node_of_a_cluster_refuses_keys_unless_all_nodes_are_used() {
+    fn a_cluster_node_passes_only_if_the_whole_cluster_is_used() {
         let server = ServerInfo::durable(&[("cluster_enabled", "1")]);
-        let level = |is_node| of_server(&server, Setting { is_node, ..Setting::default() }).level;
+        let level = |is_node| {
+            audit_server(&server, AuditContext { uses_whole_cluster: is_node, ..AuditContext::default() })
+                .level
+        };
         assert_eq!((level(false), level(true)), (Level::None, Level::P2));
     }
 }

@@ -37,19 +37,19 @@ pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
     put_owner(command, lease.owner);
     command.arg(micros(lease.ttl));
     put_holder(command, &lease.holder);
-    put_rules(command, rules(lease));
+    put_lease_args(command, lease_args(lease));
 }
 
 /// The lock delay, number of tokens, token floor, window and window offset.
-pub(super) type Rules = [u64; 5];
+pub(super) type LeaseArgs = [u64; 5];
 
-pub(super) fn rules(lease: &Lease) -> Rules {
+pub(super) fn lease_args(lease: &Lease) -> LeaseArgs {
     let window = lease.once_per.map_or(0, |window| micros(window).max(1));
     let (tokens, floor) = (lease.tokens.max(1).into(), lease.token_floor.unwrap_or_default());
-    [micros_up(lease.lock_delay), tokens, floor, window, micros(lease.window_offset)]
+    [micros_ceil(lease.lock_delay), tokens, floor, window, micros(lease.window_offset)]
 }
 
-pub(super) fn put_rules(command: &mut Cmd, [delay, tokens, floor, window, offset]: Rules) {
+pub(super) fn put_lease_args(command: &mut Cmd, [delay, tokens, floor, window, offset]: LeaseArgs) {
     if (delay, tokens, floor, window) == (0, 1, 0, 0) {
         command.arg("");
     } else if offset == 0 {
@@ -64,7 +64,7 @@ pub(super) fn micros(span: Duration) -> u64 {
 }
 
 /// Rounds up: a time that keeps other holders out must not become shorter.
-pub(super) fn micros_up(span: Duration) -> u64 {
+pub(super) fn micros_ceil(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
@@ -78,59 +78,62 @@ pub(super) fn put_holder(command: &mut Cmd, holder: &Holder) {
     }
 }
 
-pub(super) fn read(text: &str) -> Arc<Holder> {
+pub(super) fn parse_holder(text: &str) -> Arc<Holder> {
     let mut lines = text.splitn(3, '\n');
     let mut next = || lines.next().unwrap_or_default();
     let (host, pid, label) = (next(), next(), next());
     Arc::new(Holder::new(host, pid.parse().unwrap_or_default(), label))
 }
 
-pub(super) fn acquired(response: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
     if let (Value::Int(token @ 1..), [lease]) = (response, leases) {
-        let tokens = vec![FencingToken::new(positive(*token)?)];
+        let tokens = vec![FencingToken::new(to_u64(*token)?)];
         return Ok(AcquiredMany::Granted { tokens, remaining: Duration::from_micros(micros(lease.ttl)) });
     }
-    let items = array(response)?;
+    let items = as_array(response)?;
     let index = |items: &[Value]| {
-        size(number(items, 1)?)?.checked_sub(1).filter(|index| *index < leases.len()).ok_or_else(unexpected)
+        to_usize(u64_at(items, 1)?)?
+            .checked_sub(1)
+            .filter(|index| *index < leases.len())
+            .ok_or_else(unexpected_response)
     };
-    match first(items)? {
+    match status_code(items)? {
         1 => {
             let end = leases.len() + 2;
             let tokens: Result<_, StoreError> =
-                (2..end).map(|at| number(items, at).map(FencingToken::new)).collect();
+                (2..end).map(|at| u64_at(items, at).map(FencingToken::new)).collect();
             for (lease, at) in leases.iter().zip(end..items.len()) {
-                if let Some(before) = known(items, at)? {
+                if let Some(before) = holder_at(items, at)? {
                     lease.remark(Remark::TakenOver(before));
                 }
             }
-            Ok(AcquiredMany::Granted { tokens: tokens?, remaining: span(items, 1)? })
+            Ok(AcquiredMany::Granted { tokens: tokens?, remaining: duration_at(items, 1)? })
         }
         0 => {
-            let holder = Some(text(items, 3)?).filter(|text| !text.is_empty());
+            let holder = Some(string_at(items, 3)?).filter(|text| !text.is_empty());
             if let (Some(lease), 6) = (leases.get(index(items)?), items.len()) {
-                lease.remark(Remark::WindowUsed(known(items, 5)?));
+                lease.remark(Remark::WindowUsed(holder_at(items, 5)?));
             }
             Ok(AcquiredMany::Taken {
                 index: index(items)?,
-                remaining: span(items, 2)?,
-                holder: holder.as_deref().map(read),
+                remaining: duration_at(items, 2)?,
+                holder: holder.as_deref().map(parse_holder),
             })
         }
         -1 => Ok(AcquiredMany::Spent { index: index(items)? }),
-        -2 => Err(not_ours()),
+        -2 => Err(foreign_value_error()),
         -3 => Err(StoreError::refused(
             "the next fencing token would exceed 2^53, the largest that Redis scripts can represent exactly",
         )
         .not_retryable()),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
 /// Decodes the holder at index `at`, if there is one.
-fn known(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
-    let text = text(items, at)?;
-    Ok(if text.is_empty() { None } else { group::reported_holder(&read(&text)) })
+fn holder_at(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
+    let text = string_at(items, at)?;
+    Ok(if text.is_empty() { None } else { group::reported_holder(&parse_holder(&text)) })
 }
 
 /// Whether the rejected owner is now in the key's queue.
@@ -139,7 +142,7 @@ pub(super) fn is_queued(response: &Value) -> bool {
 }
 
 /// Appends the channel and watch ID on which the waiter receives its queue grant, and the TTL of its queue entry.
-pub(super) fn put_waiting(command: &mut Cmd, channel: &str, waiting: Waiting) {
+pub(super) fn put_queue_args(command: &mut Cmd, channel: &str, waiting: Waiting) {
     let Waiting { watch, asked, stays, .. } = waiting;
     command.arg(channel);
     command.write_arg_fmt(format_args!("{watch} {}", asked.as_nanos()));
@@ -147,7 +150,7 @@ pub(super) fn put_waiting(command: &mut Cmd, channel: &str, waiting: Waiting) {
 }
 
 /// Decodes a message about the queue into the ID of the watch that it is for, and the wakeup.
-pub(crate) fn told(message: &str) -> Option<(u64, Wake)> {
+pub(crate) fn decode_message(message: &str) -> Option<(u64, Wake)> {
     let (kind, rest) = message.split_once(' ')?;
     let (watch, rest) = rest.split_once(' ')?;
     let wake = match kind {
@@ -167,38 +170,41 @@ pub(crate) fn told(message: &str) -> Option<(u64, Wake)> {
     Some((watch.parse().ok()?, wake))
 }
 
-pub(super) fn renewed(response: &Value) -> Result<Renewed, StoreError> {
+pub(super) fn decode_renewed(response: &Value) -> Result<Renewed, StoreError> {
     match response {
         Value::Int(-1) => Ok(Renewed::Lost),
-        Value::Int(left) => Ok(Renewed::Renewed { remaining: Duration::from_micros(positive(*left)?) }),
-        _ => Err(unexpected()),
+        Value::Int(left) => Ok(Renewed::Renewed { remaining: Duration::from_micros(to_u64(*left)?) }),
+        _ => Err(unexpected_response()),
     }
 }
 
-pub(super) fn released_all(response: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
-    let codes = Some(array(response)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected)?;
-    codes.iter().map(released).collect()
+pub(super) fn decode_released_many(response: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
+    let codes =
+        Some(as_array(response)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected_response)?;
+    codes.iter().map(decode_released).collect()
 }
 
-pub(super) fn released(code: &Value) -> Result<Released, StoreError> {
+pub(super) fn decode_released(code: &Value) -> Result<Released, StoreError> {
     match code {
         Value::Int(1) => Ok(Released::Released),
         Value::Int(2) => Ok(Released::AlreadyReleased),
         Value::Int(0) => Ok(Released::NotHeld),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
-pub(super) fn count(response: &Value) -> Result<usize, StoreError> {
+pub(super) fn decode_count(response: &Value) -> Result<usize, StoreError> {
     match response {
-        Value::Int(count) => size(positive(*count)?),
-        _ => Err(unexpected()),
+        Value::Int(count) => to_usize(to_u64(*count)?),
+        _ => Err(unexpected_response()),
     }
 }
 
 /// The cursor and the keys of a `SCAN`. Skips keys that are not UTF-8, which cannot belong to this store.
-pub(super) fn scanned(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
-    let [Value::BulkString(cursor), Value::Array(keys)] = array(response)? else { return Err(unexpected()) };
+pub(super) fn decode_scan(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
+    let [Value::BulkString(cursor), Value::Array(keys)] = as_array(response)? else {
+        return Err(unexpected_response());
+    };
     let keys = keys
         .iter()
         .filter_map(|key| match key {
@@ -209,15 +215,15 @@ pub(super) fn scanned(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), Stor
     Ok((cursor.clone(), keys))
 }
 
-pub(super) fn not_ours() -> StoreError {
-    StoreError::refused(super::error::FOREIGN_VALUE).not_retryable()
+pub(super) fn foreign_value_error() -> StoreError {
+    StoreError::refused(super::error::FOREIGN_VALUE_MESSAGE).not_retryable()
 }
 
 /// Converts the result of acquiring a list of one lease.
-pub(super) fn one(response: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
+pub(super) fn into_single(response: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
     Ok(match response {
         AcquiredMany::Granted { tokens, remaining } => {
-            let token = tokens.first().copied().ok_or_else(unexpected)?;
+            let token = tokens.first().copied().ok_or_else(unexpected_response)?;
             Acquired::Granted { token, remaining }
         }
         AcquiredMany::Taken { remaining, holder, .. } => Acquired::Taken { remaining, holder, queued },
@@ -227,47 +233,47 @@ pub(super) fn one(response: AcquiredMany, queued: bool) -> Result<Acquired, Stor
 }
 
 /// The error for a malformed response, which leaves the request's outcome unknown.
-pub(super) fn unexpected() -> StoreError {
+pub(super) fn unexpected_response() -> StoreError {
     StoreError::unknown("unexpected response to a Redis script; check whether a proxy modifies it")
 }
 
-pub(super) fn array(value: &Value) -> Result<&[Value], StoreError> {
+pub(super) fn as_array(value: &Value) -> Result<&[Value], StoreError> {
     match value {
         Value::Array(items) => Ok(items),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
-fn first(items: &[Value]) -> Result<i64, StoreError> {
+fn status_code(items: &[Value]) -> Result<i64, StoreError> {
     match items.first() {
         Some(Value::Int(number)) => Ok(*number),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
-fn number(items: &[Value], at: usize) -> Result<u64, StoreError> {
+fn u64_at(items: &[Value], at: usize) -> Result<u64, StoreError> {
     match items.get(at) {
-        Some(Value::Int(number)) => positive(*number),
-        _ => Err(unexpected()),
+        Some(Value::Int(number)) => to_u64(*number),
+        _ => Err(unexpected_response()),
     }
 }
 
-fn positive(number: i64) -> Result<u64, StoreError> {
-    u64::try_from(number).map_err(|_| unexpected())
+fn to_u64(number: i64) -> Result<u64, StoreError> {
+    u64::try_from(number).map_err(|_| unexpected_response())
 }
 
-fn size(number: u64) -> Result<usize, StoreError> {
-    usize::try_from(number).map_err(|_| unexpected())
+fn to_usize(number: u64) -> Result<usize, StoreError> {
+    usize::try_from(number).map_err(|_| unexpected_response())
 }
 
-fn span(items: &[Value], at: usize) -> Result<Duration, StoreError> {
-    number(items, at).map(Duration::from_micros)
+fn duration_at(items: &[Value], at: usize) -> Result<Duration, StoreError> {
+    u64_at(items, at).map(Duration::from_micros)
 }
 
-fn text(items: &[Value], at: usize) -> Result<String, StoreError> {
+fn string_at(items: &[Value], at: usize) -> Result<String, StoreError> {
     match items.get(at) {
         Some(Value::BulkString(bytes)) => Ok(String::from_utf8_lossy(bytes).into_owned()),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -276,13 +282,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_that_no_script_gives_is_an_error() {
+    fn a_malformed_response_is_an_error() {
         let leases = [Lease::new("k", Owner::random(), Duration::from_secs(1))];
         let list = |numbers: &[i64]| Value::Array(numbers.iter().copied().map(Value::Int).collect());
         for response in [Value::Nil, Value::Int(0), list(&[]), list(&[1, 5]), list(&[-1, 0]), list(&[-1, 2])]
         {
-            assert!(acquired(&response, &leases).is_err_and(|error| error.is_unknown()), "{response:?}");
+            assert!(
+                decode_acquired(&response, &leases).is_err_and(|error| error.is_unknown()),
+                "{response:?}"
+            );
         }
-        assert!(released_all(&list(&[1]), 2).is_err());
+        assert!(decode_released_many(&list(&[1]), 2).is_err());
     }
 }

@@ -14,11 +14,11 @@ use crate::error::{Capability, StoreError};
 use crate::store::support::tls;
 
 /// The minimal ACL permissions of the store's user, in the syntax of `ACL SETUSER`.
-pub(super) const RIGHTS: &str = "~lockattr:* resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time \
+pub(super) const ACL_PERMISSIONS: &str = "~lockattr:* resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time \
      +hmget +hgetall +hset +hdel +persist +pexpire +scan +publish +subscribe +pubsub|numsub";
 
 /// The error codes that mean that the server did not execute the request.
-const NOTHING_DONE: [&str; 20] = [
+const NO_EFFECT_CODES: [&str; 20] = [
     "ASK", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "DENIED", "LOADING", "MASTERDOWN", "MISCONF", "MOVED",
     "NOAUTH", "NOPERM", "NOREPLICAS", "NOSCRIPT", "OOM", "READONLY", "TRYAGAIN", "UNBLOCKED", "UNKILLABLE",
     "WRONGPASS", "WRONGTYPE",
@@ -37,22 +37,22 @@ pub(super) fn is_unsupported(error: &RedisError) -> bool {
 }
 
 /// Whether the user lacks permission for one of the keys.
-pub(super) fn is_no_key_of_ours(error: &RedisError) -> bool {
+pub(super) fn is_key_denied(error: &RedisError) -> bool {
     code(error).as_deref() == Some("NOPERM") && error.detail().is_some_and(|text| text.contains("key"))
 }
 
 /// Whether another server may have become the primary, so that the store has to reconnect.
-pub(super) fn is_misplaced(error: &RedisError) -> bool {
+pub(super) fn needs_reconnect(error: &RedisError) -> bool {
     error.is_io_error() || matches!(code(error).as_deref(), Some("READONLY" | "MASTERDOWN"))
 }
 
 /// Whether the server rejects writes. Another may have become the primary without its knowledge.
-pub(super) fn takes_no_writes(error: &RedisError) -> bool {
+pub(super) fn rejects_writes(error: &RedisError) -> bool {
     matches!(code(error).as_deref(), Some("MISCONF" | "NOREPLICAS"))
 }
 
 /// Converts the failure of a request that was sent.
-pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreError {
+pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> StoreError {
     let Some(code) = code(error) else {
         let why = if error.is_io_error() {
             "the connection to the Redis server was lost before it responded".to_owned()
@@ -62,14 +62,14 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
         return StoreError::unknown(why);
     };
     let detail = detail(error);
-    let command = script.and_then(|script| script.command(line(&detail)?));
+    let command = script.and_then(|script| script.command_at_line(failed_line_number(&detail)?));
     if is_denied(&code, &detail) {
         let what = match command {
             Some(command) => format!("the command `{}` is denied", command.to_lowercase()),
-            None => without_script(&detail).to_owned(),
+            None => strip_script_location(&detail).to_owned(),
         };
         let text = format!(
-            "the Redis user lacks a permission: {what}; grant `{RIGHTS}` (on Redis 6.0, omit `resetchannels \
+            "the Redis user lacks a permission: {what}; grant `{ACL_PERMISSIONS}` (on Redis 6.0, omit `resetchannels \
              &lockattr:*`)"
         );
         // A grant ends with one of these, so the commands before it have taken effect.
@@ -93,7 +93,7 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
         }
         "MISCONF" => "the Redis server rejects writes because it cannot save to disk".to_owned(),
         "BUSY" => "the Redis server is busy with a long-running script".to_owned(),
-        "WRONGTYPE" => FOREIGN_VALUE.to_owned(),
+        "WRONGTYPE" => FOREIGN_VALUE_MESSAGE.to_owned(),
         "MOVED" | "ASK" => {
             "the key belongs to another node of the Redis Cluster; use `redis+cluster:`".to_owned()
         }
@@ -101,13 +101,13 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
             "the Redis Cluster is down until its failed nodes recover or are replaced".to_owned()
         }
         "CROSSSLOT" => "the keys hash to different Redis Cluster slots".to_owned(),
-        "NOAUTH" | "WRONGPASS" => PASSWORD.to_owned(),
-        _ => format!("Redis returned an error: {code} {}", without_script(&detail)),
+        "NOAUTH" | "WRONGPASS" => AUTH_FAILED_MESSAGE.to_owned(),
+        _ => format!("Redis returned an error: {code} {}", strip_script_location(&detail)),
     };
     let is_permanent =
         matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
             || is_unsupported(error);
-    if !NOTHING_DONE.contains(&code.as_str()) {
+    if !NO_EFFECT_CODES.contains(&code.as_str()) {
         return StoreError::unknown(text).not_retryable_if(is_permanent);
     }
     StoreError::refused(text).not_retryable_if(is_permanent).with_failed_capability(match code.as_str() {
@@ -117,11 +117,11 @@ pub(super) fn of_request(error: &RedisError, script: Option<&Script>) -> StoreEr
     })
 }
 
-pub(super) const FOREIGN_VALUE: &str = "the Redis key contains data that lockattr did not write; use a prefix that \
+pub(super) const FOREIGN_VALUE_MESSAGE: &str = "the Redis key contains data that lockattr did not write; use a prefix that \
     nothing else writes to, such as the default `lockattr:`. To replace an existing lock, follow \
     `lockattr::guide::recipes::migration`";
 
-const PASSWORD: &str = "authentication failed; check the Redis username and password";
+const AUTH_FAILED_MESSAGE: &str = "authentication failed; check the Redis username and password";
 
 /// Whether connecting will keep failing until the client or the server is reconfigured.
 pub(super) fn is_permanent(error: &RedisError) -> bool {
@@ -131,7 +131,7 @@ pub(super) fn is_permanent(error: &RedisError) -> bool {
     matches!(io_kind(error), Some(ErrorKind::InvalidData | ErrorKind::PermissionDenied))
         || matches!(error.kind(), AuthenticationFailed | InvalidClientConfig | RESP3NotSupported)
         || ["DB index", "SELECT is not allowed"].iter().any(|words| detail(error).contains(words))
-        || !of_request(error, None).is_retryable()
+        || !request_error(error, None).is_retryable()
 }
 
 pub(super) fn is_closed(error: &RedisError) -> bool {
@@ -142,7 +142,7 @@ pub(super) fn is_closed(error: &RedisError) -> bool {
 }
 
 /// Why connecting failed.
-pub(super) fn of_connecting(error: &RedisError) -> String {
+pub(super) fn connect_error_message(error: &RedisError) -> String {
     let text = error.to_string();
     if let Some(why) = tls::explain_certificate_error(&text) {
         let opt_out = if text.contains("invalid peer certificate") {
@@ -169,7 +169,7 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
         return "cannot select the database; check its number and the user's `+select` permission".to_owned();
     }
     match error.kind() {
-        redis::ErrorKind::AuthenticationFailed => PASSWORD.to_owned(),
+        redis::ErrorKind::AuthenticationFailed => AUTH_FAILED_MESSAGE.to_owned(),
         kind if kind == redis::ErrorKind::RESP3NotSupported
             || is_unsupported(error) && detail(error).contains("HELLO") =>
         {
@@ -180,7 +180,7 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
                 .to_owned()
         }
         redis::ErrorKind::Server(_) | redis::ErrorKind::Extension => {
-            let error = of_request(error, None);
+            let error = request_error(error, None);
             error.source().map_or_else(String::new, ToString::to_string)
         }
         _ => text,
@@ -218,14 +218,14 @@ fn is_denied(code: &str, detail: &str) -> bool {
 }
 
 /// The number of the script's line that failed.
-fn line(detail: &str) -> Option<usize> {
+fn failed_line_number(detail: &str) -> Option<usize> {
     let (_, after) = detail.rsplit_once("@user_script:")?;
     let digits = after.trim_start();
     digits[..digits.find(|c: char| !c.is_ascii_digit()).unwrap_or(digits.len())].parse().ok()
 }
 
 /// Cuts off the script's hash and line number at the end.
-fn without_script(detail: &str) -> &str {
+fn strip_script_location(detail: &str) -> &str {
     detail.split(" script: ").next().unwrap_or_default().trim_end_matches([' ', '.'])
 }
 
@@ -234,21 +234,21 @@ mod tests {
     use super::*;
     use crate::store::backend::redis::queries::{ACQUIRE, RELEASE};
 
-    fn server(code: &str, detail: &str) -> RedisError {
+    fn server_error(code: &str, detail: &str) -> RedisError {
         redis::make_extension_error(code.to_owned(), Some(detail.to_owned()))
     }
 
-    fn text(error: &StoreError) -> String {
+    fn message_of(error: &StoreError) -> String {
         error.source().map(ToString::to_string).unwrap_or_default()
     }
 
-    fn place(script: &Script, command: &str) -> usize {
-        (1..100).find(|line| script.command(*line) == Some(command)).unwrap_or_default()
+    fn line_of_command(script: &Script, command: &str) -> usize {
+        (1..100).find(|line| script.command_at_line(*line) == Some(command)).unwrap_or_default()
     }
 
     #[test]
-    fn a_missing_right_inside_a_script_is_named() {
-        let line = place(&ACQUIRE, "HSET");
+    fn a_command_denied_inside_a_script_is_named() {
+        let line = line_of_command(&ACQUIRE, "HSET");
         // The messages of Redis 7.0 and of Redis 6.
         let now = format!(
             "The user executing the script can't run this command or subcommand script: 64, on @user_script:{line}."
@@ -257,80 +257,94 @@ mod tests {
             "Error running script (call to f_64): @user_script:{line}: @user_script: {line}: -NOPERM this user has no permissions to run the 'hset' command or its subcommand "
         );
         for detail in [now, before] {
-            let error = of_request(&server("ERR", &detail), Some(&ACQUIRE));
-            assert!(!error.is_unknown() && text(&error).contains("`hset`"), "{}", text(&error));
+            let error = request_error(&server_error("ERR", &detail), Some(&ACQUIRE));
+            assert!(!error.is_unknown() && message_of(&error).contains("`hset`"), "{}", message_of(&error));
         }
     }
 
     /// A new password may not have reached the servers or this program yet.
     #[test]
-    fn a_refused_login_may_be_accepted_later() {
+    fn a_rejected_login_is_not_a_lasting_error() {
         for code in ["NOAUTH", "WRONGPASS"] {
-            let error =
-                of_request(&server(code, "invalid username-password pair or user is disabled."), None);
-            assert!(!error.is_lasting() && text(&error) == PASSWORD, "{error:?}");
+            let error = request_error(
+                &server_error(code, "invalid username-password pair or user is disabled."),
+                None,
+            );
+            assert!(!error.is_lasting() && message_of(&error) == AUTH_FAILED_MESSAGE, "{error:?}");
         }
     }
 
     #[test]
     fn a_primary_that_became_a_replica_is_recognised() {
-        let now =
-            server("READONLY", "You can't write against a read only replica. script: 64, on @user_script:6.");
-        let before = server(
+        let now = server_error(
+            "READONLY",
+            "You can't write against a read only replica. script: 64, on @user_script:6.",
+        );
+        let before = server_error(
             "ERR",
             "Error running script (call to f_64): @user_script:6: @user_script: 6: -READONLY You can't write against a read only replica. ",
         );
-        assert!(is_misplaced(&now) && is_misplaced(&before));
-        assert!(!is_misplaced(&server("ERR", "something else")));
+        assert!(needs_reconnect(&now) && needs_reconnect(&before));
+        assert!(!needs_reconnect(&server_error("ERR", "something else")));
         let wrong_type =
             "Error running script (call to f_64): @user_script:23: WRONGTYPE Operation against a key";
-        assert!(text(&of_request(&server("ERR", wrong_type), None)).contains(FOREIGN_VALUE));
+        assert!(
+            message_of(&request_error(&server_error("ERR", wrong_type), None))
+                .contains(FOREIGN_VALUE_MESSAGE)
+        );
     }
 
     #[test]
-    fn what_a_grant_lacks_at_its_end_may_have_been_done() {
-        let line =
-            (1..100).filter(|line| ACQUIRE.command(*line) == Some("PEXPIRE")).max().unwrap_or_default();
+    fn denying_the_last_command_of_a_grant_leaves_the_outcome_unknown() {
+        let line = (1..100)
+            .filter(|line| ACQUIRE.command_at_line(*line) == Some("PEXPIRE"))
+            .max()
+            .unwrap_or_default();
         let detail = format!(
             "The user executing the script can't run this command or subcommand script: 64, on @user_script:{line}."
         );
-        assert!(of_request(&server("ERR", &detail), Some(&ACQUIRE)).is_unknown());
+        assert!(request_error(&server_error("ERR", &detail), Some(&ACQUIRE)).is_unknown());
     }
 
     #[test]
-    fn full_memory_is_refused_however_it_is_said() {
-        let line = place(&RELEASE, "HSET");
+    fn out_of_memory_is_a_rejection_in_both_error_formats() {
+        let line = line_of_command(&RELEASE, "HSET");
         for error in [
-            server(
+            server_error(
                 "OOM",
                 "command not allowed when used memory > 'maxmemory'. script: 64, on @user_script:3.",
             ),
-            server(
+            server_error(
                 "ERR",
                 &format!(
                     "Error running script (call to f_64): @user_script:{line}: @user_script: {line}: -OOM command not allowed when used memory > 'maxmemory'. "
                 ),
             ),
         ] {
-            let error = of_request(&error, Some(&RELEASE));
-            assert!(!error.is_unknown() && text(&error).contains("memory is full"), "{}", text(&error));
+            let error = request_error(&error, Some(&RELEASE));
+            assert!(
+                !error.is_unknown() && message_of(&error).contains("memory is full"),
+                "{}",
+                message_of(&error)
+            );
         }
     }
 
     #[test]
-    fn arguments_are_not_repeated() {
-        let error = server("ERR", "unknown command 'EVALSHA', with args beginning with: 'secret' 'owner' ");
-        let error = of_request(&error, None);
+    fn errors_do_not_echo_request_arguments() {
+        let error =
+            server_error("ERR", "unknown command 'EVALSHA', with args beginning with: 'secret' 'owner' ");
+        let error = request_error(&error, None);
         assert!(
-            text(&error).contains("unknown command") && !text(&error).contains("secret"),
+            message_of(&error).contains("unknown command") && !message_of(&error).contains("secret"),
             "{}",
-            text(&error)
+            message_of(&error)
         );
     }
 
     #[test]
-    fn why_nothing_answers_is_found() {
-        let message = |kind: ErrorKind| of_connecting(&RedisError::from(std::io::Error::from(kind)));
+    fn connect_errors_explain_their_cause() {
+        let message = |kind: ErrorKind| connect_error_message(&RedisError::from(std::io::Error::from(kind)));
         assert!(message(ErrorKind::ConnectionRefused).contains("connection refused"));
         assert!(message(ErrorKind::NotFound).contains("no such socket"));
         assert!(message(ErrorKind::UnexpectedEof).contains("`rediss:`"));
@@ -338,8 +352,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_to_have_done_nothing_is_unknown() {
-        assert!(of_request(&server("ERR", "something else"), None).is_unknown());
-        assert!(of_request(&RedisError::from(std::io::Error::from(ErrorKind::TimedOut)), None).is_unknown());
+    fn unrecognised_errors_have_an_unknown_outcome() {
+        assert!(request_error(&server_error("ERR", "something else"), None).is_unknown());
+        assert!(
+            request_error(&RedisError::from(std::io::Error::from(ErrorKind::TimedOut)), None).is_unknown()
+        );
     }
 }

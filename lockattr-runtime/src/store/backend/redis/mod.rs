@@ -118,7 +118,7 @@ impl Store for RedisStore {
         match feature {
             Feature::AtomicMany => !self.0.is_sharded(),
             Feature::Queue => locks::has_queue(&self.0),
-            Feature::Watch => !self.0.node.is_deaf(),
+            Feature::Watch => !self.0.node.cannot_subscribe(),
             _ => feature.is_supported_by_rules(),
         }
     }
@@ -159,7 +159,7 @@ impl Store for RedisStore {
         &self,
         leases: &[Lease],
     ) -> impl Future<Output = Result<AcquiredMany, StoreError>> + Send {
-        self.0.multi_key(move || locks::acquire_many(self, &self.0, leases))
+        self.0.run_multi_key(move || locks::acquire_many(self, &self.0, leases))
     }
 
     fn release_many(
@@ -167,15 +167,15 @@ impl Store for RedisStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Vec<Released>, StoreError>> + Send {
-        self.0.multi_key(move || locks::release_many(self, &self.0, leases, keep))
+        self.0.run_multi_key(move || locks::release_many(self, &self.0, leases, keep))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        Ok(records::look(&self.0, &[Arc::from(key)]).await?.pop())
+        Ok(records::read_records(&self.0, &[Arc::from(key)]).await?.pop())
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.multi_key(move || scan::list(&self.0, prefix, after, limit)).await
+        self.0.run_multi_key(move || scan::list(&self.0, prefix, after, limit)).await
     }
 
     fn force_release(
@@ -191,7 +191,7 @@ impl Store for RedisStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.0.multi_key(move || scan::remove_old(&self.0, retention, limit)).await
+        self.0.run_multi_key(move || scan::remove_old(&self.0, retention, limit)).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -89,7 +89,7 @@ impl RedisOptions {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.config.giver = Some(CredentialsProvider::new(give));
+        self.config.credentials_provider = Some(CredentialsProvider::new(give));
         self
     }
 
@@ -128,7 +128,7 @@ impl RedisOptions {
         sentinels: impl IntoIterator<Item = redis::Client>,
     ) -> RedisStore {
         let sentinels = Sentinels::new(primary.to_owned(), sentinels.into_iter().collect());
-        RedisStore(Connection::new(Endpoint::watched(client, sentinels), self.config))
+        RedisStore(Connection::new(Endpoint::sentinel(client, sentinels), self.config))
     }
 
     /// Creates a store on the Redis Cluster that `node` belongs to. It connects on first use.
@@ -157,7 +157,7 @@ impl RedisOptions {
     ///
     /// See [`RedisStore::connect`], which also lists the URL formats.
     pub async fn connect(self, url: &str) -> Result<RedisStore, LockError> {
-        let store = self.open_named(url)?;
+        let store = self.open_redis_url(url)?;
         match store.0.check().await {
             Ok(()) => Ok(store),
             Err(source) => {
@@ -169,22 +169,22 @@ impl RedisOptions {
     /// Opens the store that `url` names, without connecting. `None` if the URL belongs to another store.
     pub(crate) fn open_url(url: &str) -> Result<Option<RedisStore>, LockError> {
         let (scheme, _) = url.split_once(':').unwrap_or_default();
-        if url::is_ours(&scheme.to_ascii_lowercase()) {
-            Self::new().open_named(url).map(Some)
+        if url::is_redis_scheme(&scheme.to_ascii_lowercase()) {
+            Self::new().open_redis_url(url).map(Some)
         } else {
             Ok(None)
         }
     }
 
-    fn open_named(mut self, url: &str) -> Result<RedisStore, LockError> {
-        let endpoint = url::read(url, &mut self.config).map_err(|reason| LockError::Setup { reason })?;
+    fn open_redis_url(mut self, url: &str) -> Result<RedisStore, LockError> {
+        let endpoint = url::parse(url, &mut self.config).map_err(|reason| LockError::Setup { reason })?;
         Ok(RedisStore(Connection::new(endpoint, self.config)))
     }
 }
 
 impl fmt::Debug for RedisOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Config { allow_eviction, retention, replicas, giver } = &self.config;
+        let Config { allow_eviction, retention, replicas, credentials_provider: giver } = &self.config;
         f.debug_struct("RedisOptions")
             .field("allow_eviction", allow_eviction)
             .field("retention", retention)

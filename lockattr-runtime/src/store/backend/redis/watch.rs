@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::connection::Connection;
-use super::connection::transport::node::Watcher;
+use super::connection::transport::node::GrantReleaser;
 use super::records::locks;
 use crate::lease::Turn;
 use crate::store::contract::Watch;
@@ -20,13 +20,15 @@ pub(super) fn watch(connection: &Arc<Connection>) -> Option<Watch> {
     let keeper = node.keeper().ok()?;
     let releaser = Arc::clone(connection);
     // Created first, so that it is notified when the subscription starts.
-    let watch = node.hints.watch_with_grants(move |queue_grant| Arc::clone(&releaser).give_back(queue_grant));
+    let watch = node
+        .wakeups
+        .watch_with_grants(move |queue_grant| Arc::clone(&releaser).release_unclaimed(queue_grant));
     node.subscribe(keeper, Arc::<Connection>::downgrade(connection));
     Some(watch)
 }
 
-impl Watcher for Connection {
-    fn give_back(self: Arc<Self>, queue_grant: Turn) {
+impl GrantReleaser for Connection {
+    fn release_unclaimed(self: Arc<Self>, queue_grant: Turn) {
         let Ok(keeper) = self.node.keeper().cloned() else { return };
         keeper.spawn(async move {
             // If this fails, the lease ends when it expires.

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use redis::{Cmd, RedisError};
 
 use self::topology::cluster::Cluster;
-use self::topology::endpoint::{Endpoint, Fixed, Topology};
-use self::transport::batch_queue::Operation;
+use self::topology::endpoint::{Endpoint, StaticDiscovery, Topology};
+use self::transport::batch_queue::BatchOp;
 use self::transport::config::Config;
 use self::transport::node::Node;
-use self::transport::request::{self, Answer};
+use self::transport::request::{self, ScriptReply};
 use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
@@ -28,7 +28,7 @@ pub(crate) struct Connection {
     /// The primary, or the seed of a cluster. Notifications arrive here.
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
-    pub(super) groups: StripedMutex,
+    pub(super) cas_locks: StripedMutex,
 }
 
 impl Connection {
@@ -37,14 +37,14 @@ impl Connection {
             tls::warn_unverified();
         }
         let (node, cluster) = match &endpoint.topology {
-            Topology::Single => (endpoint.node(Arc::new(Fixed), &config), None),
-            Topology::Sentinel(sentinels) => (endpoint.node(sentinels.clone(), &config), None),
+            Topology::Single => (endpoint.new_node(Arc::new(StaticDiscovery), &config), None),
+            Topology::Sentinel(sentinels) => (endpoint.new_node(sentinels.clone(), &config), None),
             Topology::Cluster(seeds) => {
                 let cluster = Cluster::new(&endpoint, seeds, config);
                 (Arc::clone(&cluster.seed), Some(cluster))
             }
         };
-        Arc::new(Self { endpoint, node, cluster, groups: StripedMutex::default() })
+        Arc::new(Self { endpoint, node, cluster, cas_locks: StripedMutex::default() })
     }
 
     /// Runs a script on `key`, and on other keys only if they share its slot. `fill` appends the keys and arguments.
@@ -53,18 +53,18 @@ impl Connection {
         key: &str,
         script: &Script,
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
-    ) -> Result<Answer, StoreError> {
-        self.try_run(key, script, fill).await?.map_err(|error| error::of_request(&error, Some(script)))
+    ) -> Result<ScriptReply, StoreError> {
+        self.try_run(key, script, fill).await?.map_err(|error| error::request_error(&error, Some(script)))
     }
 
     /// Like [`run`](Self::run), but under load a single lease joins a batch, which is encoded from `operation` instead.
     pub(super) async fn run_or_batch(
         &self,
         leases: &[Lease],
-        operation: Operation,
+        operation: BatchOp,
         script: &Script,
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<ScriptReply, StoreError> {
         if let ([lease], None) = (leases, &self.cluster)
             && let Some(response) = request::send_batched(&self.node, script, lease, operation).await?
         {
@@ -80,7 +80,7 @@ impl Connection {
         key: &str,
         script: &Script,
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
-    ) -> Result<Result<Answer, RedisError>, StoreError> {
+    ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
         match &self.cluster {
             Some(cluster) => cluster.try_run(key, script, &fill).await,
             None => request::send(&self.node, script, false, &fill).await,
@@ -97,15 +97,15 @@ impl Connection {
 
     /// Splits `keys` into the chunks that one script may touch: all at once or, in a cluster, one by one, since they
     /// may be in different slots.
-    pub(super) async fn batches<'a>(
+    pub(super) async fn key_chunks<'a>(
         &self,
         keys: &'a [Arc<str>],
     ) -> Result<std::slice::Chunks<'a, Arc<str>>, StoreError> {
-        Ok(keys.chunks(if self.is_split().await? { 1 } else { keys.len().max(1) }))
+        Ok(keys.chunks(if self.detect_sharding().await? { 1 } else { keys.len().max(1) }))
     }
 
     /// Whether keys may be on several nodes. Connects first if only the server knows.
-    pub(super) async fn is_split(&self) -> Result<bool, StoreError> {
+    pub(super) async fn detect_sharding(&self) -> Result<bool, StoreError> {
         if self.cluster.is_none() {
             self.node.link().await?;
         }
@@ -118,7 +118,7 @@ impl Connection {
     }
 
     /// Runs a multi-key operation, and repeats it key by key if its rejection revealed that the server is sharded.
-    pub(super) async fn multi_key<T, F: Future<Output = Result<T, StoreError>>>(
+    pub(super) async fn run_multi_key<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         operation: impl Fn() -> F,
     ) -> Result<T, StoreError> {
@@ -147,7 +147,7 @@ impl Connection {
             ));
         }
         for (probe, why) in probes {
-            if link.ask(&probe).await.is_err_and(|error| error::is_unsupported(&error)) {
+            if link.send(&probe).await.is_err_and(|error| error::is_unsupported(&error)) {
                 return Err(StoreError::refused(why).lasting());
             }
         }

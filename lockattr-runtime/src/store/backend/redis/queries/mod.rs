@@ -22,12 +22,12 @@ impl Script {
     }
 
     /// Whether it is sent to acquire a lock.
-    pub(super) fn grants(&self) -> bool {
+    pub(super) fn is_acquisition(&self) -> bool {
         [&ACQUIRE, &JOIN, &GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
     }
 
     /// The Redis command in a line of the text. Lines count from one.
-    pub(super) fn command(&self, line: usize) -> Option<&str> {
+    pub(super) fn command_at_line(&self, line: usize) -> Option<&str> {
         let line = self.text.lines().nth(line.checked_sub(1)?)?;
         let (_, call) = line.split_once("call('")?;
         call.split('\'').next()
@@ -78,15 +78,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_one_command_and_it_is_found() {
+    fn each_line_has_at_most_one_command_which_is_found_by_line_number() {
         for script in all() {
             for (index, line) in script.text.lines().enumerate() {
                 assert!(line.matches("call('").count() <= 1, "{line}");
-                assert_eq!(script.command(index + 1).is_some(), line.contains("call('"), "{line}");
+                assert_eq!(script.command_at_line(index + 1).is_some(), line.contains("call('"), "{line}");
             }
-            assert_eq!(script.command(0), None);
+            assert_eq!(script.command_at_line(0), None);
         }
         let time = RENEW.text.lines().position(|line| line.contains("TIME")).map(|index| index + 1);
-        assert_eq!(time.and_then(|line| RENEW.command(line)), Some("TIME"));
+        assert_eq!(time.and_then(|line| RENEW.command_at_line(line)), Some("TIME"));
     }
 }

@@ -12,9 +12,9 @@ use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Re
 use crate::store::adapter::cas;
 use crate::store::backend::redis::codec::{self, put_keys};
 use crate::store::backend::redis::connection::Connection;
-use crate::store::backend::redis::connection::transport::batch_queue::Operation;
+use crate::store::backend::redis::connection::transport::batch_queue::BatchOp;
 use crate::store::backend::redis::connection::transport::node::Node;
-use crate::store::backend::redis::connection::transport::request::Answer;
+use crate::store::backend::redis::connection::transport::request::ScriptReply;
 use crate::store::backend::redis::queries::{ACQUIRE, FORCE, JOIN, LOOK, OPEN, RELEASE, RENEW};
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
@@ -22,19 +22,19 @@ use crate::store::rules::group;
 
 /// How long the queue stays suspended. A waiter outside the queue polls once a second, so this must be longer, or the
 /// waiter would never find the key free.
-const OPEN_FOR: Duration = Duration::from_millis(1_500);
+const QUEUE_SUSPENSION: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn acquire(connection: &Arc<Connection>, lease: &Lease) -> Result<Acquired, StoreError> {
-    check_delay(connection, std::slice::from_ref(lease))?;
+    check_lock_delay(connection, std::slice::from_ref(lease))?;
     if lease.mode != Mode::Exclusive {
         return Box::pin(cas::acquire(connection, lease)).await;
     }
     if lease.once_per.is_some() && connection.node.replicas() > 0 {
         // Avoids a grant that would have to be undone. From Redis 7.2 this detects only disconnected replicas.
         let read_args = |command: &mut Cmd, _: &Node| put_keys(command, [&*lease.key]);
-        connection.run(&lease.key, &LOOK, read_args).await?.copied(lease.ttl).await?;
+        connection.run(&lease.key, &LOOK, read_args).await?.wait_for_replicas(lease.ttl).await?;
     }
-    codec::one(acquire_all(connection, std::slice::from_ref(lease)).await?, false)
+    codec::into_single(acquire_all(connection, std::slice::from_ref(lease)).await?, false)
 }
 
 pub(crate) async fn join(
@@ -42,21 +42,21 @@ pub(crate) async fn join(
     lease: &Lease,
     waiting: Waiting,
 ) -> Result<Acquired, StoreError> {
-    check_delay(connection, std::slice::from_ref(lease))?;
+    check_lock_delay(connection, std::slice::from_ref(lease))?;
     let can_queue = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
     if !can_queue || !has_queue(connection) || !connection.node.is_listening() {
         let response = Box::pin(acquire(connection, lease)).await?;
         // Until the server has confirmed the subscription there is nothing to do: the next request joins the queue.
         let may_queue_later = connection.node.is_cluster() || has_queue(connection) && can_queue;
         if !may_queue_later && matches!(response, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
-            let_others(connection, &lease.key).await;
+            suspend_queue(connection, &lease.key).await;
         }
         return Ok(response);
     }
     let response = join_queue(connection, lease, waiting).await?;
     if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full.
-        let_others(connection, &lease.key).await;
+        suspend_queue(connection, &lease.key).await;
     }
     Ok(response)
 }
@@ -75,9 +75,9 @@ pub(crate) async fn renew(connection: &Arc<Connection>, lease: &Lease) -> Result
             .arg(lease.token_floor.unwrap_or_default());
     };
     let response = connection.run(&lease.key, &RENEW, fill).await?;
-    let renewed = codec::renewed(&response.value)?;
+    let renewed = codec::decode_renewed(&response.value)?;
     if renewed != Renewed::Lost {
-        response.copied(lease.ttl).await?;
+        response.wait_for_replicas(lease.ttl).await?;
     }
     Ok(renewed)
 }
@@ -90,7 +90,7 @@ pub(crate) async fn release(
     if lease.mode != Mode::Exclusive || lease.is_unused {
         return Box::pin(cas::release(connection, lease, keep)).await;
     }
-    codec::released(&release_all(connection, std::slice::from_ref(lease), keep).await?)
+    codec::decode_released(&release_all(connection, std::slice::from_ref(lease), keep).await?)
 }
 
 pub(crate) async fn acquire_many(
@@ -98,8 +98,9 @@ pub(crate) async fn acquire_many(
     connection: &Arc<Connection>,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    check_delay(connection, leases)?;
-    let is_atomic = !connection.is_split().await? && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
+    check_lock_delay(connection, leases)?;
+    let is_atomic =
+        !connection.detect_sharding().await? && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
     let response = if is_atomic {
         acquire_all(connection, leases).await?
     } else {
@@ -110,7 +111,7 @@ pub(crate) async fn acquire_many(
         && !leases[index].waits.is_zero()
         && !connection.node.is_cluster()
     {
-        let_others(connection, &leases[index].key).await;
+        suspend_queue(connection, &leases[index].key).await;
     }
     Ok(response)
 }
@@ -122,10 +123,10 @@ pub(crate) async fn release_many(
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
     let has_script = |lease: &Lease| lease.mode == Mode::Exclusive && !lease.is_unused;
-    if connection.is_split().await? || leases.len() < 2 || !leases.iter().all(has_script) {
+    if connection.detect_sharding().await? || leases.len() < 2 || !leases.iter().all(has_script) {
         return release_one_by_one(store, leases, keep).await;
     }
-    codec::released_all(&release_all(connection, leases, keep).await?, leases.len())
+    codec::decode_released_many(&release_all(connection, leases, keep).await?, leases.len())
 }
 
 pub(crate) async fn force_release(
@@ -135,18 +136,18 @@ pub(crate) async fn force_release(
 ) -> Result<Forced, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, [key]);
-        node.put_ending(command);
+        node.put_common_args(command);
         command.arg(token.get());
     };
-    Ok(match codec::count(&connection.run(key, &FORCE, fill).await?.value)? {
+    Ok(match codec::decode_count(&connection.run(key, &FORCE, fill).await?.value)? {
         0 => Forced::Changed,
         1 => Forced::Released,
-        _ => return Err(codec::unexpected()),
+        _ => return Err(codec::unexpected_response()),
     })
 }
 
 /// Rejects a lock delay that is longer than the record's retention.
-fn check_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), StoreError> {
+fn check_lock_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), StoreError> {
     let retention = connection.node.retention().unsigned_abs();
     if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
         return Ok(());
@@ -157,25 +158,25 @@ fn check_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), Sto
 async fn acquire_all(connection: &Arc<Connection>, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, leases.iter().map(|lease| &*lease.key));
-        node.put_ending(command);
+        node.put_common_args(command);
         for lease in leases {
             codec::put_lease(command, lease);
         }
     };
-    let response = connection.run_or_batch(leases, Operation::Acquire(None), &ACQUIRE, fill).await?;
-    look_at(connection, &response, leases).await
+    let response = connection.run_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, fill).await?;
+    decode_acquired(connection, &response, leases).await
 }
 
 /// Decodes the response to an acquisition. If a group of shared holders blocks a lease, reserves the key for it, so
 /// that the group admits no new members.
-async fn look_at(
+async fn decode_acquired(
     connection: &Arc<Connection>,
-    response: &Answer,
+    response: &ScriptReply,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    let mut acquired = codec::acquired(&response.value, leases)?;
+    let mut acquired = codec::decode_acquired(&response.value, leases)?;
     match &mut acquired {
-        AcquiredMany::Granted { .. } => response.copied(leases[0].ttl).await?,
+        AcquiredMany::Granted { .. } => response.wait_for_replicas(leases[0].ttl).await?,
         AcquiredMany::Taken { index, holder, .. } => {
             if let Some(found) = holder.take() {
                 if group::is_group(&found) {
@@ -198,8 +199,8 @@ async fn release_all(
 ) -> Result<Value, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, leases.iter().map(|lease| &*lease.key));
-        node.put_ending(command);
-        command.arg(codec::micros_up(keep.unwrap_or_default()));
+        node.put_common_args(command);
+        command.arg(codec::micros_ceil(keep.unwrap_or_default()));
         for lease in leases {
             codec::put_owner(command, lease.owner);
         }
@@ -207,9 +208,9 @@ async fn release_all(
             command.arg("1");
         }
     };
-    let response = connection.run_or_batch(leases, Operation::Release(keep), &RELEASE, fill).await?;
+    let response = connection.run_or_batch(leases, BatchOp::Release(keep), &RELEASE, fill).await?;
     if keep.is_some() {
-        response.copied(leases[0].ttl).await?;
+        response.wait_for_replicas(leases[0].ttl).await?;
     }
     Ok(response.value)
 }
@@ -217,7 +218,7 @@ async fn release_all(
 /// Whether releases may grant the key to the next waiter. Not with `replicas`: such a grant could not wait for their
 /// acknowledgements.
 pub(crate) fn has_queue(connection: &Arc<Connection>) -> bool {
-    !connection.node.is_cluster() && !connection.node.is_deaf() && connection.node.replicas() == 0
+    !connection.node.is_cluster() && !connection.node.cannot_subscribe() && connection.node.replicas() == 0
 }
 
 async fn join_queue(
@@ -227,24 +228,24 @@ async fn join_queue(
 ) -> Result<Acquired, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, [&*lease.key]);
-        node.put_ending(command);
+        node.put_common_args(command);
         codec::put_lease(command, lease);
-        codec::put_waiting(command, node.turns(), waiting);
+        codec::put_queue_args(command, node.grant_channel(), waiting);
     };
     let response = connection
-        .run_or_batch(std::slice::from_ref(lease), Operation::Acquire(Some(waiting)), &JOIN, fill)
+        .run_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, fill)
         .await?;
     let queued = codec::is_queued(&response.value);
-    codec::one(look_at(connection, &response, std::slice::from_ref(lease)).await?, queued)
+    codec::into_single(decode_acquired(connection, &response, std::slice::from_ref(lease)).await?, queued)
 }
 
 /// Leaves the key free between holders for a while. Otherwise the queue would pass it on forever, and starve the
 /// waiters that are not in the queue.
-async fn let_others(connection: &Arc<Connection>, key: &str) {
+async fn suspend_queue(connection: &Arc<Connection>, key: &str) {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, [key]);
-        node.put_ending(command);
-        command.arg(codec::micros(OPEN_FOR));
+        node.put_common_args(command);
+        command.arg(codec::micros(QUEUE_SUSPENSION));
     };
     // If this fails, the waiter's next attempt repeats it.
     let _ = connection.run(key, &OPEN, fill).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use uuid::Uuid;
 
-use super::codec::{self, array, put_keys, unexpected};
+use super::codec::{self, as_array, put_keys, unexpected_response};
 use super::connection::Connection;
 use super::connection::transport::node::Node;
 use super::queries::{GRANT, LOOK, REPLACE};
@@ -24,11 +24,14 @@ use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// The records that exist among `keys`.
-pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Result<Vec<Record>, StoreError> {
+pub(super) async fn read_records(
+    connection: &Arc<Connection>,
+    keys: &[Arc<str>],
+) -> Result<Vec<Record>, StoreError> {
     let mut records = Vec::new();
-    for keys in connection.batches(keys).await? {
+    for keys in connection.key_chunks(keys).await? {
         let fill = |command: &mut Cmd, _: &Node| put_keys(command, keys.iter().map(|key| &**key));
-        let (entries, at) = looked(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
+        let (entries, at) = decode_records(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
         let entries = keys.iter().zip(entries);
         records.extend(entries.filter_map(|(key, entry)| Some(entry?.to_record(Arc::clone(key), at))));
     }
@@ -36,75 +39,78 @@ pub(super) async fn look(connection: &Arc<Connection>, keys: &[Arc<str>]) -> Res
 }
 
 /// Decodes the record of each key, and the server's time.
-fn looked(response: &Value, keys: usize) -> Result<(Vec<Option<RecordData>>, ClockReading), StoreError> {
-    let Some((at, records)) = array(response)?.split_last().filter(|(_, records)| records.len() == keys)
+fn decode_records(
+    response: &Value,
+    keys: usize,
+) -> Result<(Vec<Option<RecordData>>, ClockReading), StoreError> {
+    let Some((at, records)) = as_array(response)?.split_last().filter(|(_, records)| records.len() == keys)
     else {
-        return Err(unexpected());
+        return Err(unexpected_response());
     };
-    let at = number(at)?;
-    let now = ClockReading { now: moment(at), wall: Duration::from_micros(at) };
+    let at = as_u64(at)?;
+    let now = ClockReading { now: moment_from_micros(at), wall: Duration::from_micros(at) };
     let entries = records.iter().map(|record| match record {
         Value::Nil => Ok(None),
-        record => entry(array(record)?).map(Some),
+        record => decode_record(as_array(record)?).map(Some),
     });
     Ok((entries.collect::<Result<_, _>>()?, now))
 }
 
-pub(crate) fn entry(fields: &[Value]) -> Result<RecordData, StoreError> {
+pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> {
     let [token, owner, previous, expires, ttl, granted, window, holder] = fields else {
-        return Err(unexpected());
+        return Err(unexpected_response());
     };
     let owner = as_owner(owner)?;
-    let expires = text(expires)?;
+    let expires = as_str(expires)?;
     let is_free = expires.starts_with('-');
-    let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected())?;
-    let granted = number(granted)?;
+    let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected_response())?;
+    let granted = as_u64(granted)?;
     // Without a holder, a minimum hold keeps the key, and nobody owns it.
     let (owner, last_owner) =
         if is_free || *holder == Value::Nil { (None, owner) } else { (owner, as_owner(previous)?) };
     Ok(RecordData {
         owner,
         last_owner,
-        token: number(token)?,
-        expires: (!is_free).then(|| moment(end)),
-        ttl: Duration::from_micros(number(ttl)?),
-        granted: moment(granted),
+        token: as_u64(token)?,
+        expires: (!is_free).then(|| moment_from_micros(end)),
+        ttl: Duration::from_micros(as_u64(ttl)?),
+        granted: moment_from_micros(granted),
         granted_wall: Duration::from_micros(granted),
         window_end: if *window == Value::Nil {
             Duration::ZERO
         } else {
-            Duration::from_micros(number(window)?)
+            Duration::from_micros(as_u64(window)?)
         },
         idle_since: Duration::from_micros(end),
-        holder: if *holder == Value::Nil { Arc::default() } else { codec::read(text(holder)?) },
+        holder: if *holder == Value::Nil { Arc::default() } else { codec::parse_holder(as_str(holder)?) },
         queue: GrantQueue::default(),
     })
 }
 
-fn text(value: &Value) -> Result<&str, StoreError> {
+fn as_str(value: &Value) -> Result<&str, StoreError> {
     match value {
-        Value::BulkString(bytes) => std::str::from_utf8(bytes).map_err(|_| unexpected()),
-        _ => Err(unexpected()),
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).map_err(|_| unexpected_response()),
+        _ => Err(unexpected_response()),
     }
 }
 
-fn number(value: &Value) -> Result<u64, StoreError> {
-    text(value)?.parse().map_err(|_| unexpected())
+fn as_u64(value: &Value) -> Result<u64, StoreError> {
+    as_str(value)?.parse().map_err(|_| unexpected_response())
 }
 
 fn as_owner(value: &Value) -> Result<Option<Owner>, StoreError> {
-    let digits = text(value)?;
+    let digits = as_str(value)?;
     if digits.is_empty() {
         return Ok(None);
     }
-    Uuid::try_parse(digits).map(|owner| Some(Owner::from_uuid(owner))).map_err(|_| unexpected())
+    Uuid::try_parse(digits).map(|owner| Some(Owner::from_uuid(owner))).map_err(|_| unexpected_response())
 }
 
-fn moment(micros: u64) -> Moment {
+fn moment_from_micros(micros: u64) -> Moment {
     Moment::default() + Duration::from_micros(micros)
 }
 
-fn micros(moment: Moment) -> u64 {
+fn moment_to_micros(moment: Moment) -> u64 {
     moment.as_nanos().div_ceil(1000)
 }
 
@@ -124,7 +130,7 @@ impl CasBackend for Arc<Connection> {
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
     fn key_locks(&self) -> &StripedMutex {
-        &self.groups
+        &self.cas_locks
     }
 
     /// A retry may find a write that never reached the replicas: a grant, or the minimum hold of a member that has
@@ -140,8 +146,9 @@ impl CasBackend for Arc<Connection> {
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
         let response = self.run(key, &LOOK, |command, _| put_keys(command, [key])).await?.value;
-        let (mut records, at) = looked(&response, 1)?;
-        let fields = array(&response)?.first().and_then(|record| array(record).ok()).unwrap_or_default();
+        let (mut records, at) = decode_records(&response, 1)?;
+        let fields =
+            as_array(&response)?.first().and_then(|record| as_array(record).ok()).unwrap_or_default();
         let version = [0, 1, 3, 7].map(|field| match fields.get(field) {
             Some(Value::BulkString(bytes)) => bytes.clone(),
             _ => Vec::new(),
@@ -158,15 +165,15 @@ impl CasBackend for Arc<Connection> {
     ) -> Result<CasResult, StoreError> {
         let fill = |command: &mut Cmd, node: &Node| {
             put_keys(command, [key]);
-            node.put_ending(command);
+            node.put_common_args(command);
             for field in &seen.version {
                 command.arg(field);
             }
             command.arg(after.token);
             put_owner(command, after.owner.or(after.last_owner));
             put_owner(command, after.owner.and(after.last_owner));
-            command.arg(after.expires.map(|end| micros(end).to_string()).unwrap_or_default());
-            command.arg(codec::micros_up(after.ttl)).arg(micros(after.granted));
+            command.arg(after.expires.map(|end| moment_to_micros(end).to_string()).unwrap_or_default());
+            command.arg(codec::micros_ceil(after.ttl)).arg(moment_to_micros(after.granted));
             if after.owner.is_none() && after.expires.is_some() {
                 // A minimum hold keeps the key, and nobody owns it.
                 command.arg("");
@@ -191,13 +198,13 @@ impl CasBackend for Arc<Connection> {
                 let is_release = matches!(event, Some(Event::Freed(_)))
                     || after.token == before.token && group::member_has_left(&before.holder, &after.holder);
                 if !is_release {
-                    response.copied(after.ttl).await?;
+                    response.wait_for_replicas(after.ttl).await?;
                 }
                 Ok(CasResult::Written)
             }
             Value::Int(0) => Ok(CasResult::Conflict),
-            Value::Int(-2) => Err(codec::not_ours()),
-            _ => Err(unexpected()),
+            Value::Int(-2) => Err(codec::foreign_value_error()),
+            _ => Err(unexpected_response()),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redis::Cmd;
 
-use super::look;
+use super::read_records;
 use crate::error::StoreError;
 use crate::lease::{Record, RecordState};
 use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX, put_keys};
@@ -20,9 +20,9 @@ use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::COLLECT;
 
 /// How many keys one request covers.
-const BATCH: usize = 512;
+const PAGE_SIZE: usize = 512;
 /// The `SCAN` cursor before the first page, and after the last.
-const START: &[u8] = b"0";
+const START_CURSOR: &[u8] = b"0";
 
 /// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
 pub(crate) async fn list(
@@ -33,23 +33,23 @@ pub(crate) async fn list(
 ) -> Result<Vec<Record>, StoreError> {
     let mut keys = BTreeSet::new();
     for (node, _) in connection.primaries().await? {
-        let mut cursor = START.to_vec();
+        let mut cursor = START_CURSOR.to_vec();
         loop {
             let (next, found) = scan(&node, &cursor, prefix).await?;
             let wanted = |key: &Arc<str>| key.starts_with(prefix) && after.is_none_or(|after| &**key > after);
             keys.extend(found.into_iter().filter(wanted));
-            if next == START {
+            if next == START_CURSOR {
                 break;
             }
             cursor = next;
         }
     }
     let (keys, mut records): (Vec<_>, Vec<_>) = (keys.into_iter().collect(), Vec::new());
-    for batch in keys.chunks(BATCH) {
+    for batch in keys.chunks(PAGE_SIZE) {
         if records.len() >= limit {
             break;
         }
-        let batch_records = look(connection, batch).await?;
+        let batch_records = read_records(connection, batch).await?;
         records.extend(batch_records.into_iter().filter(|record| record.state != RecordState::Free));
     }
     records.truncate(limit);
@@ -69,16 +69,16 @@ pub(crate) async fn remove_old(
     }
     let mut removed = 0;
     for (node, _) in connection.primaries().await? {
-        let mut cursor = START.to_vec();
+        let mut cursor = START_CURSOR.to_vec();
         loop {
             let (next, keys) = scan(&node, &cursor, "").await?;
-            for keys in connection.batches(&keys).await? {
+            for keys in connection.key_chunks(&keys).await? {
                 removed += remove(connection, keys, retention, limit - removed).await?;
             }
             if removed >= limit {
                 return Ok(removed);
             }
-            if next == START {
+            if next == START_CURSOR {
                 break;
             }
             cursor = next;
@@ -98,33 +98,33 @@ async fn remove(
     let run = async |keys: &[Arc<str>]| {
         let fill = |command: &mut Cmd, _: &Node| {
             put_keys(command, keys.iter().map(|key| &**key));
-            command.arg(codec::micros_up(retention)).arg(limit);
+            command.arg(codec::micros_ceil(retention)).arg(limit);
         };
         connection.try_run(first, &COLLECT, fill).await
     };
     let mut response = run(keys).await?;
-    if response.as_ref().is_err_and(error::is_no_key_of_ours) {
+    if response.as_ref().is_err_and(error::is_key_denied) {
         let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(DEFAULT_PREFIX)).cloned().collect();
         response = run(&ours).await?;
     }
     match response {
-        Ok(response) => codec::count(&response.value),
-        Err(error) => Err(error::of_request(&error, Some(&COLLECT))),
+        Ok(response) => codec::decode_count(&response.value),
+        Err(error) => Err(error::request_error(&error, Some(&COLLECT))),
     }
 }
 
 /// Fetches one page of the names of a server's hashes.
 async fn scan(node: &Arc<Node>, cursor: &[u8], prefix: &str) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
     let mut command = redis::cmd("SCAN");
-    command.arg(cursor).arg("COUNT").arg(BATCH).arg("TYPE").arg("hash");
+    command.arg(cursor).arg("COUNT").arg(PAGE_SIZE).arg("TYPE").arg("hash");
     if !prefix.is_empty() {
-        command.arg("MATCH").arg(pattern(prefix));
+        command.arg("MATCH").arg(prefix_glob(prefix));
     }
-    codec::scanned(&request::ask(node, &command).await?)
+    codec::decode_scan(&request::send_command(node, &command).await?)
 }
 
 /// The glob that matches all keys that begin with `prefix`.
-fn pattern(prefix: &str) -> String {
+fn prefix_glob(prefix: &str) -> String {
     let mut pattern = String::with_capacity(prefix.len() + 1);
     for c in prefix.chars() {
         if matches!(c, '*' | '?' | '[' | ']' | '\\' | '^' | '-') {

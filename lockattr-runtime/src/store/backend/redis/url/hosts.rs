@@ -1,20 +1,20 @@
 //! URLs with several hosts: Sentinels, or nodes of a cluster.
 
 use super::parameters::Parameters;
-use super::{CLUSTER, SENTINEL, open};
+use super::{CLUSTER_FORMAT, SENTINEL_FORMAT, open_client};
 use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
 use crate::store::support::url::split;
 
 /// Parses a Sentinel URL. The primary's name follows the hosts or, as in other clients' URLs, is in the query or
 /// fragment.
-pub(super) fn watched(
+pub(super) fn parse_sentinel(
     server: &str,
     location: &str,
     fragment: &str,
     others: &Parameters,
 ) -> Result<Endpoint, String> {
-    let form = || format!("invalid Sentinel URL; use {SENTINEL}");
+    let form = || format!("invalid Sentinel URL; use {SENTINEL_FORMAT}");
     let (login, mut hosts, path) = split::hosts(location.strip_prefix("//").ok_or_else(form)?);
     let given = others.primary.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
@@ -35,27 +35,32 @@ pub(super) fn watched(
         let has_port =
             host.rsplit_once(':').is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
         let port = if has_port { "" } else { ":26379" };
-        open(&format!("{server}://{login}{host}{port}/{database}"), SENTINEL, from_query, &others.tls)
+        open_client(
+            &format!("{server}://{login}{host}{port}/{database}"),
+            SENTINEL_FORMAT,
+            from_query,
+            &others.tls,
+        )
     };
     // In a go-redis URL, the credentials before the host are the Sentinels'.
     let (login, sentinel_login) = if others.has_master_name { ("", login) } else { (login, "") };
     let sentinels = hosts.clone().chain(others.hosts.iter().map(String::as_str));
     let sentinels = sentinels.map(|host| open_host(sentinel_login, host, 0, &others.sentinel_login));
     let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?);
-    Ok(Endpoint::watched(
+    Ok(Endpoint::sentinel(
         &open_host(login, hosts.next().unwrap_or_default(), database, &others.login)?,
         sentinels,
     ))
 }
 
 /// Parses a cluster URL, which lists the seed nodes from which the store discovers the others.
-pub(super) fn cluster(
+pub(super) fn parse_cluster(
     server: &str,
     location: &str,
     fragment: &str,
     others: &Parameters,
 ) -> Result<Endpoint, String> {
-    let form = || format!("invalid Redis Cluster URL; use {CLUSTER}, without a database number");
+    let form = || format!("invalid Redis Cluster URL; use {CLUSTER_FORMAT}, without a database number");
     let (login, hosts, path) = split::hosts(location.strip_prefix("//").ok_or_else(form)?);
     if !matches!(path, "" | "0") {
         return Err(form());
@@ -64,7 +69,12 @@ pub(super) fn cluster(
     let fragment = if fragment.is_empty() { String::new() } else { format!("#{fragment}") };
     let hosts = hosts.chain(others.hosts.iter().map(String::as_str));
     let nodes = hosts.map(|host| {
-        open(&format!("{server}://{login}{host}/{fragment}"), CLUSTER, &others.login, &others.tls)
+        open_client(
+            &format!("{server}://{login}{host}/{fragment}"),
+            CLUSTER_FORMAT,
+            &others.login,
+            &others.tls,
+        )
     });
     let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
     let (node, others) = nodes.split_first().ok_or_else(form)?;

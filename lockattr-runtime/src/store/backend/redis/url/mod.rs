@@ -14,32 +14,32 @@ use super::connection::transport::tls;
 use crate::store::support::tls::Tls;
 use crate::store::support::url::{check_userinfo, split, strip_parameters};
 
-const ONE: &str =
+const SINGLE_SERVER_FORMAT: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
-const SENTINEL: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
-const CLUSTER: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
+const SENTINEL_FORMAT: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
+const CLUSTER_FORMAT: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
 
 /// Substrings of other clients' parameter names, which are ignored: timeouts, pools, retries and encodings.
-const OF_CLIENTS: [&str; 10] = [
+const IGNORED_PARAMETER_WORDS: [&str; 10] = [
     "timeout", "pool", "conn", "retry", "retries", "keepalive", "healthcheck", "encoding", "decoderesponses",
     "clientname",
 ];
 
 /// Whether URLs with this scheme, in lower case, belong to this store.
-pub(crate) fn is_ours(scheme: &str) -> bool {
+pub(crate) fn is_redis_scheme(scheme: &str) -> bool {
     let (server, _) = scheme.split_once(['+', '-']).unwrap_or((scheme, ""));
     matches!(server, "redis" | "rediss" | "valkey" | "valkeys" | "unix")
 }
 
-pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> {
+pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String> {
     check_userinfo(url)?;
-    let url = &*strip_parameters(url, |name| OF_CLIENTS.iter().any(|word| name.contains(word)));
+    let url = &*strip_parameters(url, |name| IGNORED_PARAMETER_WORDS.iter().any(|word| name.contains(word)));
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
     let (location, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (location, query) = split::at_query(location);
-    let mut parameters = Parameters::read(query, options)?;
+    let mut parameters = Parameters::parse(query, options)?;
     let is_socket = server == "unix" || kind == "unix";
     let has_tls = matches!(server, "rediss" | "valkeys") || parameters.wants_tls == Some(true) && !is_socket;
     if parameters.wants_tls.is_some_and(|wanted| wanted != has_tls) {
@@ -60,36 +60,38 @@ pub(super) fn read(url: &str, options: &mut Config) -> Result<Endpoint, String> 
         "sentinel" => {
             // go-redis has no such scheme, so the credentials are the primary's.
             parameters.has_master_name = false;
-            return hosts::watched(server, location, fragment, &parameters);
+            return hosts::parse_sentinel(server, location, fragment, &parameters);
         }
         "" if parameters.has_master_name || parameters.primary.is_some() && !parameters.hosts.is_empty() => {
-            return hosts::watched(server, location, fragment, &parameters);
+            return hosts::parse_sentinel(server, location, fragment, &parameters);
         }
         _ if parameters.has_master_name => {
             return Err(format!("`master_name=` contradicts the scheme `{scheme}:`"));
         }
-        "cluster" => return hosts::cluster(server, location, fragment, &parameters),
+        "cluster" => return hosts::parse_cluster(server, location, fragment, &parameters),
         _ if !parameters.hosts.is_empty() && parameters.database.as_deref().is_some_and(|db| db != "0") => {
-            return Err(format!("Redis Cluster only has database 0; remove `db=`, as in {CLUSTER}"));
+            return Err(format!("Redis Cluster only has database 0; remove `db=`, as in {CLUSTER_FORMAT}"));
         }
-        _ if !parameters.hosts.is_empty() => return hosts::cluster(server, location, fragment, &parameters),
+        _ if !parameters.hosts.is_empty() => {
+            return hosts::parse_cluster(server, location, fragment, &parameters);
+        }
         "" => &format!("{server}:{rest}"),
         _ => url,
     };
-    let client = open(url, ONE, &parameters.login, &parameters.tls)?;
+    let client = open_client(url, SINGLE_SERVER_FORMAT, &parameters.login, &parameters.tls)?;
     if !is_socket {
         check_database(parameters.database.as_deref(), client.get_connection_info().redis_settings().db())?;
     }
     Ok(Endpoint::new(&client))
 }
 
-fn open(url: &str, form: &str, login: &Login, tls: &Tls) -> Result<Client, String> {
+fn open_client(url: &str, form: &str, login: &Login, tls: &Tls) -> Result<Client, String> {
     let invalid = |error: redis::RedisError| {
         let why = error.to_string();
         let why = why.split(" - ").next().unwrap_or_default();
         format!(
             "invalid Redis URL ({why}); use {form}, and percent-encode special characters in the username and \
-             password. For several hosts, use {SENTINEL} or {CLUSTER}"
+             password. For several hosts, use {SENTINEL_FORMAT} or {CLUSTER_FORMAT}"
         )
     };
     let info = Client::open(url).map_err(invalid)?.get_connection_info().clone();
@@ -131,31 +133,31 @@ mod tests {
     use super::*;
     use crate::store::backend::redis::connection::transport::config::HOUR;
 
-    fn named(url: &str) -> Result<Endpoint, String> {
-        read(url, &mut Config::default())
+    fn parse_with_defaults(url: &str) -> Result<Endpoint, String> {
+        parse(url, &mut Config::default())
     }
 
     #[test]
-    fn urls_are_read() {
+    fn url_sets_credentials_database_and_options() {
         let mut options = Config::default();
         let url = "redis://ann:p%40ss@host:7000/3?allow_eviction=true&retention=36&replicas=2";
-        let endpoint = read(url, &mut options).unwrap();
+        let endpoint = parse(url, &mut options).unwrap();
         assert_eq!((options.retention, options.replicas), (HOUR * 36, 2));
         let settings = endpoint.settings().redis_settings();
         assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")));
         assert_eq!((settings.db(), options.allow_eviction), (3, true));
         assert_eq!(endpoint.location(), "redis://host:7000/3");
-        let endpoint = named("redis+unix:///run/x.sock?db=2&user=ann&pass=secret").unwrap();
+        let endpoint = parse_with_defaults("redis+unix:///run/x.sock?db=2&user=ann&pass=secret").unwrap();
         assert_eq!(endpoint.to_string(), "/run/x.sock, database 2");
     }
 
     #[test]
-    fn no_url_names_a_database_that_is_not_used() {
+    fn db_parameter_must_match_the_database_in_the_path() {
         let schemes: &[&str] =
             if cfg!(feature = "redis-tls-no-provider") { &["redis", "rediss"] } else { &["redis", "valkey"] };
         for scheme in schemes {
             let read = |rest: &str| {
-                let endpoint = named(&format!("{scheme}://:hunter2@host:6379{rest}"))?;
+                let endpoint = parse_with_defaults(&format!("{scheme}://:hunter2@host:6379{rest}"))?;
                 Ok::<_, String>(endpoint.settings().redis_settings().db())
             };
             for (same, database) in [("?db=0", 0), ("/?db=0", 0), ("/3?db=3", 3), ("/3", 3)] {
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_is_named_in_each_way_that_is_in_use() {
+    fn sentinel_urls_of_other_clients_are_parsed() {
         for (url, database) in [
             ("redis+sentinel://ann:p%40ss@a:26379,[::1]:7000/mymaster/3", 3),
             ("valkey+sentinel://ann:p%40ss@a,[::1]:7000/mymaster?db=3", 3),
@@ -181,7 +183,7 @@ mod tests {
             ("redis-sentinel://ann:p%40ss@a/3?sentinelServiceName=mymaster&node=[::1]:7000", 3),
             ("redis://:other@a/3?master_name=mymaster&addr=[::1]:7000&username=ann&password=p%40ss", 3),
         ] {
-            let endpoint = named(url).unwrap();
+            let endpoint = parse_with_defaults(url).unwrap();
             let settings = endpoint.settings().redis_settings();
             assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")), "{url}");
             let text =
@@ -195,21 +197,21 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_of_a_cluster_are_read() {
+    fn cluster_urls_yield_their_seed_nodes() {
         for url in [
             "redis+cluster://ann:p%40ss@a:7000,b",
             "valkey-cluster://ann:p%40ss@a:7000,b/0?replicas=1",
             "redis-cluster://ann:p%40ss@a:7000?node=b",
             "redis://a:7000?addr=b&user=ann&pass=p%40ss",
         ] {
-            let endpoint = named(url).unwrap();
+            let endpoint = parse_with_defaults(url).unwrap();
             let settings = endpoint.settings().redis_settings();
             assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")), "{url}");
             assert_eq!(endpoint.to_string(), "a:7000 and b:6379", "{url}");
         }
         #[cfg(feature = "redis-tls-no-provider")]
         for (url, is_checked) in [("rediss+cluster://a,b", true), ("valkeys+cluster://a,b#insecure", false)] {
-            let endpoint = named(url).unwrap();
+            let endpoint = parse_with_defaults(url).unwrap();
             let redis::ConnectionAddr::TcpTls { insecure, .. } = endpoint.settings().addr() else {
                 panic!("{url}")
             };
@@ -233,12 +235,12 @@ mod tests {
             ("rediss://a?ca=Cargo.toml", "no PEM certificate"),
             ("rediss://a?key=x", "`cert=`"),
         ] {
-            assert!(named(url).is_err_and(|why| why.contains(reason)), "{url}");
+            assert!(parse_with_defaults(url).is_err_and(|why| why.contains(reason)), "{url}");
         }
     }
 
     #[test]
-    fn wrong_urls_are_explained_and_not_shown() {
+    fn invalid_urls_are_explained_without_leaking_the_password() {
         for url in [
             "redis://",
             "redis://:hunter2@host:port/0",
@@ -261,7 +263,7 @@ mod tests {
             "redis://a?addr=b&db=3",
             "redis://a?pass=x&hunter2=y",
         ] {
-            let Err(why) = named(url) else { panic!("{url} is accepted") };
+            let Err(why) = parse_with_defaults(url) else { panic!("{url} is accepted") };
             assert!(!why.contains("hunter2") && !why.contains("host:p"), "{why}");
             assert!(
                 [
@@ -273,7 +275,10 @@ mod tests {
                 "{why}"
             );
         }
-        assert_eq!(named("rediss://host").is_ok(), cfg!(feature = "redis-tls-no-provider"));
-        assert_eq!(named("rediss+sentinel://host/mymaster").is_ok(), cfg!(feature = "redis-tls-no-provider"));
+        assert_eq!(parse_with_defaults("rediss://host").is_ok(), cfg!(feature = "redis-tls-no-provider"));
+        assert_eq!(
+            parse_with_defaults("rediss+sentinel://host/mymaster").is_ok(),
+            cfg!(feature = "redis-tls-no-provider")
+        );
     }
 }

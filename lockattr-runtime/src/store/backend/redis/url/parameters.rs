@@ -27,13 +27,13 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    pub(super) fn read(query: &str, options: &mut Config) -> Result<Self, String> {
+    pub(super) fn parse(query: &str, options: &mut Config) -> Result<Self, String> {
         let mut all = Self::default();
         // Decoded the way the driver decodes the query of a socket URL.
         let url =
             redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
         for (name, value) in url.query_pairs() {
-            if !all.take(&name, &value, options)? {
+            if !all.apply(&name, &value, options)? {
                 let name =
                     if value.is_empty() { String::new() } else { split::quote_parameter(query, &name) };
                 return Err(format!(
@@ -45,7 +45,7 @@ impl Parameters {
         Ok(all)
     }
 
-    fn take(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
+    fn apply(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
         // An empty credential comes from an unset environment variable.
         let credential = || (!value.is_empty()).then(|| value.to_owned());
         match name {

@@ -3,7 +3,7 @@
 use redis::ConnectionAddr;
 
 /// The same kind of address with another host and port.
-pub(super) fn moved(address: &ConnectionAddr, host: String, port: u16) -> ConnectionAddr {
+pub(super) fn with_host_and_port(address: &ConnectionAddr, host: String, port: u16) -> ConnectionAddr {
     match address {
         ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
             ConnectionAddr::TcpTls { host, port, insecure: *insecure, tls_params: tls_params.clone() }
@@ -13,7 +13,7 @@ pub(super) fn moved(address: &ConnectionAddr, host: String, port: u16) -> Connec
 }
 
 /// Joins addresses for use in a message.
-pub(super) fn listed<T: ToString>(addresses: impl IntoIterator<Item = T>) -> String {
+pub(super) fn join_for_display<T: ToString>(addresses: impl IntoIterator<Item = T>) -> String {
     addresses.into_iter().map(|address| address.to_string()).collect::<Vec<_>>().join(" and ")
 }
 
@@ -29,7 +29,7 @@ pub(super) fn tls_names<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAd
 }
 
 /// The host list of a URL.
-pub(super) fn hosts<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> String {
+pub(super) fn url_host_list<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> String {
     let host = |address: &ConnectionAddr| match address {
         ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } if host.contains(':') => {
             format!("[{host}]:{port}")

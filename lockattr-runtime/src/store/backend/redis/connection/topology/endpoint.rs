@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{Client, ConnectionAddr, ConnectionInfo, ProtocolVersion};
 
-use super::address::{hosts, listed, moved};
+use super::address::{join_for_display, url_host_list, with_host_and_port};
 use super::sentinel::Sentinels;
 use super::slots::Address;
 use crate::store::backend::redis::connection::transport::config::Config;
@@ -35,9 +35,9 @@ pub(crate) enum Topology {
 }
 
 /// Finds a single server, which has no failover.
-pub(crate) struct Fixed;
+pub(crate) struct StaticDiscovery;
 
-impl Discovery for Fixed {}
+impl Discovery for StaticDiscovery {}
 
 impl Endpoint {
     /// The server of `client`.
@@ -50,7 +50,7 @@ impl Endpoint {
     }
 
     /// The primary that the Sentinels name. Everything but its address is as in `client`.
-    pub(crate) fn watched(client: &Client, sentinels: Sentinels) -> Self {
+    pub(crate) fn sentinel(client: &Client, sentinels: Sentinels) -> Self {
         Self { topology: Topology::Sentinel(Arc::new(sentinels)), ..Self::new(client) }
     }
 
@@ -61,16 +61,22 @@ impl Endpoint {
     }
 
     /// The server at this address, with the same settings.
-    pub(super) fn at(&self, (host, port): &Address) -> Self {
-        let address = moved(self.settings.addr(), host.to_string(), *port);
+    pub(super) fn with_address(&self, (host, port): &Address) -> Self {
+        let address = with_host_and_port(self.settings.addr(), host.to_string(), *port);
         Self { settings: self.settings.clone().set_addr(address), topology: Topology::Single }
     }
 
     /// A node with these settings, whose server `discovery` finds. It does not connect yet.
-    pub(crate) fn node(&self, discovery: Arc<dyn Discovery>, config: &Config) -> Arc<Node> {
+    pub(crate) fn new_node(&self, discovery: Arc<dyn Discovery>, config: &Config) -> Arc<Node> {
         let (name, settings) = (self.to_string(), self.settings().clone());
         Node::new(
-            Dialer { name, settings, discovery, giver: config.giver.clone(), is_sharded: Arc::default() },
+            Dialer {
+                name,
+                settings,
+                discovery,
+                credentials_provider: config.credentials_provider.clone(),
+                is_sharded: Arc::default(),
+            },
             config,
         )
     }
@@ -94,11 +100,11 @@ impl Endpoint {
             Topology::Single if matches!(address, ConnectionAddr::Unix(_)) => {
                 format!("redis+unix://{address}?db={database}")
             }
-            Topology::Single => format!("{scheme}://{}/{database}", hosts([address])),
+            Topology::Single => format!("{scheme}://{}/{database}", url_host_list([address])),
             Topology::Sentinel(all) => {
-                format!("{scheme}+sentinel://{}/{}/{database}", hosts(all.hosts()), all.name)
+                format!("{scheme}+sentinel://{}/{}/{database}", url_host_list(all.hosts()), all.name)
             }
-            Topology::Cluster(nodes) => format!("{scheme}+cluster://{}", hosts(nodes)),
+            Topology::Cluster(nodes) => format!("{scheme}+cluster://{}", url_host_list(nodes)),
         }
     }
 
@@ -139,7 +145,7 @@ impl fmt::Display for Endpoint {
         match &self.topology {
             Topology::Single => write!(f, "{}", self.settings.addr())?,
             Topology::Sentinel(sentinels) => write!(f, "{sentinels}")?,
-            Topology::Cluster(nodes) => return write!(f, "{}", listed(nodes)),
+            Topology::Cluster(nodes) => return write!(f, "{}", join_for_display(nodes)),
         }
         write!(f, ", database {}", self.settings.redis_settings().db())
     }
@@ -150,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memorydb_is_known_by_the_name_of_its_endpoint() {
+    fn memorydb_is_detected_by_hostname() {
         for (host, is) in [
             ("clustercfg.locks.ab12cd.memorydb.eu-central-1.amazonaws.com", true),
             ("clustercfg.locks.ab12cd.euc1.cache.amazonaws.com", false),

@@ -13,15 +13,15 @@ use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::address::{listed, moved, tls_names};
+use super::address::{join_for_display, tls_names, with_host_and_port};
 use crate::rt::future::BoxFuture;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
-use crate::store::backend::redis::connection::transport::discovery::{Discovery, Opened};
+use crate::store::backend::redis::connection::transport::discovery::{Discovery, OpenResult};
 use crate::store::backend::redis::connection::transport::{dial, tls};
 use crate::store::backend::redis::error;
 
 /// Once a Sentinel has responded, the others get twice as long as it took, but at least this long.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MIN_SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The Sentinels that watch a primary.
 pub(crate) struct Sentinels {
@@ -41,34 +41,37 @@ impl Sentinels {
 
     /// Host and port of the primary.
     async fn primary(&self) -> Result<(String, u16), ConnectError> {
-        self.named().await.map(|(primary, _)| primary)
+        self.primary_with_votes().await.map(|(primary, _)| primary)
     }
 
     /// Whether more than half of all Sentinels name another primary than that at `address`.
-    async fn agree_on_another(&self, address: &str) -> bool {
-        let named = self.named().await;
+    async fn majority_names_another_primary(&self, address: &str) -> bool {
+        let named = self.primary_with_votes().await;
         named.is_ok_and(|((host, port), count)| {
             count * 2 > self.clients.len() && format!("{host}:{port}") != address
         })
     }
 
-    async fn named(&self) -> Result<((String, u16), usize), ConnectError> {
-        self.most("GET-MASTER-ADDR-BY-NAME", |response| redis::from_redis_value(response).ok()).await
+    async fn primary_with_votes(&self) -> Result<((String, u16), usize), ConnectError> {
+        self.most_common_response("GET-MASTER-ADDR-BY-NAME", |response| {
+            redis::from_redis_value(response).ok()
+        })
+        .await
     }
 
     /// How many replicas there are, including those that are currently unreachable.
     pub(crate) async fn replicas(&self) -> Result<u32, String> {
-        self.most("REPLICAS", |response| match response {
+        self.most_common_response("REPLICAS", |response| match response {
             Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
             _ => None,
         })
         .await
         .map(|(count, _)| count)
-        .map_err(|error| error.why)
+        .map_err(|error| error.reason)
     }
 
     /// The most common response among the Sentinels, and its count. Returns as soon as a majority agrees.
-    async fn most<T: Eq + Send + 'static>(
+    async fn most_common_response<T: Eq + Send + 'static>(
         &self,
         subcommand: &'static str,
         read: fn(Value) -> Option<T>,
@@ -77,30 +80,34 @@ impl Sentinels {
         for client in &self.clients {
             let (client, name) = (client.clone(), self.name.clone());
             queries.spawn(async move {
-                let response = timeout(dial::CONNECT, ask(&client, subcommand, &name)).await;
+                let response =
+                    timeout(dial::CONNECT_TIMEOUT, query_sentinel(&client, subcommand, &name)).await;
                 let why = match response {
                     Ok(Ok(response)) => match read(response) {
                         Some(response) => return Ok(response),
                         None => ConnectError::permanent(format!("it monitors no primary named `{name}`")),
                     },
                     Ok(Err(error)) if error.is_io_error() => {
-                        ConnectError::at(client.get_connection_info().addr(), error)
+                        ConnectError::from_driver_error(client.get_connection_info().addr(), error)
                     }
-                    Ok(Err(error)) => {
-                        ConnectError { why: why(&error), is_permanent: error::is_permanent(&error) }
+                    Ok(Err(error)) => ConnectError {
+                        reason: sentinel_error_message(&error),
+                        is_permanent: error::is_permanent(&error),
+                    },
+                    Err(_) => {
+                        ConnectError::timeout(dial::CONNECT_TIMEOUT, client.get_connection_info().addr())
                     }
-                    Err(_) => ConnectError::timeout(dial::CONNECT, client.get_connection_info().addr()),
                 };
                 Err(why.context(&format!("the Sentinel at {}", client.get_connection_info().addr())))
             });
         }
         let (mut votes, mut failure) = (Vec::<(T, usize)>::new(), None);
         let started = Instant::now();
-        let mut deadline = started + dial::CONNECT * 2;
+        let mut deadline = started + dial::CONNECT_TIMEOUT * 2;
         while let Ok(Some(response)) = timeout_at(deadline, queries.join_next()).await {
             match response.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string()))) {
                 Ok(response) => {
-                    deadline = deadline.min(started + PATIENCE.max(started.elapsed() * 2));
+                    deadline = deadline.min(started + MIN_SENTINEL_TIMEOUT.max(started.elapsed() * 2));
                     let known = votes.iter().position(|(known, _)| *known == response);
                     let at = known.unwrap_or(votes.len());
                     if known.is_none() {
@@ -111,13 +118,13 @@ impl Sentinels {
                         return Ok(votes.swap_remove(at));
                     }
                 }
-                Err(why) => failure = Some(why.after(failure)),
+                Err(why) => failure = Some(why.combine_with(failure)),
             }
         }
         let winner = votes.into_iter().max_by_key(|(_, count)| *count);
         winner.ok_or_else(|| {
             failure.unwrap_or_else(|| ConnectError {
-                why: "no Sentinel responded".to_owned(),
+                reason: "no Sentinel responded".to_owned(),
                 is_permanent: self.clients.is_empty(),
             })
         })
@@ -131,7 +138,7 @@ impl Discovery for Sentinels {
     ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         Box::pin(async move {
             let (host, port) = self.primary().await?;
-            Ok(vec![moved(configured, host, port)])
+            Ok(vec![with_host_and_port(configured, host, port)])
         })
     }
 
@@ -139,7 +146,7 @@ impl Discovery for Sentinels {
         tls_names(self.hosts())
     }
 
-    fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: Opened) -> BoxFuture<'a, Opened> {
+    fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
         // During a failover the Sentinels may still name the former primary.
         let opened = opened.and_then(|(link, server)| {
             if server.is_replica() {
@@ -160,17 +167,17 @@ impl Discovery for Sentinels {
     }
 
     fn is_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
-        Box::pin(self.agree_on_another(address))
+        Box::pin(self.majority_names_another_primary(address))
     }
 }
 
-async fn ask(client: &Client, subcommand: &str, name: &str) -> Result<Value, RedisError> {
+async fn query_sentinel(client: &Client, subcommand: &str, name: &str) -> Result<Value, RedisError> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let mut connection = tls::connect(client, &config, &[]).await?;
     connection.send_packed_command(redis::cmd("SENTINEL").arg(subcommand).arg(name)).await?.extract_error()
 }
 
-fn why(error: &RedisError) -> String {
+fn sentinel_error_message(error: &RedisError) -> String {
     if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH") {
         return "authentication failed; set `sentinel_username=` and `sentinel_password=` in the URL"
             .to_owned();
@@ -182,12 +189,12 @@ fn why(error: &RedisError) -> String {
     if error.detail().is_some_and(|text| text.contains("unknown command")) {
         return "the server is not a Sentinel; check the port, which is usually 26379".to_owned();
     }
-    error::of_connecting(error)
+    error::connect_error_message(error)
 }
 
 impl fmt::Display for Sentinels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses = self.hosts();
-        write!(f, "`{}`, the primary of the Sentinels {}", self.name, listed(addresses))
+        write!(f, "`{}`, the primary of the Sentinels {}", self.name, join_for_display(addresses))
     }
 }

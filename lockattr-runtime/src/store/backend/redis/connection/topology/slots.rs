@@ -7,13 +7,13 @@ use std::sync::Arc;
 use redis::{Cmd, Value};
 
 /// The number of slots.
-const SLOTS: u16 = 16_384;
+const SLOT_COUNT: u16 = 16_384;
 
 /// Host and port of a node.
 pub(super) type Address = (Arc<str>, u16);
 
 /// The command that fetches the slot map.
-pub(super) fn question() -> Cmd {
+pub(super) fn slots_command() -> Cmd {
     let mut command = redis::cmd("CLUSTER");
     command.arg("SLOTS");
     command
@@ -30,11 +30,11 @@ pub(super) fn slot(key: &str) -> u16 {
                 if sum & 0x8000 == 0 { sum << 1 } else { sum << 1 ^ 0x1021 }
             })
         });
-    sum % SLOTS
+    sum % SLOT_COUNT
 }
 
 /// Parses the address in a redirect. A missing host means `queried_host`, that of the node that sent it.
-pub(super) fn address(text: &str, queried_host: &str) -> Option<Address> {
+pub(super) fn parse_redirect(text: &str, queried_host: &str) -> Option<Address> {
     let (host, port) = text.rsplit_once(':')?;
     let host = if host.is_empty() || host == "?" { queried_host } else { host };
     Some((Arc::from(host), port.parse().ok()?))
@@ -57,16 +57,16 @@ fn hostname(metadata: &Value) -> Option<String> {
 
 /// One node's view of its cluster's slot map.
 #[derive(Debug, Default)]
-pub(super) struct Slots {
+pub(super) struct SlotMap {
     pub(super) primaries: Vec<Primary>,
     /// For each slot, the index of its primary in `primaries`.
     owners: Vec<Option<usize>>,
 }
 
-impl Slots {
+impl SlotMap {
     /// Parses the response to `CLUSTER SLOTS`. `None` if it is malformed or names no primary, which means that the node
     /// has left its cluster. A node that does not know its own host omits it, and `queried_host` is used instead.
-    pub(super) fn read(response: &Value, queried_host: &str) -> Option<Self> {
+    pub(super) fn parse(response: &Value, queried_host: &str) -> Option<Self> {
         let mut slots = Self::default();
         let Value::Array(ranges) = response else { return None };
         for range in ranges {
@@ -83,7 +83,7 @@ impl Slots {
                 _ => return None,
             };
             let address = (Arc::from(host), u16::try_from(*port).ok()?);
-            let at = slots.place(address);
+            let at = slots.index_or_insert(address);
             slots.primaries[at].replicas = u32::try_from(replicas.len()).ok()?;
             slots.primaries[at].hostname = primary.get(3).and_then(hostname);
             for slot in u16::try_from(*first).ok()?..=u16::try_from(*last).ok()? {
@@ -93,7 +93,7 @@ impl Slots {
         (!slots.primaries.is_empty()).then_some(slots)
     }
 
-    fn place(&mut self, address: Address) -> usize {
+    fn index_or_insert(&mut self, address: Address) -> usize {
         let known = self.primaries.iter().position(|primary| primary.address == address);
         known.unwrap_or_else(|| {
             self.primaries.push(Primary { address, replicas: 0, hostname: None });
@@ -102,7 +102,7 @@ impl Slots {
     }
 
     fn owner_mut(&mut self, slot: u16) -> Option<&mut Option<usize>> {
-        self.owners.resize(usize::from(SLOTS), None);
+        self.owners.resize(usize::from(SLOT_COUNT), None);
         self.owners.get_mut(usize::from(slot))
     }
 
@@ -112,8 +112,8 @@ impl Slots {
     }
 
     /// Records a `MOVED` redirect.
-    pub(super) fn moved(&mut self, slot: u16, to: Address) {
-        let at = self.place(to);
+    pub(super) fn set_owner(&mut self, slot: u16, to: Address) {
+        let at = self.index_or_insert(to);
         if let Some(owner) = self.owner_mut(slot) {
             *owner = Some(at);
         }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_lie_where_the_servers_look_for_them() {
+    fn slots_match_cluster_keyslot() {
         // The results of `CLUSTER KEYSLOT`.
         for (key, expected) in [
             ("123456789", 12_739),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_host_is_the_one_that_was_asked() {
+    fn a_missing_host_defaults_to_the_queried_node() {
         let node = |host: &[u8], port| {
             Value::Array(vec![
                 Value::BulkString(host.to_vec()),
@@ -155,16 +155,16 @@ mod tests {
             range(0, 99, &[node(b"", 7000), node(b"b", 7001)]),
             range(100, 16_383, &[node(b"c", 7002)]),
         ]);
-        let mut slots = Slots::read(&response, "a").unwrap();
+        let mut slots = SlotMap::parse(&response, "a").unwrap();
         let address = |host: &str, port| (Arc::from(host), port);
         assert_eq!((slots.owner(99), slots.primaries[0].replicas), (Some(&address("a", 7000)), 1));
         assert_eq!(slots.owner(100), Some(&address("c", 7002)));
-        slots.moved(100, address("d", 7003));
+        slots.set_owner(100, address("d", 7003));
         assert_eq!(
             (slots.owner(100), slots.owner(101)),
             (Some(&address("d", 7003)), Some(&address("c", 7002)))
         );
-        assert!(Slots::read(&Value::Nil, "a").is_none());
-        assert!(Slots::read(&Value::Array(Vec::new()), "a").is_none());
+        assert!(SlotMap::parse(&Value::Nil, "a").is_none());
+        assert!(SlotMap::parse(&Value::Array(Vec::new()), "a").is_none());
     }
 }

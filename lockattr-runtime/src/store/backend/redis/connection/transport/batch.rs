@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use redis::{Cmd, RedisError, RedisWrite as _, Value};
 use tokio::sync::oneshot;
 
-use super::batch_queue::{Group, MOST, Operation, Request};
-use super::link::{Link, no_answer};
+use super::batch_queue::{BatchItem, BatchOp, BatchSection, MAX_BATCH_SIZE};
+use super::link::{Link, no_response_error};
 use super::node::Node;
 use crate::error::StoreError;
 use crate::lease::{Lease, Waiting};
@@ -21,49 +21,49 @@ use crate::store::backend::redis::queries::BATCH;
 
 /// How many requests may be in flight before further ones are batched. Only a busy or distant server gets there: at a
 /// latency of one millisecond it takes 32,000 requests a second.
-const FEW: usize = 32;
+const BATCHING_THRESHOLD: usize = 32;
 /// How many messages may be in flight while there are too few requests to fill the next one.
-const MESSAGES: usize = 2;
+const MAX_PARTIAL_MESSAGES: usize = 2;
 /// The most messages in flight. Further requests stay in the queue, where they can still be cancelled.
 const MAX_MESSAGES: usize = 256;
 
 /// Whether the next request should be batched. It must be while others are queued, so that a release does not overtake
 /// its acquisition.
-pub(super) fn is_due(link: &Link) -> bool {
-    link.unanswered() >= FEW && !link.is_sharded.load(Ordering::Relaxed)
-        || !link.batches.queue().waiting.is_empty()
+pub(super) fn should_batch(link: &Link) -> bool {
+    link.in_flight() >= BATCHING_THRESHOLD && !link.is_sharded.load(Ordering::Relaxed)
+        || !link.batches.lock().waiting.is_empty()
 }
 
 /// Sends a request in a batch. `None` if it failed there and must be resent alone, so that it gets the server's own
 /// error, with the line number in its own script.
-pub(super) async fn ask(
+pub(super) async fn send(
     node: &Arc<Node>,
     link: &Arc<Link>,
     lease: &Lease,
-    operation: Operation,
+    operation: BatchOp,
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
     let keeper = node.keeper().map_err(StoreError::refused)?;
     let (responder, receiver) = oneshot::channel();
     let is_sender_due = {
-        let mut queue = link.batches.queue();
-        queue.push(Request::new(lease, operation, responder))?;
-        let is_due = queue.senders < MESSAGES
-            || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MOST);
+        let mut queue = link.batches.lock();
+        queue.push(BatchItem::new(lease, operation, responder))?;
+        let is_due = queue.senders < MAX_PARTIAL_MESSAGES
+            || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MAX_BATCH_SIZE);
         queue.senders += usize::from(is_due);
         is_due
     };
     if is_sender_due {
-        keeper.spawn(send_waiting(Arc::clone(node), Arc::clone(link)));
+        keeper.spawn(drain_queue(Arc::clone(node), Arc::clone(link)));
     }
-    let response = pin!(async { receiver.await.unwrap_or_else(|_| Err(no_answer())) });
+    let response = pin!(async { receiver.await.unwrap_or_else(|_| Err(no_response_error())) });
     Ok(link.wait_for(response).await.transpose())
 }
 
 /// Sends batches until the queue is empty.
-async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
+async fn drain_queue(node: Arc<Node>, link: Arc<Link>) {
     loop {
         let mut requests: Vec<_> = {
-            let mut queue = link.batches.queue();
+            let mut queue = link.batches.lock();
             let batch = queue.next_batch();
             if batch.is_empty() {
                 queue.senders -= 1;
@@ -71,13 +71,13 @@ async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
             }
             batch
         };
-        requests.sort_by_key(|request| request.group);
+        requests.sort_by_key(|request| request.section);
         let command = |name: &str, script: &str| encode(&node, name, script, &requests);
         match link.run(&BATCH, false, &command).await {
             Ok(Value::Array(response)) => respond(requests, response),
             Err(error) if error.is_io_error() => {
                 for request in requests {
-                    let _ = request.answer.send(Err(error.clone()));
+                    let _ = request.responder.send(Err(error.clone()));
                 }
             }
             _ => respond(requests, Vec::new()),
@@ -85,19 +85,21 @@ async fn send_waiting(node: Arc<Node>, link: Arc<Link>) {
     }
 }
 
-fn encode(node: &Node, name: &str, script: &str, requests: &[Request]) -> Cmd {
+fn encode(node: &Node, name: &str, script: &str, requests: &[BatchItem]) -> Cmd {
     let mut command = Cmd::with_capacity(16 + 4 * requests.len(), 256 + 192 * requests.len());
     command.arg(name).arg(script);
     codec::put_keys(&mut command, requests.iter().map(|request| &*request.key));
-    node.put_ending(&mut command);
-    command.arg(node.turns());
+    node.put_common_args(&mut command);
+    command.arg(node.grant_channel());
     let mut holder = None;
-    for group in requests.chunk_by(|one, next| one.group == next.group) {
-        match group[0].group {
-            Group::Acquire { ttl, rules } => {
-                codec::put_rules(command.arg("acquire").arg(group.len()).arg(ttl), rules);
+    for group in requests.chunk_by(|one, next| one.section == next.section) {
+        match group[0].section {
+            BatchSection::Acquire { ttl, args: rules } => {
+                codec::put_lease_args(command.arg("acquire").arg(group.len()).arg(ttl), rules);
             }
-            Group::Release { keep } => _ = command.arg("release").arg(group.len()).arg(keep).arg(""),
+            BatchSection::Release { min_hold: keep } => {
+                _ = command.arg("release").arg(group.len()).arg(keep).arg("")
+            }
         }
         for request in group {
             codec::put_owner(&mut command, request.owner);
@@ -125,7 +127,7 @@ fn encode(node: &Node, name: &str, script: &str, requests: &[Request]) -> Cmd {
 }
 
 /// Gives each request the response that its own script would have given.
-fn respond(requests: Vec<Request>, response: Vec<Value>) {
+fn respond(requests: Vec<BatchItem>, response: Vec<Value>) {
     let mut response = response.into_iter().peekable();
     let token = response.next();
     for (request, position) in requests.into_iter().zip(1..) {
@@ -134,6 +136,6 @@ fn respond(requests: Vec<Request>, response: Vec<Value>) {
             None if request.is_release() => token.as_ref().map(|_| Value::Int(1)),
             None => token.clone(),
         };
-        let _ = request.answer.send(Ok(own));
+        let _ = request.responder.send(Ok(own));
     }
 }

@@ -10,11 +10,11 @@ use tokio::sync::oneshot;
 use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Owner, Waiting};
 use crate::rt::sync::Mutex;
-use crate::store::backend::redis::codec::{self, Rules};
+use crate::store::backend::redis::codec::{self, LeaseArgs};
 use crate::store::dispatch;
 
 /// The most requests in a message. The server does nothing else meanwhile.
-pub(super) const MOST: usize = 32;
+pub(super) const MAX_BATCH_SIZE: usize = 32;
 /// The most requests in the queue. Renewals are never batched, so this rejects none.
 const MAX_WAITING: usize = 262_144;
 /// A longer queue also drops the releases whose callers have gone. The locker retries them.
@@ -22,17 +22,17 @@ const MAX_ABANDONED: usize = 16_384;
 
 /// The requests that wait to be sent over one connection.
 #[derive(Default)]
-pub(super) struct BatchQueue(Mutex<Queue>);
+pub(super) struct BatchQueue(Mutex<BatchState>);
 
 #[derive(Default)]
-pub(super) struct Queue {
-    pub(super) waiting: VecDeque<Request>,
+pub(super) struct BatchState {
+    pub(super) waiting: VecDeque<BatchItem>,
     /// How many tasks are draining the queue, each one message at a time.
     pub(super) senders: usize,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Operation {
+pub(crate) enum BatchOp {
     /// With the parameters for joining the key's queue, if the caller wants to.
     Acquire(Option<Waiting>),
     /// With the minimum hold.
@@ -43,51 +43,54 @@ pub(crate) enum Operation {
 ///
 /// Releases sort last: they write even if memory is full, and after that Redis would let new locks do so, too.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Group {
-    Acquire { ttl: u64, rules: Rules },
-    Release { keep: u64 },
+pub(super) enum BatchSection {
+    Acquire { ttl: u64, args: LeaseArgs },
+    Release { min_hold: u64 },
 }
 
-pub(super) struct Request {
-    pub(super) group: Group,
+pub(super) struct BatchItem {
+    pub(super) section: BatchSection,
     pub(super) key: Arc<str>,
     pub(super) owner: Owner,
     pub(super) holder: Arc<Holder>,
     pub(super) waiting: Option<Waiting>,
     /// Receives `None` if the request has to be sent alone.
-    pub(super) answer: Reply,
+    pub(super) responder: Responder,
 }
 
-type Reply = oneshot::Sender<Result<Option<Value>, RedisError>>;
+type Responder = oneshot::Sender<Result<Option<Value>, RedisError>>;
 
-impl Request {
-    pub(super) fn new(lease: &Lease, operation: Operation, responder: Reply) -> Self {
+impl BatchItem {
+    pub(super) fn new(lease: &Lease, operation: BatchOp, responder: Responder) -> Self {
         let (group, waiting) = match operation {
-            Operation::Acquire(waiting) => {
-                (Group::Acquire { ttl: codec::micros(lease.ttl), rules: codec::rules(lease) }, waiting)
+            BatchOp::Acquire(waiting) => (
+                BatchSection::Acquire { ttl: codec::micros(lease.ttl), args: codec::lease_args(lease) },
+                waiting,
+            ),
+            BatchOp::Release(keep) => {
+                (BatchSection::Release { min_hold: keep.map_or(0, codec::micros_ceil) }, None)
             }
-            Operation::Release(keep) => (Group::Release { keep: keep.map_or(0, codec::micros_up) }, None),
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));
-        Self { group, key, owner: lease.owner, holder, waiting, answer: responder }
+        Self { section: group, key, owner: lease.owner, holder, waiting, responder }
     }
 
     pub(super) fn is_release(&self) -> bool {
-        matches!(self.group, Group::Release { .. })
+        matches!(self.section, BatchSection::Release { .. })
     }
 
     fn is_wanted(&self) -> bool {
-        self.is_release() || !self.answer.is_closed()
+        self.is_release() || !self.responder.is_closed()
     }
 }
 
-impl Queue {
+impl BatchState {
     /// Removes cancelled requests before it grows, so that retries do not pile up while the server stalls.
-    pub(super) fn push(&mut self, request: Request) -> Result<(), StoreError> {
+    pub(super) fn push(&mut self, request: BatchItem) -> Result<(), StoreError> {
         if self.waiting.len() == self.waiting.capacity() {
-            self.waiting.retain(Request::is_wanted);
+            self.waiting.retain(BatchItem::is_wanted);
             if self.waiting.len() >= MAX_ABANDONED {
-                self.waiting.retain(|request| !request.answer.is_closed());
+                self.waiting.retain(|request| !request.responder.is_closed());
             }
             self.waiting.reserve(self.waiting.len());
         }
@@ -98,15 +101,17 @@ impl Queue {
         Ok(())
     }
 
-    pub(super) fn next_batch(&mut self) -> Vec<Request> {
-        let mut batch = Vec::with_capacity(self.waiting.len().min(MOST));
-        batch.extend(std::iter::from_fn(|| self.waiting.pop_front()).filter(Request::is_wanted).take(MOST));
+    pub(super) fn next_batch(&mut self) -> Vec<BatchItem> {
+        let mut batch = Vec::with_capacity(self.waiting.len().min(MAX_BATCH_SIZE));
+        batch.extend(
+            std::iter::from_fn(|| self.waiting.pop_front()).filter(BatchItem::is_wanted).take(MAX_BATCH_SIZE),
+        );
         batch
     }
 }
 
 impl BatchQueue {
-    pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BatchState> {
         self.0.lock()
     }
 }
@@ -116,27 +121,27 @@ mod tests {
     use super::*;
 
     /// Returns the caller's end of the request, if it was accepted.
-    fn push(queue: &mut Queue, operation: Operation) -> Option<impl Sized + use<>> {
+    fn push(queue: &mut BatchState, operation: BatchOp) -> Option<impl Sized + use<>> {
         let (responder, caller) = oneshot::channel();
         queue
-            .push(Request::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, responder))
+            .push(BatchItem::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, responder))
             .ok()
             .map(|()| caller)
     }
 
     #[test]
     fn abandoned_releases_do_not_pile_up() {
-        let mut queue = Queue::default();
-        assert!((0..4 * MAX_ABANDONED).all(|_| push(&mut queue, Operation::Release(None)).is_some()));
+        let mut queue = BatchState::default();
+        assert!((0..4 * MAX_ABANDONED).all(|_| push(&mut queue, BatchOp::Release(None)).is_some()));
         assert!(queue.waiting.len() <= 2 * MAX_ABANDONED);
     }
 
     #[test]
     fn a_full_queue_rejects_the_excess() {
-        let mut queue = Queue::default();
+        let mut queue = BatchState::default();
         let callers: Vec<_> =
-            (0..=MAX_WAITING).filter_map(|_| push(&mut queue, Operation::Acquire(None))).collect();
+            (0..=MAX_WAITING).filter_map(|_| push(&mut queue, BatchOp::Acquire(None))).collect();
         assert_eq!(callers.len(), MAX_WAITING);
-        assert!(push(&mut queue, Operation::Release(None)).is_none());
+        assert!(push(&mut queue, BatchOp::Release(None)).is_none());
     }
 }

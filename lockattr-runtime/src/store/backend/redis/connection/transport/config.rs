@@ -14,11 +14,11 @@ pub(crate) struct Config {
     pub(crate) allow_eviction: bool,
     pub(crate) retention: Duration,
     pub(crate) replicas: u32,
-    pub(crate) giver: Option<CredentialsProvider>,
+    pub(crate) credentials_provider: Option<CredentialsProvider>,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { allow_eviction: false, retention: RETENTION, replicas: 0, giver: None }
+        Self { allow_eviction: false, retention: RETENTION, replicas: 0, credentials_provider: None }
     }
 }

@@ -9,17 +9,17 @@ use crate::store::backend::redis::error;
 
 #[derive(Debug)]
 pub(crate) struct ConnectError {
-    pub(crate) why: String,
+    pub(crate) reason: String,
     pub(crate) is_permanent: bool,
 }
 
 impl ConnectError {
     pub(crate) fn transient(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_permanent: false }
+        Self { reason: why.into(), is_permanent: false }
     }
 
     pub(crate) fn permanent(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_permanent: true }
+        Self { reason: why.into(), is_permanent: true }
     }
 
     pub(crate) fn timeout(limit: Duration, address: &ConnectionAddr) -> Self {
@@ -32,7 +32,7 @@ impl ConnectError {
         Self::transient(format!("no response within {limit:?}{tls}"))
     }
 
-    pub(crate) fn at(address: &ConnectionAddr, error: RedisError) -> Self {
+    pub(crate) fn from_driver_error(address: &ConnectionAddr, error: RedisError) -> Self {
         // In TLS 1.3 a server rejects a client certificate after the handshake, and its alert may be lost.
         if matches!(address, ConnectionAddr::TcpTls { .. }) && error::is_closed(&error) {
             return Self::transient(
@@ -44,15 +44,15 @@ impl ConnectError {
     }
 
     pub(crate) fn context(self, context: &str) -> Self {
-        Self { why: format!("{context}: {}", self.why), ..self }
+        Self { reason: format!("{context}: {}", self.reason), ..self }
     }
 
     pub(crate) fn to_store_error(&self) -> StoreError {
-        StoreError::refused(self.why.clone()).not_retryable_if(self.is_permanent)
+        StoreError::refused(self.reason.clone()).not_retryable_if(self.is_permanent)
     }
 
     /// Combines the failures of alternative servers. A retry may succeed if any of them can recover.
-    pub(crate) fn after(self, earlier: Option<Self>) -> Self {
+    pub(crate) fn combine_with(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         Self { is_permanent: earlier.is_permanent && self.is_permanent, ..earlier }
     }
@@ -60,6 +60,6 @@ impl ConnectError {
 
 impl From<RedisError> for ConnectError {
     fn from(error: RedisError) -> Self {
-        Self { why: error::of_connecting(&error), is_permanent: error::is_permanent(&error) }
+        Self { reason: error::connect_error_message(&error), is_permanent: error::is_permanent(&error) }
     }
 }

@@ -8,7 +8,7 @@ use redis::{AsyncConnectionConfig, Client, ConnectionInfo, PushInfo, RedisError}
 use tokio::time::timeout;
 
 use super::connect_error::ConnectError;
-use super::discovery::{Discovery, Opened};
+use super::discovery::{Discovery, OpenResult};
 use super::info::ServerInfo;
 use super::link::Link;
 use super::staggered::Staggered;
@@ -16,9 +16,9 @@ use super::tls;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
 /// How many requests fit into the queue of a connection. Further senders wait.
-const QUEUE: usize = 1024;
+const PIPELINE_CAPACITY: usize = 1024;
 /// How long connecting to one server may take, including the handshake.
-pub(crate) const CONNECT: Duration = Duration::from_secs(4);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long one node of a cluster is tried before the next one is tried too.
 const HEAD_START: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ pub(crate) struct Dialer {
     /// The settings of each link. `discovery` may replace their address.
     pub(crate) settings: ConnectionInfo,
     pub(crate) discovery: Arc<dyn Discovery>,
-    pub(crate) giver: Option<CredentialsProvider>,
+    pub(crate) credentials_provider: Option<CredentialsProvider>,
     /// The server has responded with `CROSSSLOT`. Redis Enterprise does so without reporting a cluster.
     pub(crate) is_sharded: Arc<AtomicBool>,
 }
@@ -40,13 +40,13 @@ impl Dialer {
         &self,
         link_id: u64,
         on_push: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
-    ) -> Opened {
+    ) -> OpenResult {
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None)
-            .set_pipeline_buffer_size(QUEUE)
+            .set_pipeline_buffer_size(PIPELINE_CAPACITY)
             .set_push_sender(on_push);
-        let login = match &self.giver {
+        let login = match &self.credentials_provider {
             Some(provider) => Some(provider.fetch().await.map_err(ConnectError::transient)?),
             None => None,
         };
@@ -56,27 +56,29 @@ impl Dialer {
         clients.rotate_left(first);
         let (mut attempts, mut failure) = (Staggered::new(HEAD_START), None);
         for client in &clients {
-            attempts.push(async { timeout(CONNECT, self.reach(client, &config, link_id)).await });
+            attempts
+                .push(async { timeout(CONNECT_TIMEOUT, self.connect_to(client, &config, link_id)).await });
         }
         while let Some(opened) = attempts.next(true).await {
-            match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT, self.settings.addr()))) {
+            match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr())))
+            {
                 Ok(found) => return Ok(found),
-                Err(why) => failure = Some(why.after(failure)),
+                Err(why) => failure = Some(why.combine_with(failure)),
             }
         }
         Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is configured")))
     }
 
-    async fn reach(&self, client: &Client, config: &AsyncConnectionConfig, link_id: u64) -> Opened {
+    async fn connect_to(&self, client: &Client, config: &AsyncConnectionConfig, link_id: u64) -> OpenResult {
         let address = client.get_connection_info().addr();
         let opened = async {
             let connection = tls::connect(client, config, &self.discovery.tls_names(address)).await?;
             let mut link = Link::new(connection, link_id, Arc::clone(&self.is_sharded));
-            let server = ServerInfo::of(&link).await?;
+            let server = ServerInfo::fetch(&link).await?;
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))
         };
-        let opened = opened.await.map_err(|error| ConnectError::at(address, error));
+        let opened = opened.await.map_err(|error| ConnectError::from_driver_error(address, error));
         self.discovery.verify(address, opened).await
     }
 

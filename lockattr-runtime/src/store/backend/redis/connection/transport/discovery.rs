@@ -10,7 +10,7 @@ use super::link::Link;
 use crate::rt::future::BoxFuture;
 
 /// A new link and what its server reports, or why connecting failed.
-pub(crate) type Opened = Result<(Link, ServerInfo), ConnectError>;
+pub(crate) type OpenResult = Result<(Link, ServerInfo), ConnectError>;
 
 /// Finds a node's server, and detects failovers. The defaults describe a server at a fixed address.
 pub(crate) trait Discovery: Send + Sync {
@@ -28,7 +28,7 @@ pub(crate) trait Discovery: Send + Sync {
     }
 
     /// Checks the outcome of connecting to one of these addresses. After an error, the next one is tried.
-    fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: Opened) -> BoxFuture<'a, Opened> {
+    fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
         Box::pin(ready(opened))
     }
 

@@ -20,7 +20,7 @@ pub(crate) struct Eviction {
     pub(super) is_volatile: AtomicBool,
     /// The policy was acceptable once, so this process may hold locks on the server.
     was_accepted: AtomicBool,
-    refuses_grants: AtomicBool,
+    rejects_grants: AtomicBool,
 }
 
 impl Eviction {
@@ -28,13 +28,13 @@ impl Eviction {
         Self { is_allowed, ..Self::default() }
     }
 
-    fn objection(&self, server: &ServerInfo) -> Option<String> {
-        server.eviction().filter(|_| !self.is_allowed).map(|why| format!("{why}; {REMEDY}"))
+    fn rejection_reason(&self, server: &ServerInfo) -> Option<String> {
+        server.eviction_risk().filter(|_| !self.is_allowed).map(|why| format!("{why}; {REMEDY}"))
     }
 
     /// Checks the policy for a new connection. Fails if it has never been acceptable.
     pub(super) fn accept_policy(&self, server: &ServerInfo) -> Result<(), String> {
-        if let Some(why) = self.objection(server)
+        if let Some(why) = self.rejection_reason(server)
             && !self.was_accepted.load(Ordering::Relaxed)
         {
             return Err(why);
@@ -46,8 +46,8 @@ impl Eviction {
 
     pub(crate) fn update_policy(&self, server: &ServerInfo) {
         self.is_volatile.store(server.evicts_volatile(), Ordering::Relaxed);
-        let objection = self.objection(server);
-        let was_known = self.refuses_grants.swap(objection.is_some(), Ordering::Relaxed);
+        let objection = self.rejection_reason(server);
+        let was_known = self.rejects_grants.swap(objection.is_some(), Ordering::Relaxed);
         if let Some(why) = objection.filter(|_| !was_known) {
             tracing::warn!(store = "redis", "new locks are rejected: {why}");
         }
@@ -55,7 +55,7 @@ impl Eviction {
 
     /// Rejects a script that would grant a lock which the server may evict.
     pub(super) fn check_policy(&self, script: &Script) -> Result<(), StoreError> {
-        if self.refuses_grants.load(Ordering::Relaxed) && script.grants() {
+        if self.rejects_grants.load(Ordering::Relaxed) && script.is_acquisition() {
             let why = format!("the server's `maxmemory-policy` now allows it to evict held locks; {REMEDY}");
             return Err(StoreError::refused(why).lasting().with_failed_capability(Capability::Grant));
         }

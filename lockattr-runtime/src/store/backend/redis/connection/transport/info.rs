@@ -20,23 +20,23 @@ fn is_forbidden(error: &RedisError) -> bool {
 
 impl ServerInfo {
     /// Queries the server. If `INFO` is forbidden or disabled, falls back to `HELLO`, which reports less.
-    pub(crate) async fn of(link: &Link) -> Result<Self, RedisError> {
-        match link.ask(&redis::cmd("INFO")).await {
-            Err(error) if is_forbidden(&error) => match link.ask(&redis::cmd("HELLO")).await {
-                Err(error) if is_forbidden(&error) => Ok(Self::greeted(Value::Map(Vec::new()))),
-                hello => hello.map(Self::greeted),
+    pub(crate) async fn fetch(link: &Link) -> Result<Self, RedisError> {
+        match link.send(&redis::cmd("INFO")).await {
+            Err(error) if is_forbidden(&error) => match link.send(&redis::cmd("HELLO")).await {
+                Err(error) if is_forbidden(&error) => Ok(Self::from_hello(Value::Map(Vec::new()))),
+                hello => hello.map(Self::from_hello),
             },
-            info => Ok(Self::read(&redis::from_redis_value::<String>(info?)?)),
+            info => Ok(Self::parse(&redis::from_redis_value::<String>(info?)?)),
         }
     }
 
-    fn read(info: &str) -> Self {
+    fn parse(info: &str) -> Self {
         let fields = info.lines().filter_map(|line| line.split_once(':'));
         Self(fields.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect())
     }
 
     /// Parses the response to `HELLO`, which has other names for some of the fields.
-    fn greeted(response: Value) -> Self {
+    fn from_hello(response: Value) -> Self {
         let Value::Map(fields) = response else { return Self(HashMap::new()) };
         let text = |value| redis::from_redis_value::<String>(value).unwrap_or_default();
         let hello: HashMap<_, _> =
@@ -70,7 +70,7 @@ impl ServerInfo {
     }
 
     /// Why the reported policy may evict held locks. `None` if it cannot, or if the server reports no policy.
-    pub(crate) fn eviction(&self) -> Option<String> {
+    pub(crate) fn eviction_risk(&self) -> Option<String> {
         let policy = self.field("maxmemory_policy");
         let why = match (policy, self.field("maxmemory")) {
             ("" | "noeviction", _) => return None,
@@ -91,7 +91,7 @@ impl ServerInfo {
     }
 
     /// Why the store must not use the server; `None` if it may.
-    pub(crate) fn refusal(&self) -> Option<String> {
+    pub(crate) fn rejection_reason(&self) -> Option<String> {
         // Valkey has its own name for the field.
         if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
             return Some("the server is a Sentinel; use `redis+sentinel://host:26379/mymaster`".to_owned());
@@ -114,53 +114,58 @@ impl ServerInfo {
 mod tests {
     use super::*;
 
-    const DURABLE: &str = "# Server\r\nredis_mode:standalone\r\nrole:master\r\nmaxmemory:0\r\n\
+    const DURABLE_INFO: &str = "# Server\r\nredis_mode:standalone\r\nrole:master\r\nmaxmemory:0\r\n\
          maxmemory_policy:noeviction\r\naof_enabled:1\r\naof_last_write_status:ok\r\nconnected_slaves:0\r\n\
          cluster_enabled:0\r\n";
 
     impl ServerInfo {
         /// A single server that keeps its data, with these fields changed.
         pub(crate) fn durable(changes: &[(&str, &str)]) -> Self {
-            let mut server = Self::read(DURABLE);
+            let mut server = Self::parse(DURABLE_INFO);
             server.0.extend(changes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
             server
         }
     }
 
     #[test]
-    fn what_a_greeting_does_not_say_is_not_promised() {
+    fn hello_fallback_detects_the_role_and_assumes_eviction() {
         let text = |text: &str| Value::SimpleString(text.to_owned());
         let greeted = |mode, role| {
-            ServerInfo::greeted(Value::Map(vec![
+            ServerInfo::from_hello(Value::Map(vec![
                 (text("mode"), text(mode)),
                 (text("role"), text(role)),
                 (text("modules"), Value::Array(Vec::new())),
             ]))
         };
         let primary = greeted("standalone", "master");
-        assert_eq!((primary.refusal(), primary.is_cluster()), (None, false));
+        assert_eq!((primary.rejection_reason(), primary.is_cluster()), (None, false));
         assert!(primary.evicts_volatile());
         assert!(greeted("cluster", "master").is_cluster());
-        assert!(greeted("standalone", "replica").refusal().is_some_and(|why| why.contains("replica")));
-        assert!(greeted("sentinel", "master").refusal().is_some_and(|why| why.contains("Sentinel")));
+        assert!(
+            greeted("standalone", "replica").rejection_reason().is_some_and(|why| why.contains("replica"))
+        );
+        assert!(greeted("sentinel", "master").rejection_reason().is_some_and(|why| why.contains("Sentinel")));
     }
 
     #[test]
-    fn only_eviction_of_what_is_held_is_refused() {
+    fn only_policies_that_may_evict_held_locks_are_rejected() {
         let policy =
             |policy, limit| ServerInfo::durable(&[("maxmemory", limit), ("maxmemory_policy", policy)]);
         for (name, limit) in
             [("allkeys-lru", "1"), ("allkeys-lru", ""), ("optimistic-volatile", "1"), ("eviction", "0")]
         {
-            assert!(policy(name, limit).eviction().is_some_and(|why| why.contains(name)), "{name} {limit}");
+            assert!(
+                policy(name, limit).eviction_risk().is_some_and(|why| why.contains(name)),
+                "{name} {limit}"
+            );
         }
         for (name, limit) in [("allkeys-lru", "0"), ("volatile-lru", "1"), ("noeviction", ""), ("", "")] {
-            assert_eq!(policy(name, limit).eviction(), None);
+            assert_eq!(policy(name, limit).eviction_risk(), None);
         }
         assert!(policy("optimistic-volatile", "1").evicts_volatile());
         for mode in ["redis_mode", "server_mode"] {
-            assert!(ServerInfo::durable(&[(mode, "sentinel")]).refusal().is_some());
+            assert!(ServerInfo::durable(&[(mode, "sentinel")]).rejection_reason().is_some());
         }
-        assert!(ServerInfo::durable(&[("role", "slave")]).refusal().is_some());
+        assert!(ServerInfo::durable(&[("role", "slave")]).rejection_reason().is_some());
     }
 }

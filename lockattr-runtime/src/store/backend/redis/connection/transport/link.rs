@@ -21,7 +21,7 @@ use crate::store::backend::redis::queries::Script;
 pub(crate) struct Link {
     connection: MultiplexedConnection,
     /// Identifies this link among its node's successive connections.
-    pub(crate) number: u64,
+    pub(crate) id: u64,
     /// Host and port of the server.
     pub(super) address: String,
     pub(super) acks: ReplicaAcks,
@@ -31,35 +31,35 @@ pub(crate) struct Link {
     pub(super) listening: AtomicBool,
     /// Shared with the dialer.
     pub(super) is_sharded: Arc<AtomicBool>,
-    over: AtomicBool,
-    ended: Notify,
-    unanswered: AtomicUsize,
+    is_closed: AtomicBool,
+    on_close: Notify,
+    in_flight: AtomicUsize,
     /// A caller stopped waiting before its response arrived.
-    pub(super) abandoned: AtomicBool,
+    pub(super) has_abandoned_request: AtomicBool,
     /// A response has arrived since the watchdog cleared this.
     pub(super) has_responded: AtomicBool,
     /// Perhaps another server is the primary now.
-    pub(super) doubted: AtomicBool,
+    pub(super) suspects_failover: AtomicBool,
 }
 
 /// Counts a request as in flight until it is dropped.
-struct Waiting<'a> {
+struct InFlightGuard<'a> {
     link: &'a Link,
-    answered: bool,
+    completed: bool,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> InFlightGuard<'a> {
     fn new(link: &'a Link) -> Self {
-        link.unanswered.fetch_add(1, Ordering::Relaxed);
-        Self { link, answered: false }
+        link.in_flight.fetch_add(1, Ordering::Relaxed);
+        Self { link, completed: false }
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.link.unanswered.fetch_sub(1, Ordering::Relaxed);
-        if !self.answered {
-            self.link.abandoned.store(true, Ordering::Relaxed);
+        self.link.in_flight.fetch_sub(1, Ordering::Relaxed);
+        if !self.completed {
+            self.link.has_abandoned_request.store(true, Ordering::Relaxed);
         } else if !self.link.has_responded.load(Ordering::Relaxed) {
             self.link.has_responded.store(true, Ordering::Relaxed);
         }
@@ -70,33 +70,33 @@ impl Link {
     pub(super) fn new(connection: MultiplexedConnection, id: u64, is_sharded: Arc<AtomicBool>) -> Self {
         Self {
             connection,
-            number: id,
+            id,
             is_sharded,
             address: String::new(),
             acks: ReplicaAcks::default(),
             batches: BatchQueue::default(),
             subscribed: AtomicBool::new(false),
             listening: AtomicBool::new(false),
-            over: AtomicBool::new(false),
-            ended: Notify::new(),
-            unanswered: AtomicUsize::new(0),
-            abandoned: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            on_close: Notify::new(),
+            in_flight: AtomicUsize::new(0),
+            has_abandoned_request: AtomicBool::new(false),
             has_responded: AtomicBool::new(false),
-            doubted: AtomicBool::new(false),
+            suspects_failover: AtomicBool::new(false),
         }
     }
 
     /// Sends a command and waits for its response, with no timeout other than the connection closing.
-    pub(crate) async fn ask(&self, command: &Cmd) -> Result<Value, RedisError> {
+    pub(crate) async fn send(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
         let request = pin!(connection.send_packed_command(command));
         self.wait_for(request).await.and_then(Value::extract_error)
     }
 
     /// Like `send`, but preceded by `ASKING` if `is_asking`, for a key that is migrating to this server.
-    async fn ask_about(&self, command: &Cmd, is_asking: bool) -> Result<Value, RedisError> {
+    async fn send_with_asking(&self, command: &Cmd, is_asking: bool) -> Result<Value, RedisError> {
         if !is_asking {
-            return self.ask(command).await;
+            return self.send(command).await;
         }
         let mut both = redis::pipe();
         both.cmd("ASKING").add_command(command.clone());
@@ -114,9 +114,9 @@ impl Link {
         is_asking: bool,
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
-        let mut response = self.ask_about(&command("EVALSHA", &script.hash), is_asking).await;
+        let mut response = self.send_with_asking(&command("EVALSHA", &script.hash), is_asking).await;
         if response.as_ref().is_err_and(error::is_no_script) {
-            response = self.ask_about(&command("EVAL", &script.text), is_asking).await;
+            response = self.send_with_asking(&command("EVAL", &script.text), is_asking).await;
         }
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
             self.is_sharded.store(true, Ordering::Relaxed);
@@ -128,13 +128,13 @@ impl Link {
         &self,
         mut request: Pin<&mut impl Future<Output = Result<T, RedisError>>>,
     ) -> Result<T, RedisError> {
-        let mut ended = pin!(self.ended.notified());
-        if self.over.load(Ordering::Acquire) {
-            return Err(no_answer());
+        let mut ended = pin!(self.on_close.notified());
+        if self.is_closed.load(Ordering::Acquire) {
+            return Err(no_response_error());
         }
-        let mut guard = Waiting::new(self);
-        let response = run_until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_answer()));
-        guard.answered = true;
+        let mut guard = InFlightGuard::new(self);
+        let response = run_until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_response_error()));
+        guard.completed = true;
         response
     }
 
@@ -157,34 +157,34 @@ impl Link {
         std::mem::forget(link);
     }
 
-    pub(super) fn end(&self) {
-        self.over.store(true, Ordering::Release);
-        self.ended.notify_waiters();
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.on_close.notify_waiters();
     }
 
     /// How many requests await a response.
-    pub(super) fn unanswered(&self) -> usize {
-        self.unanswered.load(Ordering::Relaxed)
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::Relaxed)
     }
 
     /// Whether the server has responded to all requests.
     pub(super) fn is_idle(&self) -> bool {
-        self.unanswered() == 0 && !self.abandoned.load(Ordering::Relaxed)
+        self.in_flight() == 0 && !self.has_abandoned_request.load(Ordering::Relaxed)
     }
 
     /// Makes the watchdog's next check test whether another server has replaced this one. Reconnecting after each
     /// rejected request would be wasteful if none has.
-    pub(super) fn doubt(&self) {
-        self.doubted.store(true, Ordering::Relaxed);
+    pub(super) fn suspect_failover(&self) {
+        self.suspects_failover.store(true, Ordering::Relaxed);
     }
 }
 
-pub(super) fn no_answer() -> RedisError {
+pub(super) fn no_response_error() -> RedisError {
     io::Error::from(io::ErrorKind::TimedOut).into()
 }
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("number", &self.number).finish_non_exhaustive()
+        f.debug_struct("Link").field("number", &self.id).finish_non_exhaustive()
     }
 }

@@ -22,7 +22,7 @@ use super::dial::Dialer;
 use super::eviction::Eviction;
 use super::info::ServerInfo;
 use super::link::Link;
-use super::watchdog::watch_over;
+use super::watchdog::run_watchdog;
 use crate::error::StoreError;
 use crate::lease::Turn;
 use crate::rt::fork::ForkGuard;
@@ -36,36 +36,36 @@ use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
 /// The backoff after a failed connection attempt. It doubles with each further failure.
-const PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the server's eviction policy is checked, since it can change at run time.
-const LOOK: Duration = Duration::from_secs(60);
+const SETTINGS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) trait Watcher: Send + Sync {
+pub(crate) trait GrantReleaser: Send + Sync {
     /// Releases, in the background, a lock that was granted to a waiter that has gone.
-    fn give_back(self: Arc<Self>, queue_grant: Turn);
+    fn release_unclaimed(self: Arc<Self>, queue_grant: Turn);
 }
 
 pub(crate) struct Node {
     pub(crate) dialer: Arc<Dialer>,
     retention: Duration,
     replicas: u32,
-    channel: String,
+    release_channel: String,
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
     /// waiting.
-    turns: String,
+    grant_channel: String,
     process: ForkGuard,
     keeper: OnceLock<Arc<Keeper>>,
     state: Mutex<State>,
-    changed: Notify,
-    number: AtomicU64,
-    cluster: AtomicBool,
+    state_changed: Notify,
+    next_link_id: AtomicU64,
+    is_cluster: AtomicBool,
     pub(crate) eviction: Eviction,
-    pub(crate) hints: Broadcast,
+    pub(crate) wakeups: Broadcast,
     /// Set once the store is watched.
-    watcher: OnceLock<Weak<dyn Watcher>>,
+    grant_releaser: OnceLock<Weak<dyn GrantReleaser>>,
     /// The user lacks permission to subscribe.
-    deaf: AtomicBool,
+    cannot_subscribe: AtomicBool,
 }
 
 enum State {
@@ -80,21 +80,21 @@ impl Node {
         let channel = format!("{DEFAULT_PREFIX}freed:{}", dialer.settings.redis_settings().db());
         let grant_channel = format!("{DEFAULT_PREFIX}turn:{}", Uuid::new_v4().simple());
         Arc::new(Self {
-            cluster: AtomicBool::new(dialer.discovery.is_seed()),
+            is_cluster: AtomicBool::new(dialer.discovery.is_seed()),
             dialer: Arc::new(dialer),
             retention: config.retention,
             replicas: config.replicas,
-            channel,
-            turns: grant_channel,
+            release_channel: channel,
+            grant_channel,
             process: ForkGuard::new(),
             keeper: OnceLock::new(),
             state: Mutex::new(State::Idle),
-            changed: Notify::new(),
-            number: AtomicU64::new(0),
+            state_changed: Notify::new(),
+            next_link_id: AtomicU64::new(0),
             eviction: Eviction::new(config.allow_eviction),
-            hints: Broadcast::default(),
-            watcher: OnceLock::new(),
-            deaf: AtomicBool::new(false),
+            wakeups: Broadcast::default(),
+            grant_releaser: OnceLock::new(),
+            cannot_subscribe: AtomicBool::new(false),
         })
     }
 
@@ -111,13 +111,13 @@ impl Node {
     }
 
     /// Appends the retention, and the channel on which releases are published.
-    pub(crate) fn put_ending(&self, command: &mut Cmd) {
-        command.arg(self.retention()).arg(&self.channel);
+    pub(crate) fn put_common_args(&self, command: &mut Cmd) {
+        command.arg(self.retention()).arg(&self.release_channel);
     }
 
     /// Whether the server was a node of a cluster at the last connection.
     pub(crate) fn is_cluster(&self) -> bool {
-        self.cluster.load(Ordering::Relaxed)
+        self.is_cluster.load(Ordering::Relaxed)
     }
 
     /// The host that the open connection leads to.
@@ -130,16 +130,16 @@ impl Node {
     }
 
     /// A forked child has neither the threads nor the connections.
-    pub(crate) fn refuse_forks(&self) -> Result<(), StoreError> {
+    pub(crate) fn check_not_forked(&self) -> Result<(), StoreError> {
         check_fork(self.is_forked())
     }
 
     /// The open connection, or a new one.
     pub(crate) async fn link(self: &Arc<Self>) -> Result<Arc<Link>, StoreError> {
-        self.refuse_forks()?;
+        self.check_not_forked()?;
         loop {
-            let changed = self.changed.notified();
-            if let Some(link) = self.found()? {
+            let changed = self.state_changed.notified();
+            if let Some(link) = self.try_link()? {
                 return Ok(link);
             }
             changed.await;
@@ -147,7 +147,7 @@ impl Node {
     }
 
     /// The open connection; `None` while connecting. Starts a connection attempt if one is due.
-    pub(crate) fn found(self: &Arc<Self>) -> Result<Option<Arc<Link>>, StoreError> {
+    pub(crate) fn try_link(self: &Arc<Self>) -> Result<Option<Arc<Link>>, StoreError> {
         let mut state = self.state();
         let failures = match &*state {
             State::Up(link) => return Ok(Some(Arc::clone(link))),
@@ -168,30 +168,30 @@ impl Node {
         let node = Arc::clone(&self);
         // Connects in a separate task. A panic would otherwise leave the state at `Connecting`, and every later request
         // would wait forever.
-        let attempt = tokio::spawn(async move { node.shake_hands().await });
+        let attempt = tokio::spawn(async move { node.open_link().await });
         let outcome = attempt.await.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
         let link = outcome.as_ref().ok().cloned();
         *self.state() = match outcome {
             Ok(link) => State::Up(link),
             Err(why) => {
-                let backoff = PAUSE.saturating_mul(1 << failures.min(10)).min(LONGEST_PAUSE);
+                let backoff = INITIAL_BACKOFF.saturating_mul(1 << failures.min(10)).min(MAX_BACKOFF);
                 let why = why.context(&format!("cannot connect to the Redis server at {}", self.dialer.name));
                 State::Down { why, failures: failures + 1, until: Moment::now() + backoff }
             }
         };
-        self.changed.notify_waiters();
+        self.state_changed.notify_waiters();
         if let Some(link) = link
-            && self.watcher.get().is_some()
+            && self.grant_releaser.get().is_some()
         {
             self.listen(&link).await;
         }
     }
 
     /// Opens the connection.
-    async fn shake_hands(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
-        let link_id = self.number.fetch_add(1, Ordering::Relaxed);
+    async fn open_link(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
+        let link_id = self.next_link_id.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
-        let (link, server) = self.dialer.open(link_id, move |push| received(&weak, link_id, &push)).await?;
+        let (link, server) = self.dialer.open(link_id, move |push| on_push(&weak, link_id, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
@@ -199,42 +199,44 @@ impl Node {
         if !(self.dialer.discovery.is_seed() && server.is_replica()) {
             // A failover may promote a replica.
             let is_permanent = !server.is_replica();
-            server.refusal().map_or(Ok(()), |why| Err(ConnectError { why, is_permanent }))?;
+            server
+                .rejection_reason()
+                .map_or(Ok(()), |why| Err(ConnectError { reason: why, is_permanent }))?;
             self.eviction.accept_policy(&server).map_err(ConnectError::permanent)?;
         }
-        self.cluster.store(server.is_cluster(), Ordering::Relaxed);
+        self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
         let link = Arc::new(link);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
-        tokio::spawn(watch_over(Arc::downgrade(&link), dialer, move |link| {
+        tokio::spawn(run_watchdog(Arc::downgrade(&link), dialer, move |link| {
             if let Some(node) = weak.upgrade() {
-                node.lose_and_listen_again(link.number);
+                node.drop_link_and_resubscribe(link.id);
             }
         }));
-        tokio::spawn(look_again(Arc::downgrade(self), Arc::downgrade(&link)));
+        tokio::spawn(poll_settings(Arc::downgrade(self), Arc::downgrade(&link)));
         Ok(link)
     }
 
     /// Drops the connection if it broke, or if another server may be the primary by now.
-    pub(super) fn look_at(&self, link: &Link, error: &RedisError) {
-        if error::is_misplaced(error) {
-            self.lose(link.number);
-        } else if error::takes_no_writes(error) {
-            link.doubt();
+    pub(super) fn on_error(&self, link: &Link, error: &RedisError) {
+        if error::needs_reconnect(error) {
+            self.drop_link(link.id);
+        } else if error::rejects_writes(error) {
+            link.suspect_failover();
         }
     }
 
-    pub(super) fn lose(&self, link_id: u64) {
+    pub(super) fn drop_link(&self, link_id: u64) {
         let mut state = self.state();
-        if matches!(&*state, State::Up(link) if link.number == link_id) {
+        if matches!(&*state, State::Up(link) if link.id == link_id) {
             *state = State::Idle;
         }
     }
 
     /// Subscribes to the server's notifications, now and after each reconnection. Only the first call has an effect.
-    pub(crate) fn subscribe(self: &Arc<Self>, keeper: &Keeper, releaser: Weak<dyn Watcher>) {
-        if self.watcher.set(releaser).is_ok() {
-            keeper.spawn(listen_again(Arc::downgrade(self)));
+    pub(crate) fn subscribe(self: &Arc<Self>, keeper: &Keeper, releaser: Weak<dyn GrantReleaser>) {
+        if self.grant_releaser.set(releaser).is_ok() {
+            keeper.spawn(resubscribe(Arc::downgrade(self)));
         }
     }
 
@@ -244,26 +246,26 @@ impl Node {
     }
 
     /// The channel on which this process receives queue grants.
-    pub(crate) fn turns(&self) -> &str {
-        &self.turns
+    pub(crate) fn grant_channel(&self) -> &str {
+        &self.grant_channel
     }
 
     /// Whether the server rejected the last attempt to subscribe.
-    pub(crate) fn is_deaf(&self) -> bool {
-        self.deaf.load(Ordering::Relaxed)
+    pub(crate) fn cannot_subscribe(&self) -> bool {
+        self.cannot_subscribe.load(Ordering::Relaxed)
     }
 
     async fn listen(self: &Arc<Self>, link: &Link) {
         if link.subscribed.swap(true, Ordering::AcqRel) {
             return;
         }
-        match link.subscribe(&[&self.channel, &self.turns]).await {
-            Ok(()) => self.deaf.store(false, Ordering::Relaxed),
+        match link.subscribe(&[&self.release_channel, &self.grant_channel]).await {
+            Ok(()) => self.cannot_subscribe.store(false, Ordering::Relaxed),
             // The connection may have broken before it became the current one.
-            Err(error) if error.is_io_error() => return self.lose_and_listen_again(link.number),
+            Err(error) if error.is_io_error() => return self.drop_link_and_resubscribe(link.id),
             Err(error) => {
-                let why = error::of_connecting(&error);
-                self.deaf.store(true, Ordering::Relaxed);
+                let why = error::connect_error_message(&error);
+                self.cannot_subscribe.store(true, Ordering::Relaxed);
                 tracing::debug!(
                     store = "redis",
                     why,
@@ -272,26 +274,26 @@ impl Node {
             }
         }
         // Notifications may have been sent before this, so every waiter polls once.
-        self.hints.notify_lagged();
+        self.wakeups.notify_lagged();
     }
 
     /// Drops link `number` and resubscribes. A process that only listens would otherwise miss all notifications until
     /// its next request.
-    pub(crate) fn lose_and_listen_again(self: &Arc<Self>, link_id: u64) {
-        self.lose(link_id);
-        if self.watcher.get().is_some()
+    pub(crate) fn drop_link_and_resubscribe(self: &Arc<Self>, link_id: u64) {
+        self.drop_link(link_id);
+        if self.grant_releaser.get().is_some()
             && let Ok(keeper) = self.keeper()
         {
-            keeper.spawn(listen_again(Arc::downgrade(self)));
+            keeper.spawn(resubscribe(Arc::downgrade(self)));
         }
     }
 
     /// Delivers a wakeup to the watch with this ID. A queue grant that cannot be delivered is released.
-    pub(crate) fn tell(&self, watch: u64, wake: Wake) {
-        if let Err(Wake::Granted(queue_grant)) = self.hints.deliver_inline(watch, wake)
-            && let Some(releaser) = self.watcher.get().and_then(Weak::upgrade)
+    pub(crate) fn notify(&self, watch: u64, wake: Wake) {
+        if let Err(Wake::Granted(queue_grant)) = self.wakeups.deliver_inline(watch, wake)
+            && let Some(releaser) = self.grant_releaser.get().and_then(Weak::upgrade)
         {
-            releaser.give_back(queue_grant);
+            releaser.release_unclaimed(queue_grant);
         }
     }
 
@@ -323,14 +325,14 @@ impl Drop for Node {
 }
 
 /// Periodically rechecks the server's settings, until the connection or its store is dropped.
-async fn look_again(node: Weak<Node>, link: Weak<Link>) {
+async fn poll_settings(node: Weak<Node>, link: Weak<Link>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(SETTINGS_CHECK_INTERVAL).await;
         let Some((node, link)) = node.upgrade().zip(link.upgrade()) else { return };
-        if let Ok(server) = ServerInfo::of(&link).await {
+        if let Ok(server) = ServerInfo::fetch(&link).await {
             node.eviction.update_policy(&server);
         }
-        if node.is_deaf() {
+        if node.cannot_subscribe() {
             // The user may have been granted the permission by now.
             link.subscribed.store(false, Ordering::Release);
             node.listen(&link).await;
@@ -339,28 +341,28 @@ async fn look_again(node: Weak<Node>, link: Weak<Link>) {
 }
 
 /// Reconnects until it succeeds, and subscribes. A process that only listens sends no request that would reconnect.
-async fn listen_again(node: Weak<Node>) {
+async fn resubscribe(node: Weak<Node>) {
     while let Some(node) = node.upgrade() {
         if let Ok(link) = node.link().await {
             node.listen(&link).await;
             return;
         }
         drop(node);
-        tokio::time::sleep(LONGEST_PAUSE).await;
+        tokio::time::sleep(MAX_BACKOFF).await;
     }
 }
 
 /// Handles a push message from the server. The connection's task calls it, so it must not block.
-fn received(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> {
+fn on_push(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> {
     let node = node.upgrade().ok_or(())?;
     match (&push.kind, &push.data[..]) {
-        (PushKind::Disconnection, _) => node.lose_and_listen_again(link_id),
+        (PushKind::Disconnection, _) => node.drop_link_and_resubscribe(link_id),
         (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) => {
             let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
-            if *channel != node.turns.as_bytes() {
-                node.hints.notify_freed(&Arc::from(message));
-            } else if let Some((watch, wake)) = codec::told(message) {
-                node.tell(watch, wake);
+            if *channel != node.grant_channel.as_bytes() {
+                node.wakeups.notify_freed(&Arc::from(message));
+            } else if let Some((watch, wake)) = codec::decode_message(message) {
+                node.notify(watch, wake);
             }
         }
         _ => {}

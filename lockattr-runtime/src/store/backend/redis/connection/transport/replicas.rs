@@ -12,57 +12,57 @@ use tokio::sync::Mutex;
 use crate::time::Moment;
 
 /// The shortest timeout of a `WAIT`, for a request that was delayed by another one's `WAIT`.
-const LEAST: Duration = Duration::from_millis(50);
+const MIN_WAIT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Tracks which of one connection's writes the replicas have acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaAcks {
     /// How many writes have needed acknowledgement so far. This numbers them.
-    answers: AtomicU64,
-    last: Mutex<Last>,
+    write_count: AtomicU64,
+    last: Mutex<LastAck>,
 }
 
 #[derive(Debug, Default)]
-struct Last {
+struct LastAck {
     /// The replicas have acknowledged all writes up to this number.
-    copied: u64,
+    acked_up_to: u64,
     /// The last write that the latest `WAIT` covered, and how many replicas acknowledged it.
-    asked: (u64, u32),
+    last_wait: (u64, u32),
 }
 
 impl ReplicaAcks {
     /// How many replicas have all completed writes of the link that `send` uses. Waits until there are `wanted`, or
     /// until `end`.
-    pub(super) async fn count<F: Future<Output = Result<Value, RedisError>>>(
+    pub(super) async fn wait_for_acks<F: Future<Output = Result<Value, RedisError>>>(
         &self,
         send: impl Fn(Cmd) -> F,
         wanted: u32,
         end: Moment,
     ) -> Result<u32, RedisError> {
-        let number = self.answers.fetch_add(1, Ordering::AcqRel) + 1;
+        let number = self.write_count.fetch_add(1, Ordering::AcqRel) + 1;
         loop {
             let mut last = self.last.lock().await;
-            if last.copied >= number {
+            if last.acked_up_to >= number {
                 return Ok(wanted);
             }
-            let (last_covered, replicas) = last.asked;
-            if last.copied < last_covered && Moment::now() >= end {
+            let (last_covered, replicas) = last.last_wait;
+            if last.acked_up_to < last_covered && Moment::now() >= end {
                 // After another `WAIT`, the caller would get the error too late.
                 return Ok(replicas);
             }
             // Covers all writes that have completed by now, so that they need no separate `WAIT`.
-            let upto = self.answers.load(Ordering::Acquire);
+            let upto = self.write_count.load(Ordering::Acquire);
             // One long `WAIT`, not several short ones: each covers the latest write, which a slow replica never has
             // yet.
-            let time = Moment::now().until(end).max(LEAST);
+            let time = Moment::now().until(end).max(MIN_WAIT_TIMEOUT);
             let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let mut command = redis::cmd("WAIT");
             command.arg(wanted).arg(time);
             let response = send(command).await?;
             let replicas = redis::from_redis_value(response)?;
-            last.asked = (upto, replicas);
+            last.last_wait = (upto, replicas);
             if replicas >= wanted {
-                last.copied = upto;
+                last.acked_up_to = upto;
             }
         }
     }

@@ -14,46 +14,50 @@ use super::link::Link;
 use crate::time::Moment;
 
 /// How often the watchdog checks that the link responds.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Every so many checks, a healthy server is checked for a failover.
-const LOOKS: usize = 10;
+const CHECKS_PER_FAILOVER_CHECK: usize = 10;
 /// How long a link may be silent while new connections fail too. It exceeds every timeout of the core.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A gap between checks that means the process was frozen. The network may have dropped its connections meanwhile.
-const FROZEN: Duration = Duration::from_secs(5);
+const FREEZE_THRESHOLD: Duration = Duration::from_secs(5);
 /// A server that resumes after a stall may respond to a new connection slightly before an old one.
-const GRACE: Duration = Duration::from_millis(100);
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// Closes the link and calls `on_lost` if its server stops responding or is replaced. Runs on the keeper.
 ///
 /// A request cannot do this itself, because its caller may have stopped waiting long before.
-pub(super) async fn watch_over(link: Weak<Link>, weak_dialer: Weak<Dialer>, on_lost: impl Fn(&Link)) {
+pub(super) async fn run_watchdog(link: Weak<Link>, weak_dialer: Weak<Dialer>, on_lost: impl Fn(&Link)) {
     for tick in 1_usize.. {
         let before = Moment::now();
-        sleep(LOOK).await;
-        let was_frozen = Moment::now().since(before) > FROZEN;
+        sleep(CHECK_INTERVAL).await;
+        let was_frozen = Moment::now().since(before) > FREEZE_THRESHOLD;
         let Some(link) = link.upgrade() else { return };
         // A primary that was cut off from the others may continue to respond.
-        let has_moved = link.doubted.swap(false, Ordering::Relaxed) && has_moved(&link, &weak_dialer).await
-            || tick.is_multiple_of(LOOKS) && is_replaced(&link, &weak_dialer).await;
+        let has_moved = link.suspects_failover.swap(false, Ordering::Relaxed)
+            && has_moved(&link, &weak_dialer).await
+            || tick.is_multiple_of(CHECKS_PER_FAILOVER_CHECK) && is_replaced(&link, &weak_dialer).await;
         if !has_moved && !was_frozen && link.is_idle() {
             continue;
         }
-        if has_moved || !answers(&link, &weak_dialer, if was_frozen { GRACE } else { LOOK }).await {
+        if has_moved
+            || !is_responsive(&link, &weak_dialer, if was_frozen { GRACE_PERIOD } else { CHECK_INTERVAL })
+                .await
+        {
             on_lost(&link);
-            link.end();
+            link.close();
             return;
         }
-        link.abandoned.store(false, Ordering::Relaxed);
+        link.has_abandoned_request.store(false, Ordering::Relaxed);
     }
 }
 
 /// Whether the link responds in time, before a failover, and before a new connection that is opened after `delay`.
-async fn answers(link: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
+async fn is_responsive(link: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
     let ping = pin!(async { !link.ping().await.is_err_and(|error| error.is_io_error()) });
     let failover = pin!(async {
         loop {
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
             if has_moved(link, weak_dialer).await {
                 return false;
             }
@@ -64,9 +68,9 @@ async fn answers(link: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -
         let is_silent = || !link.has_responded.load(Ordering::Relaxed);
         loop {
             link.has_responded.store(false, Ordering::Relaxed);
-            sleep(std::mem::replace(&mut delay, LOOK)).await;
+            sleep(std::mem::replace(&mut delay, CHECK_INTERVAL)).await;
             if is_silent() && can_connect(weak_dialer).await {
-                sleep(GRACE).await;
+                sleep(GRACE_PERIOD).await;
                 if is_silent() {
                     return false;
                 }
@@ -77,7 +81,7 @@ async fn answers(link: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -
     let first = poll_fn(|cx| {
         checks.iter_mut().map(|check| check.as_mut().poll(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)
     });
-    timeout(SILENCE, first).await.unwrap_or(false)
+    timeout(SILENCE_TIMEOUT, first).await.unwrap_or(false)
 }
 
 async fn can_connect(weak_dialer: &Weak<Dialer>) -> bool {
