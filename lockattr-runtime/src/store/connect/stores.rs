@@ -90,7 +90,7 @@ stores! {
 const BUILT_IN: Driver = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
 #[cfg(feature = "etcd")]
 const ETCD: Driver = driver!(
-    |url, _| backend::etcd::EtcdOptions::new().read(url).map_err(setup_error),
+    |url, _| backend::etcd::EtcdOptions::new().parse_url(url).map_err(setup_error),
     backend::etcd::EtcdStore::connect(url).await
 );
 #[cfg(feature = "mongodb-core")]

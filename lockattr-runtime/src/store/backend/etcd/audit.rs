@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::Client;
 
 use super::connection::Connection;
-use super::error::{Meaning, is_denied, is_login_required, is_outdated, meaning};
+use super::error::{ErrorKind, classify, is_denied, is_login_required, is_token_outdated};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS_FINDING;
@@ -17,8 +17,8 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     let request = |client: Arc<Client>| async move {
         let mut is_restricted = false;
         let version = match client.maintenance_client().status().await {
-            Err(error) if is_login_required(&error) || is_outdated(&error) => return Err(error),
-            Err(error) if meaning(&error) == Meaning::Refused => {
+            Err(error) if is_login_required(&error) || is_token_outdated(&error) => return Err(error),
+            Err(error) if classify(&error) == ErrorKind::Rejected => {
                 is_restricted = is_denied(&error);
                 None
             }
@@ -43,7 +43,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     if members.is_none() {
         findings.push(Finding::new(Level::P2, "the cluster's size was not checked: listing members failed"));
     }
-    if let Some(version) = version.filter(|version| !is_safe(version)) {
+    if let Some(version) = version.filter(|version| !is_safe_version(version)) {
         let text = format!(
             "in etcd {version}, a paused former leader can revoke leases early, which allows two holders; \
              upgrade to 3.4.31, 3.5.13 or later"
@@ -57,7 +57,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     Ok(Audit::new(level, findings))
 }
 
-fn is_safe(version: &str) -> bool {
+fn is_safe_version(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
     let [major, minor, patch, ..] = numbers[..] else { return false };
     let same_series = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_whose_old_leaders_end_leases_are_known() {
+    fn versions_whose_former_leaders_revoke_leases_are_unsafe() {
         for (version, is_fine) in [
             ("3.4.16", false),
             ("3.4.31", true),
@@ -81,7 +81,7 @@ mod tests {
             ("", false),
             ("unknown", false),
         ] {
-            assert_eq!(is_safe(version), is_fine, "{version}");
+            assert_eq!(is_safe_version(version), is_fine, "{version}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a lock key appears verbatim in a name. Lock keys have no control characters, so one can terminate a key.
 
 /// The first byte after those that terminate a marker's name.
-const AFTER_MARKS: u8 = 2;
+const MARKER_SUFFIX_END: u8 = 2;
 
 /// A half-open range of names.
 type Range = (Vec<u8>, Vec<u8>);
@@ -23,62 +23,67 @@ impl Codec {
         &self.directory
     }
 
-    fn in_records(&self, name: &str) -> Vec<u8> {
+    fn under_record_prefix(&self, name: &str) -> Vec<u8> {
         format!("{}record/{name}", self.directory).into_bytes()
     }
 
-    fn in_marks(&self, name: &str) -> Vec<u8> {
+    fn under_marker_prefix(&self, name: &str) -> Vec<u8> {
         format!("{}mark/{name}", self.directory).into_bytes()
     }
 
-    pub(super) fn record(&self, key: &str) -> Vec<u8> {
-        self.in_records(key)
+    pub(super) fn record_name(&self, key: &str) -> Vec<u8> {
+        self.under_record_prefix(key)
     }
 
     /// One of the two names that a key's marker alternates between.
-    pub(super) fn mark(&self, key: &str, mark: u8) -> Vec<u8> {
-        ended(self.in_marks(key), mark)
+    pub(super) fn marker_name(&self, key: &str, mark: u8) -> Vec<u8> {
+        with_suffix(self.under_marker_prefix(key), mark)
     }
 
     /// The range that covers both names of a key's marker.
-    pub(super) fn marks(&self, key: &str) -> Range {
-        (self.mark(key, 0), self.mark(key, AFTER_MARKS))
+    pub(super) fn marker_range(&self, key: &str) -> Range {
+        (self.marker_name(key, 0), self.marker_name(key, MARKER_SUFFIX_END))
     }
 
     /// The range that covers the markers of all keys.
-    pub(super) fn all_marks(&self) -> Range {
-        (self.in_marks(""), after_all(self.in_marks("")))
+    pub(super) fn all_markers_range(&self) -> Range {
+        (self.under_marker_prefix(""), prefix_end(self.under_marker_prefix("")))
     }
 
     /// The ranges of the records whose keys begin with `prefix` and come after `after`, and of their markers.
-    pub(super) fn page(&self, prefix: &str, after: Option<&str>) -> [Range; 2] {
+    pub(super) fn page_ranges(&self, prefix: &str, after: Option<&str>) -> [Range; 2] {
         let after = after.filter(|after| *after >= prefix);
         let (record, mark) = match after {
-            Some(after) => (ended(self.in_records(after), 0), self.mark(after, AFTER_MARKS)),
-            None => (self.in_records(prefix), self.in_marks(prefix)),
+            Some(after) => {
+                (with_suffix(self.under_record_prefix(after), 0), self.marker_name(after, MARKER_SUFFIX_END))
+            }
+            None => (self.under_record_prefix(prefix), self.under_marker_prefix(prefix)),
         };
-        [(record, after_all(self.in_records(prefix))), (mark, after_all(self.in_marks(prefix)))]
+        [
+            (record, prefix_end(self.under_record_prefix(prefix))),
+            (mark, prefix_end(self.under_marker_prefix(prefix))),
+        ]
     }
 
-    pub(super) fn recorded<'a>(&self, name: &'a [u8]) -> Option<&'a str> {
-        std::str::from_utf8(name.strip_prefix(&*self.in_records(""))?).ok()
+    pub(super) fn parse_record_name<'a>(&self, name: &'a [u8]) -> Option<&'a str> {
+        std::str::from_utf8(name.strip_prefix(&*self.under_record_prefix(""))?).ok()
     }
 
     /// The lock key of a marker, and which of its two names it has.
-    pub(super) fn marked<'a>(&self, name: &'a [u8]) -> Option<(&'a str, u8)> {
-        let (mark, key) = name.strip_prefix(&*self.in_marks(""))?.split_last()?;
+    pub(super) fn parse_marker_name<'a>(&self, name: &'a [u8]) -> Option<(&'a str, u8)> {
+        let (mark, key) = name.strip_prefix(&*self.under_marker_prefix(""))?.split_last()?;
         Some((std::str::from_utf8(key).ok()?, *mark))
     }
 }
 
-fn ended(mut name: Vec<u8>, end: u8) -> Vec<u8> {
+fn with_suffix(mut name: Vec<u8>, end: u8) -> Vec<u8> {
     name.push(end);
     name
 }
 
 /// The first name after all that begin with `name`. No byte of UTF-8 is 255.
-fn after_all(name: Vec<u8>) -> Vec<u8> {
-    ended(name, u8::MAX)
+fn prefix_end(name: Vec<u8>) -> Vec<u8> {
+    with_suffix(name, u8::MAX)
 }
 
 #[cfg(test)]
@@ -86,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_back() {
+    fn record_and_marker_names_round_trip() {
         let codec = Codec::new("/app/locks/", false);
-        assert_eq!(codec.recorded(&codec.record("a/b")), Some("a/b"));
-        assert_eq!(codec.marked(&codec.mark("ü", 1)), Some(("ü", 1)));
-        assert_eq!(codec.recorded(&codec.mark("a", 0)), None);
+        assert_eq!(codec.parse_record_name(&codec.record_name("a/b")), Some("a/b"));
+        assert_eq!(codec.parse_marker_name(&codec.marker_name("ü", 1)), Some(("ü", 1)));
+        assert_eq!(codec.parse_record_name(&codec.marker_name("a", 0)), None);
     }
 
     #[test]
@@ -103,11 +108,11 @@ mod tests {
             ("a", Some("ab"), vec!["ab ", "abc", "ac"], vec!["a", "ab", "b"]),
             ("b", Some("a"), vec!["b", "bc"], vec!["a", "c"]),
         ] {
-            let [records, marks] = codec.page(prefix, after);
+            let [records, marks] = codec.page_ranges(prefix, after);
             for (keys, wanted) in [(inside, true), (outside, false)] {
                 for key in keys {
-                    assert_eq!(is_in(&records, &codec.record(key)), wanted, "{prefix} {after:?} {key}");
-                    assert_eq!(is_in(&marks, &codec.mark(key, 1)), wanted, "{prefix} {after:?} {key}");
+                    assert_eq!(is_in(&records, &codec.record_name(key)), wanted, "{prefix} {after:?} {key}");
+                    assert_eq!(is_in(&marks, &codec.marker_name(key, 1)), wanted, "{prefix} {after:?} {key}");
                 }
             }
         }

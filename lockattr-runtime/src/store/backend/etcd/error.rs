@@ -11,11 +11,11 @@ use crate::error::StoreError;
 use crate::store::support::tls;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum ErrorKind {
     /// This member cannot be reached, and was sent nothing.
     NotSent,
     /// etcd has rejected the request. Another member would do the same.
-    Refused,
+    Rejected,
     /// The request may have been applied.
     Unknown,
 }
@@ -23,35 +23,35 @@ pub(super) enum Meaning {
 /// The gRPC codes with which etcd rejects a request: invalid argument, not found, permission denied, resource
 /// exhausted, failed precondition, out of range, unimplemented, unauthenticated. The driver uses the same codes for
 /// some broken connections, but only its own statuses have a `source`.
-const REFUSALS: [i32; 8] = [3, 5, DENIED, 8, 9, 11, UNIMPLEMENTED, 16];
-const DENIED: i32 = 7;
+const REJECTION_CODES: [i32; 8] = [3, 5, PERMISSION_DENIED, 8, 9, 11, UNIMPLEMENTED, 16];
+const PERMISSION_DENIED: i32 = 7;
 const UNIMPLEMENTED: i32 = 12;
 /// etcd checks its quota before a write, and again while applying it. In the second case it returns this error although
 /// the write took effect.
-const FULL: &str = "etcdserver: mvcc: database space exceeded";
+const DATABASE_FULL: &str = "etcdserver: mvcc: database space exceeded";
 const THROTTLED: &str = "etcdserver: too many requests";
 
-pub(super) fn meaning(error: &Error) -> Meaning {
+pub(super) fn classify(error: &Error) -> ErrorKind {
     match error {
         // Only a learner (a member that does not vote yet) returns this, so another member may succeed.
         Error::GRpcStatus(status) if status.message() == "etcdserver: rpc not supported for learner" => {
-            Meaning::NotSent
+            ErrorKind::NotSent
         }
-        Error::GRpcStatus(status) if status.message() == FULL => Meaning::Unknown,
+        Error::GRpcStatus(status) if status.message() == DATABASE_FULL => ErrorKind::Unknown,
         Error::GRpcStatus(status)
-            if status.source().is_none() && REFUSALS.contains(&(status.code() as i32)) =>
+            if status.source().is_none() && REJECTION_CODES.contains(&(status.code() as i32)) =>
         {
-            Meaning::Refused
+            ErrorKind::Rejected
         }
-        Error::GRpcStatus(status) if is_of_connecting(status) => Meaning::NotSent,
-        Error::TransportError(error) if is_of_connecting(error) => Meaning::NotSent,
-        Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => Meaning::Refused,
-        _ => Meaning::Unknown,
+        Error::GRpcStatus(status) if is_connect_error(status) => ErrorKind::NotSent,
+        Error::TransportError(error) if is_connect_error(error) => ErrorKind::NotSent,
+        Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => ErrorKind::Rejected,
+        _ => ErrorKind::Unknown,
     }
 }
 
 /// Whether etcd rejected a request because users or roles have changed since the login, which invalidates JWT tokens.
-pub(super) fn is_outdated(error: &Error) -> bool {
+pub(super) fn is_token_outdated(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: revision of auth store is old")
 }
 
@@ -64,7 +64,7 @@ pub(super) fn is_login_required(error: &Error) -> bool {
 }
 
 /// Whether a connection could not be made. One that breaks later may have carried the request.
-fn is_of_connecting(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_connect_error(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |error| (**error).source());
     causes.any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -75,10 +75,10 @@ fn is_of_connecting(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// The user-facing message, with the root cause, which is the most informative.
-pub(super) fn text(error: &Error) -> String {
+pub(super) fn error_message(error: &Error) -> String {
     let text = match error {
-        Error::GRpcStatus(status) if status.message() == FULL => format!(
-            "{FULL}; free it with `etcdctl compact`, `defrag` and `alarm disarm`, and start etcd with \
+        Error::GRpcStatus(status) if status.message() == DATABASE_FULL => format!(
+            "{DATABASE_FULL}; free it with `etcdctl compact`, `defrag` and `alarm disarm`, and start etcd with \
              `--auto-compaction-retention=1`"
         ),
         Error::GRpcStatus(status) if is_denied(error) => format!(
@@ -102,7 +102,7 @@ pub(super) fn text(error: &Error) -> String {
 
 /// Whether the user lacks a permission. Expired logins have other codes.
 pub(super) fn is_denied(error: &Error) -> bool {
-    matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == DENIED)
+    matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == PERMISSION_DENIED)
 }
 
 /// Whether the login, a certificate or the kind of server is wrong. An expired token is not: the driver replaces it.
@@ -112,7 +112,7 @@ pub(super) fn is_permanent(error: &Error) -> bool {
         Error::GRpcStatus(status) if status.code() as i32 == UNIMPLEMENTED => true,
         // These share their status codes with transient failures.
         _ => {
-            let text = text(error).to_ascii_lowercase();
+            let text = error_message(error).to_ascii_lowercase();
             ["etcdserver: authentication", "etcdserver: user name", "certificate", "unknownca"]
                 .iter()
                 .any(|words| text.contains(words))
@@ -120,23 +120,23 @@ pub(super) fn is_permanent(error: &Error) -> bool {
     }
 }
 
-pub(super) fn of_request(error: &Error) -> StoreError {
-    match meaning(error) {
-        Meaning::Unknown => StoreError::unknown(text(error)),
-        Meaning::Refused if is_denied(error) => StoreError::refused(text(error)).lasting(),
-        Meaning::Refused if matches!(error, Error::GRpcStatus(status) if status.message() == THROTTLED) => {
+pub(super) fn request_error(error: &Error) -> StoreError {
+    match classify(error) {
+        ErrorKind::Unknown => StoreError::unknown(error_message(error)),
+        ErrorKind::Rejected if is_denied(error) => StoreError::refused(error_message(error)).lasting(),
+        ErrorKind::Rejected if matches!(error, Error::GRpcStatus(status) if status.message() == THROTTLED) => {
             StoreError::refused(format!(
                 "etcd is throttling requests ({THROTTLED}); check its load and disks"
             ))
             .with_retry_after(std::time::Duration::from_millis(250))
         }
-        Meaning::NotSent | Meaning::Refused => StoreError::refused(text(error)),
+        ErrorKind::NotSent | ErrorKind::Rejected => StoreError::refused(error_message(error)),
     }
     .not_retryable_if(is_permanent(error))
 }
 
 /// In TLS 1.3 the server rejects a client certificate after the handshake, and the driver often loses the alert.
-pub(super) fn of_tls_connect(error: StoreError) -> StoreError {
+pub(super) fn tls_connect_error(error: StoreError) -> StoreError {
     let why = error.source().map(ToString::to_string).unwrap_or_default();
     if !error.is_retryable() || !["closed", "pipe", "reset"].iter().any(|word| why.contains(word)) {
         return error;

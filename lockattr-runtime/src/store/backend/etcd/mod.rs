@@ -18,7 +18,7 @@ use std::time::Duration;
 use self::codec::Codec;
 use self::connection::Connection;
 pub use self::options::EtcdOptions;
-use self::records::{Records, Revision};
+use self::records::{EtcdCells, Revision};
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
 use crate::store::contract::{Audit, TtlRange, Watch};
@@ -26,7 +26,7 @@ use crate::store::support::listener::Listener;
 use crate::store::support::tls;
 
 /// The shortest lease that etcd grants with its default election timeout.
-const SHORTEST: Duration = Duration::from_secs(2);
+const MIN_TTL: Duration = Duration::from_secs(2);
 
 /// A store backed by etcd 3.4 or later.
 ///
@@ -67,7 +67,7 @@ impl EtcdStore {
 
 /// The compare-and-swap backend of [`EtcdStore`], which applications use instead.
 pub struct Etcd {
-    records: Records,
+    records: EtcdCells,
     listener: Listener,
     /// The scheme and hosts, if known.
     cluster: String,
@@ -76,13 +76,13 @@ pub struct Etcd {
 
 impl fmt::Debug for Etcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Etcd").field("place", &self.place()).finish_non_exhaustive()
+        f.debug_struct("Etcd").field("place", &self.describe()).finish_non_exhaustive()
     }
 }
 
 impl Etcd {
     fn new(connection: Connection, options: &EtcdOptions) -> Self {
-        let records = Records {
+        let records = EtcdCells {
             connection: Arc::new(connection),
             codec: Codec::new(&options.directory, options.leading_slash),
         };
@@ -95,7 +95,7 @@ impl Etcd {
     }
 
     /// The members and the directory, for error messages.
-    fn place(&self) -> String {
+    fn describe(&self) -> String {
         format!("{}, {}", self.records.connection.hosts(), self.records.codec.directory())
     }
 }
@@ -112,7 +112,7 @@ impl Cells for Etcd {
     }
 
     fn ttl_range(&self) -> TtlRange {
-        TtlRange { min: SHORTEST, ..TtlRange::default() }
+        TtlRange { min: MIN_TTL, ..TtlRange::default() }
     }
 
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {

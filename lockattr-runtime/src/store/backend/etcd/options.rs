@@ -3,7 +3,7 @@
 use etcd_client::Client;
 
 use super::connection::{Connection, Connector};
-use super::error::of_tls_connect;
+use super::error::tls_connect_error;
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step};
 use crate::store::support::tls::Tls;
@@ -61,7 +61,7 @@ impl EtcdOptions {
     /// shuts down. [`connect`](Self::connect) uses a background thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> EtcdStore {
-        Etcd::new(Connection::of_client(client.clone()), &self).into_store()
+        Etcd::new(Connection::from_client(client.clone()), &self).into_store()
     }
 
     /// Connects to `url` and checks permissions. See [`EtcdStore::connect`] for the URL format.
@@ -72,7 +72,7 @@ impl EtcdOptions {
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<EtcdStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
-        let (address, tls) = self.read(url).map_err(setup)?;
+        let (address, tls) = self.parse_url(url).map_err(setup)?;
         let connector = Connector::new(address.user, tls.as_ref()).map_err(setup)?;
         let secure = if tls.is_some() { "s" } else { "" };
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
@@ -82,11 +82,11 @@ impl EtcdOptions {
             ..Etcd::new(Connection::new(hosts, connector), &self)
         }
         .into_store();
-        match store.cells().records.check().await {
+        match store.cells().records.check_permissions().await {
             Ok(()) => Ok(store),
             Err(source) => {
-                let source = if tls.is_some() { of_tls_connect(source) } else { source };
-                Err(LockError::store_error(&store.cells().place(), Step::Connect, "etcd", source))
+                let source = if tls.is_some() { tls_connect_error(source) } else { source };
+                Err(LockError::store_error(&store.cells().describe(), Step::Connect, "etcd", source))
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::store::adapter::cells::{Cell, Change};
 
 /// The size limit of one response. A page of records has a few hundred kilobytes.
-const LARGEST_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The version of a key's record and marker in etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,17 +27,17 @@ pub struct Revision {
     mark: u8,
 }
 
-pub(super) struct Records {
+pub(super) struct EtcdCells {
     pub(super) connection: Arc<Connection>,
     pub(super) codec: Codec,
 }
 
-impl Records {
+impl EtcdCells {
     pub(super) async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
-        let (first, end) = self.codec.marks(key);
+        let (first, end) = self.codec.marker_range(key);
         // Not keys-only: etcd 3.7 omits the lease from those reads.
         let marks = TxnOp::get(first, Some(GetOptions::new().with_range(end)));
-        let found = self.look(TxnOp::get(self.codec.record(key), None), marks).await?;
+        let found = self.read_cells(TxnOp::get(self.codec.record_name(key), None), marks).await?;
         Ok(found.into_iter().next().map_or_else(|| Cell::new([], Revision::default()), |(_, cell)| cell))
     }
 
@@ -48,13 +48,13 @@ impl Records {
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
         let lease = match change.mark() {
-            Some(span) => self.connection.lease(span).await?,
+            Some(span) => self.connection.grant_lease(span).await?,
             None => 0,
         };
         // Waiters are notified when a marker is deleted. So if a write frees capacity but keeps the marker, the marker
         // switches to its other name.
         let mark = if change.frees() && seen.is_marked { 1 - seen.mark } else { seen.mark };
-        let (record, name) = (self.codec.record(key), |mark| self.codec.mark(key, mark));
+        let (record, name) = (self.codec.record_name(key), |mark| self.codec.marker_name(key, mark));
         let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record);
         let mut changes = vec![if change.bytes().is_empty() {
             TxnOp::delete(record, None)
@@ -68,15 +68,15 @@ impl Records {
             changes.push(TxnOp::delete(name(seen.mark), None));
         }
         let response =
-            self.change(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
+            self.commit(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
                 if !error.is_unknown() {
-                    self.connection.end(lease);
+                    self.connection.revoke_lease(lease);
                 }
             })?;
         let is_done = response.succeeded();
         // Revokes the etcd lease that has no marker now, which would only burden the server.
-        self.connection.end(if is_done { seen.lease } else { lease });
-        let revision = response.header().ok_or_else(unexpected)?.revision();
+        self.connection.revoke_lease(if is_done { seen.lease } else { lease });
+        let revision = response.header().ok_or_else(unexpected_response)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
         Ok(is_done.then_some(Revision { record, is_marked: lease != 0, lease, mark }))
     }
@@ -91,35 +91,39 @@ impl Records {
         // Markers sort like their records, and no record has two. So the first `limit` markers cover this page.
         let [records, marks] = self
             .codec
-            .page(prefix, after)
+            .page_ranges(prefix, after)
             .map(|(first, end)| TxnOp::get(first, Some(GetOptions::new().with_range(end).with_limit(limit))));
-        self.look(records, marks).await
+        self.read_cells(records, marks).await
     }
 
     /// Reads records and markers in one transaction.
-    async fn look(&self, records: TxnOp, marks: TxnOp) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
+    async fn read_cells(
+        &self,
+        records: TxnOp,
+        marks: TxnOp,
+    ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let txn = Txn::new().and_then([records, marks]);
         let read = move |client: Arc<etcd_client::Client>| {
             let txn = txn.clone();
-            async move { client.kv_client().max_decoding_message_size(LARGEST_ANSWER).txn(txn).await }
+            async move { client.kv_client().max_decoding_message_size(MAX_RESPONSE_BYTES).txn(txn).await }
         };
         let response = self.connection.read(read).await?;
         let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &response.op_responses()[..] else {
-            return Err(unexpected());
+            return Err(unexpected_response());
         };
         let is_truncated = marks.more();
         let marks: HashMap<_, _> = marks
             .kvs()
             .iter()
             .filter_map(|mark| {
-                let (key, name) = self.codec.marked(mark.key())?;
+                let (key, name) = self.codec.parse_marker_name(mark.key())?;
                 Some((key, (mark.lease(), name)))
             })
             .collect();
         let last_marked = marks.keys().max().copied();
         let mut cells = Vec::new();
         for record in records.kvs() {
-            let Some(key) = self.codec.recorded(record.key()) else { continue };
+            let Some(key) = self.codec.parse_record_name(record.key()) else { continue };
             let is_marked = marks.contains_key(key);
             // An empty value would mean a free key. An unreadable one is an error for this key alone.
             let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
@@ -133,7 +137,7 @@ impl Records {
         Ok(cells)
     }
 
-    async fn change(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
+    async fn commit(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
         let write = move |client: Arc<etcd_client::Client>| {
             let txn = txn.clone();
             async move { client.kv_client().txn(txn).await }
@@ -143,15 +147,15 @@ impl Records {
 
     /// Checks permissions with a write whose condition never holds, since etcd checks them before it compares. Reads
     /// first, because only a read searches for a responsive member and waits for a slow login.
-    pub(super) async fn check(&self) -> Result<(), StoreError> {
+    pub(super) async fn check_permissions(&self) -> Result<(), StoreError> {
         self.scan("", None, 1).await?;
-        let (record, mark) = (self.codec.record("check"), self.codec.mark("check", 0));
+        let (record, mark) = (self.codec.record_name("check"), self.codec.marker_name("check", 0));
         let never = Compare::mod_revision(record.clone(), CompareOp::Less, 0);
         let changes = [TxnOp::put(record, "", None), TxnOp::put(mark, "", None)];
-        self.change(Txn::new().when([never]).and_then(changes)).await.map(drop)
+        self.commit(Txn::new().when([never]).and_then(changes)).await.map(drop)
     }
 }
 
-fn unexpected() -> StoreError {
+fn unexpected_response() -> StoreError {
     StoreError::unknown("unexpected response from etcd")
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use etcd_client::Client;
 
 use super::connection::Connector;
-use super::error::{Meaning, meaning, text};
+use super::error::{ErrorKind, classify, error_message};
 
 /// Kinds of frames in HTTP/2.
 const HEADERS: u8 = 1;
@@ -17,13 +17,13 @@ const RESET: u8 = 3;
 const PING: u8 = 6;
 const GO_AWAY: u8 = 7;
 
-struct Member {
+struct FakeMember {
     address: String,
     /// The kinds of the frames that it has received.
     frames: Arc<Mutex<Vec<u8>>>,
 }
 
-impl Member {
+impl FakeMember {
     /// Sends `response` to the first request of each connection, and then closes the connection.
     fn start(response: Option<Vec<u8>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -40,13 +40,13 @@ impl Member {
     }
 
     /// Waits until it has received a frame of this kind.
-    async fn gets(&self, kind: u8) {
-        while !self.has(kind) {
+    async fn wait_for_frame(&self, kind: u8) {
+        while !self.has_received(kind) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    fn has(&self, kind: u8) -> bool {
+    fn has_received(&self, kind: u8) -> bool {
         self.frames.lock().unwrap().contains(&kind)
     }
 }
@@ -71,7 +71,7 @@ fn serve(mut stream: TcpStream, frames: &Mutex<Vec<u8>>, response: Option<&[u8]>
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_is_no_refusal() {
+async fn a_broken_connection_leaves_the_outcome_unknown() {
     // The HTTP/2 error codes `ENHANCE_YOUR_CALM` and `INADEQUATE_SECURITY`, in response to the first request.
     for reason in [11, 12] {
         for response in [
@@ -79,16 +79,16 @@ async fn a_connection_that_breaks_is_no_refusal() {
             vec![0, 0, 8, GO_AWAY, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, reason],
             vec![0, 0, 8, GO_AWAY, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, reason],
         ] {
-            let member = Member::start(Some(response));
+            let member = FakeMember::start(Some(response));
             let mut client = Client::connect([&member.address], None).await.unwrap();
             let error = client.put("a", "", None).await.unwrap_err();
-            assert_eq!(meaning(&error), Meaning::Unknown, "{error:?}");
+            assert_eq!(classify(&error), ErrorKind::Unknown, "{error:?}");
         }
     }
 }
 
 /// The frame with which etcd rejects the first request of a connection.
-fn refusal(code: &str, message: &str) -> Vec<u8> {
+fn rejection_frame(code: &str, message: &str) -> Vec<u8> {
     // HPACK: status 200, and then literal fields, each with its length.
     let mut block = vec![0x88];
     for (name, value) in
@@ -105,47 +105,47 @@ fn refusal(code: &str, message: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_member_that_does_not_vote_is_left_for_the_next() {
+async fn a_request_that_a_learner_rejects_counts_as_not_sent() {
     for (message, expected) in [
-        ("etcdserver: rpc not supported for learner", Meaning::NotSent),
-        ("etcdserver: authentication is not enabled", Meaning::Refused),
+        ("etcdserver: rpc not supported for learner", ErrorKind::NotSent),
+        ("etcdserver: authentication is not enabled", ErrorKind::Rejected),
     ] {
-        let member = Member::start(Some(refusal("9", message)));
+        let member = FakeMember::start(Some(rejection_frame("9", message)));
         let mut client = Client::connect([&member.address], None).await.unwrap();
         let error = client.put("a", "", None).await.unwrap_err();
-        assert_eq!(meaning(&error), expected, "{error:?}");
+        assert_eq!(classify(&error), expected, "{error:?}");
     }
 }
 
 /// etcd checks its quota both before a transaction and while applying it, and returns the same error in both cases.
 #[tokio::test]
-async fn a_full_database_is_no_refusal() {
-    let member = Member::start(Some(refusal("8", "etcdserver: mvcc: database space exceeded")));
+async fn a_full_database_leaves_the_outcome_unknown() {
+    let member = FakeMember::start(Some(rejection_frame("8", "etcdserver: mvcc: database space exceeded")));
     let mut client = Client::connect([&member.address], None).await.unwrap();
     let error = client.put("a", "", None).await.unwrap_err();
-    assert_eq!(meaning(&error), Meaning::Unknown, "{error:?}");
-    assert!(text(&error).contains("--auto-compaction-retention"), "{error:?}");
+    assert_eq!(classify(&error), ErrorKind::Unknown, "{error:?}");
+    assert!(error_message(&error).contains("--auto-compaction-retention"), "{error:?}");
 }
 
 /// etcd closes a connection that is pinged while it has no request in flight.
 #[tokio::test]
-async fn only_a_connection_that_waits_for_an_answer_is_tested() {
-    let member = Member::start(None);
+async fn only_a_connection_with_a_request_in_flight_is_pinged() {
+    let member = FakeMember::start(None);
     let client = Connector::new(None, None).unwrap().connect(&member.address).await.unwrap();
     let send = || {
         let mut client = Client::clone(&client);
         tokio::spawn(async move { client.get("a", None).await.map(drop) })
     };
     let cancelled = send();
-    member.gets(HEADERS).await;
+    member.wait_for_frame(HEADERS).await;
     cancelled.abort();
-    member.gets(RESET).await;
+    member.wait_for_frame(RESET).await;
     // A minute passes at once.
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(60)).await;
     tokio::time::resume();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(!member.has(PING));
+    assert!(!member.has_received(PING));
     let _waits = send();
-    member.gets(PING).await;
+    member.wait_for_frame(PING).await;
 }

@@ -4,11 +4,11 @@ use super::options::EtcdOptions;
 use crate::store::support::tls::{Tls, parse_flag};
 use crate::store::support::url::{Address, split};
 
-const PORT: &str = "2379";
+const DEFAULT_PORT: &str = "2379";
 
 impl EtcdOptions {
-    pub(crate) fn read(&mut self, url: &str) -> Result<(Address, Option<Tls>), String> {
-        let mut address = Address::read(url, PORT).ok_or(
+    pub(crate) fn parse_url(&mut self, url: &str) -> Result<(Address, Option<Tls>), String> {
+        let mut address = Address::read(url, DEFAULT_PORT).ok_or(
             "invalid etcd URL; expected `etcd://user:password@host1:2379,host2:2379/directory`, with each \
              special character in the credentials percent-encoded",
         )?;
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_urls_are_explained_and_not_shown() {
+    fn invalid_urls_are_explained_without_leaking_the_password() {
         for (url, word) in [
             ("etcd://", "etcd://user:password@"),
             ("etcd://ann:hunter2@host:port", "special character"),
@@ -48,7 +48,7 @@ mod tests {
             ("etcd://one?timeout=hunter2", "`timeout=`"),
             ("etcd://ann:1?hunter2=x@one", "a URL parameter"),
         ] {
-            let why = EtcdOptions::new().read(url).err().unwrap();
+            let why = EtcdOptions::new().parse_url(url).err().unwrap();
             assert!(why.contains(word) && !why.contains("hunter2"), "{url}: {why}");
         }
     }

@@ -8,18 +8,18 @@ use etcd_client::{Error, WatchFilterType, WatchOptions};
 
 use super::codec::Codec;
 use super::connection::Connection;
-use super::error::text;
+use super::error::error_message;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// Sends wakeups until the stream fails, and returns the reason.
 pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: Broadcast) -> StoreError {
-    let member = connection.current();
+    let member = connection.current_member();
     let ended = receive(&connection, member, &codec, &wakeups).await;
-    connection.leave(member);
+    connection.switch_from(member);
     StoreError::refused(match ended {
         Ok(reason) => reason,
-        Err(error) => text(&error),
+        Err(error) => error_message(&error),
     })
 }
 
@@ -30,7 +30,7 @@ async fn receive(
     wakeups: &Broadcast,
 ) -> Result<String, Error> {
     let client = connection.client(member).await?;
-    let (first, end) = codec.all_marks();
+    let (first, end) = codec.all_markers_range();
     let options = WatchOptions::new().with_range(end).with_filters([WatchFilterType::NoPut]);
     let mut stream = client.watch_client().watch(first, Some(options)).await?;
     while let Some(message) = stream.message().await? {
@@ -41,7 +41,7 @@ async fn receive(
         if message.canceled() {
             return Ok(format!("etcd cancelled the watch: {}", message.cancel_reason()));
         }
-        let removed = message.events().iter().filter_map(|event| codec.marked(event.kv()?.key()));
+        let removed = message.events().iter().filter_map(|event| codec.parse_marker_name(event.kv()?.key()));
         removed.for_each(|(key, _)| wakeups.notify_freed(&Arc::from(key)));
     }
     Ok("the watch stream closed".to_owned())

@@ -7,13 +7,13 @@ use etcd_client::{Client, ConnectOptions, Error};
 
 use crate::store::support::tls::Tls;
 
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a connection with a request in flight is pinged. etcd closes one that is pinged more often than every five
 /// seconds, or while it is idle.
-const TEST: Duration = Duration::from_secs(6);
-const TEST_ANSWER: Duration = Duration::from_secs(3);
+const HTTP2_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(6);
+const HTTP2_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often TCP probes an idle connection, so that firewalls do not drop it.
-const SIGN: Duration = Duration::from_secs(60);
+const TCP_KEEPALIVE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
 pub(crate) struct Connector {
@@ -26,10 +26,10 @@ pub(crate) struct Connector {
 impl Connector {
     pub(crate) fn new(user: Option<(String, String)>, tls: Option<&Tls>) -> Result<Self, String> {
         let settings = ConnectOptions::new()
-            .with_connect_timeout(CONNECT)
-            .with_keep_alive(TEST, TEST_ANSWER)
+            .with_connect_timeout(CONNECT_TIMEOUT)
+            .with_keep_alive(HTTP2_KEEPALIVE_INTERVAL, HTTP2_KEEPALIVE_TIMEOUT)
             .with_keep_alive_while_idle(false)
-            .with_tcp_keepalive(SIGN)
+            .with_tcp_keepalive(TCP_KEEPALIVE)
             // A member without a leader then rejects requests instead of waiting for one.
             .with_require_leader(true)
             .with_auto_token_refresh(true);

@@ -17,18 +17,19 @@ use tokio::time::{Instant, timeout};
 
 pub(super) use self::connector::Connector;
 use super::error::{
-    Meaning, is_auth_disabled, is_login_required, is_outdated, is_permanent, meaning, of_request, text,
+    ErrorKind, classify, error_message, is_auth_disabled, is_login_required, is_permanent, is_token_outdated,
+    request_error,
 };
 use crate::error::StoreError;
 use crate::rt::keeper::Keeper;
 use crate::store::dispatch::{self, Dispatcher, Limits};
 
 /// How long a response may take. It exceeds the locker's own timeout of five seconds.
-const ANSWER: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// After this long without a response, later requests go to the next member, and a read is retried there.
-const SLOW: Duration = Duration::from_millis(400);
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(400);
 /// The limit to which [`MIN_HEDGE_DELAY`] grows for a distant cluster.
-const MAX_SLOW: Duration = Duration::from_secs(3);
+const MAX_HEDGE_DELAY: Duration = Duration::from_secs(3);
 /// How many unused leases are revoked at a time. Any others expire by themselves.
 const MAX_REVOCATIONS: usize = 1_024;
 
@@ -49,12 +50,12 @@ struct Member {
     /// Used instead of `client` until authentication is enabled.
     anonymous: OnceCell<Arc<Client>>,
     /// When the last refresh of an outdated token began.
-    login: Mutex<Option<Instant>>,
+    last_token_refresh: Mutex<Option<Instant>>,
 }
 
 impl Member {
     fn new(address: String, client: OnceCell<Arc<Client>>) -> Self {
-        Self { address, client, anonymous: OnceCell::new(), login: Mutex::default() }
+        Self { address, client, anonymous: OnceCell::new(), last_token_refresh: Mutex::default() }
     }
 
     async fn log_in(&self, connector: &Connector) -> Result<Arc<Client>, Error> {
@@ -62,7 +63,7 @@ impl Member {
     }
 
     /// Sends a request, and resends it if etcd requires a new login first, which the driver does not handle.
-    async fn ask<T, W>(
+    async fn send<T, W>(
         &self,
         connector: &Connector,
         client: Arc<Client>,
@@ -73,13 +74,13 @@ impl Member {
     {
         let sent_at = Instant::now();
         match Box::pin(request(Arc::clone(&client))).await {
-            Err(error) if is_outdated(&error) => {}
+            Err(error) if is_token_outdated(&error) => {}
             Err(error) if is_login_required(&error) && self.anonymous.initialized() => {
                 return Box::pin(request(self.log_in(connector).await?)).await;
             }
             response => return response,
         }
-        let mut login = self.login.lock().await;
+        let mut login = self.last_token_refresh.lock().await;
         // One login is enough for all requests that were rejected.
         if login.is_none_or(|began| began < sent_at) {
             let began = Instant::now();
@@ -95,10 +96,10 @@ impl Connection {
     /// Does not connect yet.
     pub(super) fn new(addresses: Vec<String>, connector: Connector) -> Self {
         let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
-        Self::of_members(members, connector)
+        Self::from_members(members, connector)
     }
 
-    fn of_members(members: Vec<Member>, connector: Connector) -> Self {
+    fn from_members(members: Vec<Member>, connector: Connector) -> Self {
         Self {
             members,
             connector,
@@ -110,10 +111,10 @@ impl Connection {
     }
 
     /// Uses the application's client, which chooses among the members itself.
-    pub(super) fn of_client(client: Client) -> Self {
+    pub(super) fn from_client(client: Client) -> Self {
         let client = OnceCell::new_with(Some(Arc::new(client)));
         let member = Member::new("the client's members".to_owned(), client);
-        Self::of_members(vec![member], Connector::default())
+        Self::from_members(vec![member], Connector::default())
     }
 
     pub(super) fn hosts(&self) -> String {
@@ -124,12 +125,12 @@ impl Connection {
         self.dispatcher.is_forked()
     }
 
-    pub(super) fn current(&self) -> usize {
+    pub(super) fn current_member(&self) -> usize {
         self.current.load(Ordering::Relaxed) % self.members.len()
     }
 
     /// Sends later requests to the next member, unless another request has already switched.
-    pub(super) fn leave(&self, member: usize) {
+    pub(super) fn switch_from(&self, member: usize) {
         let next = (member + 1) % self.members.len();
         self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
     }
@@ -150,8 +151,9 @@ impl Connection {
     }
 
     /// How long a member may take before the next is tried: enough round trips for TCP, TLS, a login and a request.
-    fn slow(&self) -> Duration {
-        (Duration::from_millis(self.latency_ms.load(Ordering::Relaxed)) * 6).clamp(SLOW, MAX_SLOW)
+    fn hedge_delay(&self) -> Duration {
+        (Duration::from_millis(self.latency_ms.load(Ordering::Relaxed)) * 6)
+            .clamp(MIN_HEDGE_DELAY, MAX_HEDGE_DELAY)
     }
 
     /// Sends an idempotent request to one member after another, until one responds.
@@ -169,11 +171,11 @@ impl Connection {
             let mut misconfigured = vec![false; members];
             for round in 0..2 * members {
                 dispatch::check_caller()?;
-                let (member, sent_at) = (this.current(), Instant::now());
+                let (member, sent_at) = (this.current_member(), Instant::now());
                 // If no member responded in the first pass, the second allows the full timeout.
-                let limit = if round < members { this.slow() } else { ANSWER };
+                let limit = if round < members { this.hedge_delay() } else { RESPONSE_TIMEOUT };
                 let response = async {
-                    this.members[member].ask(&this.connector, this.client(member).await?, &request).await
+                    this.members[member].send(&this.connector, this.client(member).await?, &request).await
                 };
                 match timeout(limit, response).await {
                     Ok(Ok(response)) => {
@@ -181,21 +183,21 @@ impl Connection {
                         this.latency_ms.store(latency.max(1), Ordering::Relaxed);
                         return Ok(response);
                     }
-                    Ok(Err(error)) if meaning(&error) == Meaning::Refused => {
-                        return Err(of_request(&error));
+                    Ok(Err(error)) if classify(&error) == ErrorKind::Rejected => {
+                        return Err(request_error(&error));
                     }
                     Ok(Err(error)) => {
                         misconfigured[member] = is_permanent(&error);
-                        why = format!("{}: {}", this.members[member].address, text(&error));
+                        why = format!("{}: {}", this.members[member].address, error_message(&error));
                     }
                     Err(_) => {
                         why = format!("{}: no response within {limit:?}", this.members[member].address);
                     }
                 }
-                this.leave(member);
+                this.switch_from(member);
                 // Until the latency is known, the first pass may have been too short for every member.
                 let knows_latency = this.latency_ms.load(Ordering::Relaxed) > 0;
-                if knows_latency && round >= members && sent_at.elapsed() >= MAX_SLOW / 2 {
+                if knows_latency && round >= members && sent_at.elapsed() >= MAX_HEDGE_DELAY / 2 {
                     break;
                 }
             }
@@ -215,38 +217,39 @@ impl Connection {
     {
         let this = Arc::clone(self);
         let operation = async move {
-            let (member, hedge_delay) = (this.current(), this.slow());
+            let (member, hedge_delay) = (this.current_member(), this.hedge_delay());
             let client = timeout(hedge_delay, this.client(member)).await;
             let Ok(Ok(client)) = client else {
-                this.leave(member);
-                let why = client.map(|failed| failed.err().as_ref().map(text).unwrap_or_default());
+                this.switch_from(member);
+                let why = client.map(|failed| failed.err().as_ref().map(error_message).unwrap_or_default());
                 let why = why.unwrap_or_else(|_| format!("no response within {hedge_delay:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
             dispatch::check_caller()?;
-            let mut response = Box::pin(this.members[member].ask(&this.connector, client, &request));
+            let mut response = Box::pin(this.members[member].send(&this.connector, client, &request));
             let response = if let Ok(response) = timeout(hedge_delay, &mut response).await {
                 response
             } else {
-                this.leave(member);
+                this.switch_from(member);
                 if this.members.len() > 1 {
                     dispatch::yield_slot();
                 }
-                let timed_out = |_| StoreError::unknown(format!("etcd did not respond within {ANSWER:?}"));
-                timeout(ANSWER, response).await.map_err(timed_out)?
+                let timed_out =
+                    |_| StoreError::unknown(format!("etcd did not respond within {RESPONSE_TIMEOUT:?}"));
+                timeout(RESPONSE_TIMEOUT, response).await.map_err(timed_out)?
             };
             response.map_err(|error| {
-                if meaning(&error) != Meaning::Refused {
-                    this.leave(member);
+                if classify(&error) != ErrorKind::Rejected {
+                    this.switch_from(member);
                 }
-                of_request(&error)
+                request_error(&error)
             })
         };
         self.dispatcher.send(operation).await
     }
 
     /// Creates an etcd lease that lasts for at least `span`, with no key attached yet.
-    pub(super) async fn lease(self: &Arc<Self>, span: Duration) -> Result<i64, StoreError> {
+    pub(super) async fn grant_lease(self: &Arc<Self>, span: Duration) -> Result<i64, StoreError> {
         let seconds = i64::try_from(span.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let granted =
             self.read(move |client| async move { client.lease_client().grant(seconds, None).await });
@@ -262,14 +265,14 @@ impl Connection {
     }
 
     /// Revokes an etcd lease in the background. If that fails, the lease expires.
-    pub(super) fn end(self: &Arc<Self>, lease: i64) {
+    pub(super) fn revoke_lease(self: &Arc<Self>, lease: i64) {
         let Some(keeper) = Keeper::get().ok().filter(|_| lease != 0) else { return };
         let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
         let this = Arc::clone(self);
         keeper.spawn(async move {
             let _slot = slot;
-            if let Ok(client) = this.client(this.current()).await {
-                timeout(ANSWER, client.lease_client().revoke(lease)).await.ok();
+            if let Ok(client) = this.client(this.current_member()).await {
+                timeout(RESPONSE_TIMEOUT, client.lease_client().revoke(lease)).await.ok();
             }
         });
     }
