@@ -82,7 +82,7 @@ stores! {
         options.open(path).await
     });
     "zookeeper" if "zookeeper": ["zookeeper", "zookeepers"] => driver!(
-        |url, _| backend::zookeeper::ZooKeeperOptions::new().read(url).map_err(setup_error),
+        |url, _| backend::zookeeper::ZooKeeperOptions::new().parse_url(url).map_err(setup_error),
         backend::zookeeper::ZooKeeperStore::connect(url).await
     );
 }

@@ -8,7 +8,7 @@ use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS_FINDING;
 
 pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
-    let members = members(connection).await?;
+    let members = voting_member_count(connection).await?;
     let mut findings = Vec::new();
     if members.is_none() {
         let text = "the ensemble's size was not checked; allow reading `/zookeeper/config`";
@@ -21,7 +21,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
 }
 
 /// How many servers vote; `None` if this user may not read the configuration.
-async fn members(connection: &Connection) -> Result<Option<usize>, StoreError> {
+async fn voting_member_count(connection: &Connection) -> Result<Option<usize>, StoreError> {
     let request = |client: Client| async move {
         match client.get_config().await {
             Err(Error::NoAuth | Error::NoNode | Error::Unimplemented) => Ok(None),

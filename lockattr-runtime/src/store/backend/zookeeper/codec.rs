@@ -20,7 +20,7 @@ impl Codec {
     /// The error explains why `root` is invalid.
     pub(super) fn new(root: &str) -> Result<Self, &'static str> {
         let root = root.trim_matches('/');
-        let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_refused);
+        let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_forbidden);
         if !root.split('/').all(is_node) {
             return Err(
                 "invalid root path; a segment must not be empty, `.` or `..`, or contain characters that \
@@ -37,34 +37,34 @@ impl Codec {
         &self.root
     }
 
-    pub(super) fn marks(&self) -> String {
+    pub(super) fn markers_path(&self) -> String {
         format!("{}/mark", self.root)
     }
 
-    pub(super) fn mark(&self, key: &str) -> String {
-        format!("{}/{}", self.marks(), encoded(key))
+    pub(super) fn marker_path(&self, key: &str) -> String {
+        format!("{}/{}", self.markers_path(), encode_key(key))
     }
 
-    pub(super) fn records(&self) -> String {
+    pub(super) fn records_path(&self) -> String {
         format!("{}/record", self.root)
     }
 
     /// The directory of a key's record. There are 256 of them, because a znode with too many children cannot be listed.
-    pub(super) fn directory(&self, key: &str) -> String {
-        format!("{}/{:02x}", self.records(), Sha256::digest(key)[0])
+    pub(super) fn directory_path(&self, key: &str) -> String {
+        format!("{}/{:02x}", self.records_path(), Sha256::digest(key)[0])
     }
 
-    pub(super) fn record(&self, key: &str) -> String {
-        format!("{}/{}", self.directory(key), encoded(key))
+    pub(super) fn record_path(&self, key: &str) -> String {
+        format!("{}/{}", self.directory_path(key), encode_key(key))
     }
 }
 
 /// Decodes the last segment of a path into a key.
-pub(super) fn key(name: &str) -> Option<String> {
+pub(super) fn decode_key(name: &str) -> Option<String> {
     percent_decode(name)
 }
 
-fn encoded(key: &str) -> String {
+fn encode_key(key: &str) -> String {
     let mut name = String::with_capacity(key.len());
     for (at, byte) in key.bytes().enumerate() {
         // A name of dots alone would be a relative path.
@@ -79,7 +79,7 @@ fn encoded(key: &str) -> String {
 }
 
 /// ZooKeeper validates UTF-16 code units, so it also rejects characters that need a surrogate pair.
-fn is_refused(c: char) -> bool {
+fn is_forbidden(c: char) -> bool {
     c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
@@ -88,22 +88,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_one_part_of_a_path_and_is_read_back() {
+    fn a_key_round_trips_as_one_path_segment() {
         let codec = Codec::new("/app/locks/").unwrap();
         for at in ["a", "a/b", ".", "..", "a..b", "50%", "%2F", "ü 🔒", "/"] {
-            let (record, mark) = (codec.record(at), codec.mark(at));
+            let (record, mark) = (codec.record_path(at), codec.marker_path(at));
             assert!(record.is_ascii() && !record.contains(' '), "{record}");
             assert_eq!((record.split('/').count(), mark.split('/').count()), (6, 5), "{record} {mark}");
             for path in [record, mark] {
                 let name = path.rsplit('/').next().unwrap();
-                assert!(!name.starts_with('.') && key(name).as_deref() == Some(at), "{path}");
+                assert!(!name.starts_with('.') && decode_key(name).as_deref() == Some(at), "{path}");
             }
         }
-        assert_eq!(codec.mark("invoice:7"), "/app/locks/mark/invoice:7");
+        assert_eq!(codec.marker_path("invoice:7"), "/app/locks/mark/invoice:7");
     }
 
     #[test]
-    fn a_root_that_zookeeper_refuses_is_refused() {
+    fn invalid_roots_are_rejected() {
         for root in ["", "/", "a//b", "a/../b", ".", "a\n", "🔒", "\u{e000}", "zookeeper", "/zookeeper/locks"]
         {
             assert!(Codec::new(root).is_err(), "{root}");

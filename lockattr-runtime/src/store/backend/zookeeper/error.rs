@@ -8,7 +8,7 @@ use zookeeper_client::{Error, MultiWriteError};
 use crate::error::StoreError;
 
 /// Whether the request may have been applied although its response is missing.
-pub(super) fn is_unknown(error: &Error) -> bool {
+pub(super) fn is_outcome_unknown(error: &Error) -> bool {
     matches!(
         error,
         Error::ConnectionLoss
@@ -23,7 +23,7 @@ pub(super) fn is_unknown(error: &Error) -> bool {
     )
 }
 
-pub(super) fn of(error: &Error) -> StoreError {
+pub(super) fn request_error(error: &Error) -> StoreError {
     match error {
         Error::NoAuth => StoreError::refused(
             "ZooKeeper denied permission; check the user and password, and the ACLs of the root and its \
@@ -34,7 +34,7 @@ pub(super) fn of(error: &Error) -> StoreError {
         Error::AuthFailed | Error::InvalidAcl | Error::Unimplemented | Error::BadArguments(_) => {
             StoreError::refused(error.clone()).not_retryable()
         }
-        error if is_unknown(error) => StoreError::unknown(error.clone()),
+        error if is_outcome_unknown(error) => StoreError::unknown(error.clone()),
         error => StoreError::refused(error.clone()),
     }
 }
@@ -43,20 +43,22 @@ pub(super) fn of(error: &Error) -> StoreError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conflict {
     /// Some record of the same directory was removed.
-    Directory,
+    DirectoryChanged,
     /// A znode that the write needs is missing, perhaps the directory.
-    Missing,
+    NodeMissing,
     /// The record or its marker has changed since it was read.
-    Overtaken,
+    RecordChanged,
 }
 
-pub(super) fn conflict(error: MultiWriteError) -> Result<Conflict, StoreError> {
+pub(super) fn classify_conflict(error: MultiWriteError) -> Result<Conflict, StoreError> {
     match error {
-        MultiWriteError::OperationFailed { index: 0, source: Error::BadVersion } => Ok(Conflict::Directory),
-        MultiWriteError::OperationFailed { source: Error::NoNode, .. } => Ok(Conflict::Missing),
-        MultiWriteError::OperationFailed { source: Error::BadVersion | Error::NodeExists, .. } => {
-            Ok(Conflict::Overtaken)
+        MultiWriteError::OperationFailed { index: 0, source: Error::BadVersion } => {
+            Ok(Conflict::DirectoryChanged)
         }
-        error => Err(of(&error.into())),
+        MultiWriteError::OperationFailed { source: Error::NoNode, .. } => Ok(Conflict::NodeMissing),
+        MultiWriteError::OperationFailed { source: Error::BadVersion | Error::NodeExists, .. } => {
+            Ok(Conflict::RecordChanged)
+        }
+        error => Err(request_error(&error.into())),
     }
 }

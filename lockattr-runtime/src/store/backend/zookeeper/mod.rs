@@ -16,7 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use self::options::ZooKeeperOptions;
-use self::records::{Records, Revision, Write, cell};
+use self::records::{Revision, Write, ZooKeeperCells, to_cell};
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
 use crate::store::contract::{Audit, TtlRange, Watch};
@@ -63,7 +63,7 @@ impl ZooKeeperStore {
 
 /// The compare-and-swap backend of [`ZooKeeperStore`], which applications use instead.
 pub struct ZooKeeper {
-    records: Arc<Records>,
+    records: Arc<ZooKeeperCells>,
     listener: Listener,
     dispatcher: Dispatcher,
 }
@@ -91,7 +91,7 @@ impl Cells for ZooKeeper {
 
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (records, key) = (Arc::clone(&self.records), key.to_owned());
-        let read = async move { records.read(&key).await.map(|(bytes, revision)| cell(bytes, revision)) };
+        let read = async move { records.read(&key).await.map(|(bytes, revision)| to_cell(bytes, revision)) };
         self.dispatcher.send(read).await
     }
 
@@ -102,7 +102,11 @@ impl Cells for ZooKeeper {
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
         let (records, key, seen) = (Arc::clone(&self.records), key.to_owned(), *seen);
-        let write = Write { bytes: change.bytes().to_vec(), mark: change.mark(), frees: change.frees() };
+        let write = Write {
+            bytes: change.bytes().to_vec(),
+            marker_ttl: change.mark(),
+            frees_capacity: change.frees(),
+        };
         self.dispatcher.send(async move { records.replace(&key, seen, &write).await }).await
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use zookeeper_client::Connector;
 
 use super::codec::Codec;
-use super::connection::{Connection, TLS, tls};
-use super::records::Records;
+use super::connection::{Connection, TLS_PREFIX, tls};
+use super::records::ZooKeeperCells;
 use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::fork::ForkGuard;
@@ -18,7 +18,7 @@ use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::support::listener::Listener;
 
 /// The timeout for finding out why a server is unreachable.
-const REASON: Duration = Duration::from_secs(1);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options for opening a [`ZooKeeperStore`].
 ///
@@ -84,7 +84,7 @@ impl ZooKeeperOptions {
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
-        let (hosts, root, mut connector, tls) = self.read(url).map_err(setup)?;
+        let (hosts, root, mut connector, tls) = self.parse_url(url).map_err(setup)?;
         if let Some(tls) = tls {
             connector = tls::configure(connector, &tls).map_err(setup)?;
         }
@@ -103,10 +103,10 @@ impl ZooKeeperOptions {
     }
 }
 
-async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<Records, StoreError> {
+async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<ZooKeeperCells, StoreError> {
     // A forked child inherits the descriptors of the driver's thread, but not the thread.
-    static FIRST: OnceLock<ForkGuard> = OnceLock::new();
-    if FIRST.get_or_init(ForkGuard::new).is_forked() {
+    static FIRST_PROCESS: OnceLock<ForkGuard> = OnceLock::new();
+    if FIRST_PROCESS.get_or_init(ForkGuard::new).is_forked() {
         return Err(StoreError::refused(
             "the ZooKeeper driver cannot be used in a process forked from one that has used it; connect \
              only after forking, or exec the child",
@@ -115,21 +115,21 @@ async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<
     }
     let connection = match Connection::new(connector, hosts.join(",")).await {
         Ok(connection) => connection,
-        Err(error) if error.is_retryable() => return Err(unreachable(hosts).await.unwrap_or(error)),
+        Err(error) if error.is_retryable() => return Err(diagnose_unreachable(hosts).await.unwrap_or(error)),
         Err(error) => return Err(error),
     };
-    Records::new(connection, codec).await
+    ZooKeeperCells::new(connection, codec).await
 }
 
 /// Returns why the first host is unreachable, if all are. The driver does not report it.
-async fn unreachable(hosts: Vec<String>) -> Option<StoreError> {
+async fn diagnose_unreachable(hosts: Vec<String>) -> Option<StoreError> {
     let first_reason = move || {
         let reasons = hosts.iter().map(|host| {
-            let name = host.trim_start_matches(TLS);
+            let name = host.trim_start_matches(TLS_PREFIX);
             let reached = name
                 .to_socket_addrs()
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| ErrorKind::NotFound.into()))
-                .and_then(|address| TcpStream::connect_timeout(&address, REASON));
+                .and_then(|address| TcpStream::connect_timeout(&address, DIAGNOSIS_TIMEOUT));
             // A server at its connection limit accepts and then resets, so it is reachable.
             let was_accepted = |error: &io::Error| {
                 matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)

@@ -2,23 +2,26 @@
 
 use zookeeper_client::{Client, Connector};
 
-use super::connection::TLS;
+use super::connection::TLS_PREFIX;
 use super::options::ZooKeeperOptions;
 use crate::store::support::tls::Tls;
 use crate::store::support::url::{Address, split};
 
-const PORT: &str = "2181";
+const DEFAULT_PORT: &str = "2181";
 
 impl ZooKeeperOptions {
     /// The servers, the root, the connector, and the TLS settings that it still needs.
-    pub(crate) fn read(self, url: &str) -> Result<(Vec<String>, String, Connector, Option<Tls>), String> {
-        let mut address = Address::read(url, PORT).ok_or(
+    pub(crate) fn parse_url(
+        self,
+        url: &str,
+    ) -> Result<(Vec<String>, String, Connector, Option<Tls>), String> {
+        let mut address = Address::read(url, DEFAULT_PORT).ok_or(
             "invalid ZooKeeper URL; expected `zookeeper://user:password@host1:2181,host2:2181/root`, with \
              each special character in the credentials percent-encoded",
         )?;
         let tls = address.take_tls(url, "zookeepers")?;
         for (name, value) in std::mem::take(&mut address.parameters) {
-            if name != "backup" || address.add_hosts(&value, PORT).is_none() {
+            if name != "backup" || address.add_hosts(&value, DEFAULT_PORT).is_none() {
                 return Err(format!(
                     "{} is unsupported or invalid; ZooKeeper accepts `ca=`, `cert=`, `key=` and `backup=host:port`",
                     split::describe_parameter(split::at_query(url).1, &name)
@@ -32,7 +35,7 @@ impl ZooKeeperOptions {
             connector = connector.with_auth("digest", format!("{name}:{password}").as_bytes());
         }
         let hosts = address.hosts.into_iter();
-        let hosts = hosts.map(|host| if is_secure { format!("{TLS}{host}") } else { host }).collect();
+        let hosts = hosts.map(|host| if is_secure { format!("{TLS_PREFIX}{host}") } else { host }).collect();
         Ok((hosts, address.directory.unwrap_or(self.root), connector, tls))
     }
 }
@@ -43,9 +46,10 @@ mod tests {
     use crate::store::backend::zookeeper::ZooKeeperStore;
 
     #[test]
-    fn urls_are_read() {
+    fn url_sets_hosts_and_root() {
         let options = ZooKeeperOptions::new().connector(Client::connector());
-        let read = |url| options.clone().read(url).map(|(hosts, root, ..)| (hosts.join(","), root)).unwrap();
+        let read =
+            |url| options.clone().parse_url(url).map(|(hosts, root, ..)| (hosts.join(","), root)).unwrap();
         let (hosts, root) = read("zookeeper://ann:p%40ss@one,two:7/app/locks");
         assert_eq!((&*hosts, &*root), ("one:2181,two:7", "app/locks"));
         assert_eq!(read("zk://a?backup=b:7,c").0, "a:2181,b:7,c:2181");
@@ -53,7 +57,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wrong_urls_are_explained_and_not_shown() {
+    async fn invalid_urls_are_explained_without_leaking_the_password() {
         for (url, word) in [
             ("zookeeper://", "zookeeper://user:password@"),
             ("zookeeper://hunter2@host", "special character"),

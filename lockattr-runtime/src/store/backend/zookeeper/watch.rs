@@ -5,19 +5,19 @@ use std::sync::Arc;
 use zookeeper_client::{AddWatchMode, EventType};
 
 use super::codec;
-use super::records::Records;
+use super::records::ZooKeeperCells;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// Sends wakeups until the connection breaks, and returns the reason. The driver does not restore a persistent watch by
 /// itself.
-pub(super) async fn listen(records: Arc<Records>, wakeups: Broadcast) -> StoreError {
+pub(super) async fn listen(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> StoreError {
     // On a shared session, the watch would keep that session's markers alive.
-    let client = match records.connection.apart().await {
+    let client = match records.connection.temporary_session().await {
         Ok(client) => client,
         Err(error) => return error,
     };
-    let marks = records.codec.marks();
+    let marks = records.codec.markers_path();
     let mut watch = match client.watch(&marks, AddWatchMode::PersistentRecursive).await {
         Ok(watch) => watch,
         Err(error) => return StoreError::refused(error),
@@ -30,7 +30,7 @@ pub(super) async fn listen(records: Arc<Records>, wakeups: Broadcast) -> StoreEr
             EventType::Session => return StoreError::refused("the watch connection closed"),
             EventType::NodeDeleted => {
                 let name = event.path.strip_prefix(&marks).and_then(|path| path.strip_prefix('/'));
-                if let Some(key) = name.and_then(codec::key) {
+                if let Some(key) = name.and_then(codec::decode_key) {
                     wakeups.notify_freed(&key.into());
                 }
             }

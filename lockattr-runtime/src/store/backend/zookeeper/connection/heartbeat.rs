@@ -16,24 +16,24 @@ use zookeeper_client::Client;
 use crate::time::Moment;
 
 /// A session that sends heartbeats until it is dropped or stale.
-pub(crate) struct Monitored<C = Client> {
+pub(crate) struct HeartbeatSession<C = Client> {
     pub(crate) client: C,
     /// The [`Moment`] at which it turns stale without another heartbeat.
     deadline: AtomicU64,
 }
 
-impl Monitored {
+impl HeartbeatSession {
     /// `client` must have just connected.
     pub(crate) fn start(client: Client, max_gap: Duration) -> Arc<Self> {
         let monitored =
             Arc::new(Self { client, deadline: AtomicU64::new((Moment::now() + max_gap).as_nanos()) });
         let sync = |client: Client| async move { client.sync("/").await.is_ok() };
-        tokio::spawn(beat(Arc::downgrade(&monitored), max_gap, sync));
+        tokio::spawn(send_heartbeats(Arc::downgrade(&monitored), max_gap, sync));
         monitored
     }
 }
 
-impl<C> Monitored<C> {
+impl<C> HeartbeatSession<C> {
     /// Whether the leader may expire the session before a lease that starts `now` has ended.
     pub(crate) fn is_stale(&self, now: Moment) -> bool {
         now.as_nanos() > self.deadline.load(Ordering::Relaxed)
@@ -41,7 +41,7 @@ impl<C> Monitored<C> {
 }
 
 /// Heartbeats overlap, so that each may take three quarters of `max_gap`.
-async fn beat<C, F>(session: Weak<Monitored<C>>, max_gap: Duration, sync: impl Fn(C) -> F)
+async fn send_heartbeats<C, F>(session: Weak<HeartbeatSession<C>>, max_gap: Duration, sync: impl Fn(C) -> F)
 where
     C: Clone + Send + Sync + 'static,
     F: Future<Output = bool> + Send + 'static,
@@ -68,12 +68,12 @@ mod tests {
         let max_gap = Duration::from_secs(6);
         let survives = async |round_trip: Duration| {
             let deadline = AtomicU64::new((Moment::now() + max_gap).as_nanos());
-            let session = Arc::new(Monitored { client: (), deadline });
+            let session = Arc::new(HeartbeatSession { client: (), deadline });
             let sync = |()| async move {
                 sleep(round_trip).await;
                 true
             };
-            timeout(max_gap * 3 / 2, beat(Arc::downgrade(&session), max_gap, sync)).await.ok();
+            timeout(max_gap * 3 / 2, send_heartbeats(Arc::downgrade(&session), max_gap, sync)).await.ok();
             !session.is_stale(Moment::now())
         };
         assert_eq!(tokio::join!(survives(max_gap * 11 / 20), survives(max_gap * 9 / 10)), (true, false));

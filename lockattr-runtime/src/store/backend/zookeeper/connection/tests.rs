@@ -11,22 +11,25 @@ use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// The member's limits on session timeouts, in milliseconds.
-const SHORTEST: i32 = 60_000;
-const LONGEST: i32 = 600_000;
+const MIN_SESSION_MS: i32 = 60_000;
+const MAX_SESSION_MS: i32 = 600_000;
 
-struct Member {
+struct FakeMember {
     address: String,
-    longest: Arc<AtomicI32>,
+    max_session_ms: Arc<AtomicI32>,
     connections: Arc<Mutex<Vec<TcpStream>>>,
 }
 
-impl Member {
+impl FakeMember {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let member =
-            Self { address, longest: Arc::new(AtomicI32::new(LONGEST)), connections: Arc::default() };
-        let (longest, connections) = (Arc::clone(&member.longest), Arc::clone(&member.connections));
+        let member = Self {
+            address,
+            max_session_ms: Arc::new(AtomicI32::new(MAX_SESSION_MS)),
+            connections: Arc::default(),
+        };
+        let (longest, connections) = (Arc::clone(&member.max_session_ms), Arc::clone(&member.connections));
         thread::spawn(move || {
             for (number, stream) in (1..).zip(listener.incoming()) {
                 let (stream, longest) = (stream.unwrap(), longest.load(Ordering::Relaxed));
@@ -52,7 +55,7 @@ fn serve(mut stream: TcpStream, number: i64, longest: i32) -> io::Result<()> {
     if session != [0; 8] {
         return Ok(());
     }
-    let session_timeout = i32::from_be_bytes(session_timeout).clamp(SHORTEST, longest);
+    let session_timeout = i32::from_be_bytes(session_timeout).clamp(MIN_SESSION_MS, longest);
     let password = [&16_i32.to_be_bytes()[..], &[0; 16]].concat();
     send(
         &mut stream,
@@ -79,34 +82,34 @@ fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
 }
 
 fn marker(span: Duration) -> Marker {
-    Marker { span, path_bytes: 40, session: None }
+    Marker { ttl: span, path_bytes: 40, session: None }
 }
 
-async fn connection(member: &Member) -> Connection {
+async fn connection(member: &FakeMember) -> Connection {
     Connection::new(Client::connector(), member.address.clone()).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_session_in_use_is_known_however_many_begin_after_it() {
-    let member = Member::start();
+async fn a_session_in_use_is_remembered_however_many_open_after_it() {
+    let member = FakeMember::start();
     let connection = connection(&member).await;
     let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let used = session().await;
-    for _ in 0..KNOWN / 2 {
-        connection.begin(MINUTE).await.unwrap();
+    for _ in 0..MAX_RECENT_SESSIONS / 2 {
+        connection.open_session(MINUTE).await.unwrap();
     }
     assert_eq!(session().await, used);
-    for _ in 0..KNOWN / 2 {
-        connection.begin(MINUTE).await.unwrap();
+    for _ in 0..MAX_RECENT_SESSIONS / 2 {
+        connection.open_session(MINUTE).await.unwrap();
     }
-    assert!(connection.has(used));
+    assert!(connection.owns_session(used));
 }
 
 #[tokio::test]
-async fn a_member_that_allows_only_shorter_sessions_gets_no_marks() {
-    let member = Member::start();
+async fn a_marker_is_rejected_if_the_member_allows_only_shorter_sessions() {
+    let member = FakeMember::start();
     let connection = connection(&member).await;
-    member.longest.store(SHORTEST * 2, Ordering::Relaxed);
+    member.max_session_ms.store(MIN_SESSION_MS * 2, Ordering::Relaxed);
     assert!(connection.client(Some(marker(MINUTE / 2))).await.is_ok());
     let error = connection.client(Some(marker(MINUTE * 3))).await.unwrap_err();
     let why = error.source().unwrap().to_string();
@@ -114,24 +117,24 @@ async fn a_member_that_allows_only_shorter_sessions_gets_no_marks() {
 }
 
 #[tokio::test]
-async fn sessions_from_before_a_pause_of_the_process_get_no_more_marks() {
-    let member = Member::start();
+async fn sessions_from_before_a_process_pause_get_no_more_markers() {
+    let member = FakeMember::start();
     let connection = connection(&member).await;
     let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let before = session().await;
-    assert!(session().await == before && connection.has(before));
-    let resumed = Moment::now() + connection.margin();
-    connection.open().sessions.retain(|session| !session.is_over(resumed));
+    assert!(session().await == before && connection.owns_session(before));
+    let resumed = Moment::now() + connection.session_margin();
+    connection.pool().sessions.retain(|session| !session.is_retired(resumed));
     assert_ne!(session().await, before);
-    assert!(connection.has(before), "nobody else removes the marks that it has");
+    assert!(connection.owns_session(before), "nobody else removes the marks that it has");
 }
 
 #[tokio::test]
 async fn only_new_markers_fill_a_session() {
-    let member = Member::start();
+    let member = FakeMember::start();
     let connection = connection(&member).await;
     let write = async |session| {
-        let marker = Marker { span: MINUTE, path_bytes: MAX_PATH_BYTES / 2, session };
+        let marker = Marker { ttl: MINUTE, path_bytes: MAX_PATH_BYTES / 2, session };
         connection.client(Some(marker)).await.unwrap().session_id().0
     };
     let first = write(None).await;
@@ -140,8 +143,8 @@ async fn only_new_markers_fill_a_session() {
 }
 
 #[tokio::test]
-async fn a_session_that_finds_no_member_again_is_replaced() {
-    let member = Member::start();
+async fn a_session_that_cannot_reconnect_is_replaced() {
+    let member = FakeMember::start();
     let connection = connection(&member).await;
     for span in [None, Some(marker(MINUTE))] {
         let before = connection.client(span).await.unwrap();
@@ -154,14 +157,14 @@ async fn a_session_that_finds_no_member_again_is_replaced() {
 
 #[tokio::test]
 async fn leases_of_all_lengths_share_a_dozen_sessions() {
-    let member = Member::start();
+    let member = FakeMember::start();
     let connection = connection(&member).await;
     let TtlRange { min, max } = connection.ttl_range();
     let mut lengths = BTreeSet::new();
     for seconds in min.as_secs()..=max.as_secs() {
         let span = Duration::from_secs(seconds);
-        let session_timeout = connection.length(span);
-        assert!(session_timeout >= span + connection.margin(), "{span:?}: {session_timeout:?}");
+        let session_timeout = connection.session_timeout_for(span);
+        assert!(session_timeout >= span + connection.session_margin(), "{span:?}: {session_timeout:?}");
         lengths.insert(session_timeout);
     }
     assert!(lengths.len() <= 12, "{lengths:?}");

@@ -37,7 +37,7 @@ pub(crate) fn configure(connector: Connector, tls: &Tls) -> Result<Connector, St
 
 #[allow(dead_code, clippy::unused_self, reason = "mirrors the driver's API")]
 mod fallback {
-    const MISSING: &str = "the driver was built without it; run `cargo add zookeeper-client --features tls` in your \
+    const TLS_MISSING_MESSAGE: &str = "the driver was built without it; run `cargo add zookeeper-client --features tls` in your \
                            application, or install the CLI with `--features zookeeper,zookeeper-client/tls`";
 
     pub(super) struct TlsOptions;
@@ -48,11 +48,11 @@ mod fallback {
         }
 
         pub(super) fn with_pem_ca(self, _: &str) -> Result<Self, &'static str> {
-            Err(MISSING)
+            Err(TLS_MISSING_MESSAGE)
         }
 
         pub(super) fn with_pem_identity(self, _: &str, _: &str) -> Result<Self, &'static str> {
-            Err(MISSING)
+            Err(TLS_MISSING_MESSAGE)
         }
     }
 

@@ -7,13 +7,13 @@ use crate::store::backend::zookeeper::codec::Codec;
 /// Returns the ACL for records and markers. The first client's is copied by all later ones, so that none shuts out
 /// another, and so that an administrator can add a user or a password.
 pub(super) async fn choose(client: Client, codec: &Codec) -> Result<Vec<Acl>, Error> {
-    match inheritable(&client, &codec.records()).await {
+    match inheritable(&client, &codec.records_path()).await {
         Ok(Some(acl)) => return Ok(acl),
         Ok(None) => {}
         Err(Error::NoNode) => create_parents(&client, codec.root()).await?,
         Err(error) => return Err(error),
     }
-    match client.mkdir(&codec.marks(), &CreateMode::Persistent.with_acls(Acls::creator_all())).await {
+    match client.mkdir(&codec.markers_path(), &CreateMode::Persistent.with_acls(Acls::creator_all())).await {
         // The client is anonymous.
         Err(Error::InvalidAcl) => Ok(Acls::anyone_all().to_vec()),
         created => created.map(|()| Acls::creator_all().to_vec()),

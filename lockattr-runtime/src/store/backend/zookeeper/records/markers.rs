@@ -10,105 +10,130 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::{Node, Records};
+use super::{NodeVersion, ZooKeeperCells};
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// The delay before a failed deletion is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// A session that has been unreachable for this many seconds has expired, and its markers with it.
-const TRIES: u32 = 120;
+const MAX_RETRIES: u32 = 120;
 
 #[derive(Default)]
 pub(crate) struct Markers {
-    ends: Mutex<Ends>,
-    sooner: Notify,
+    expiries: Mutex<MarkerExpiries>,
+    rescheduled: Notify,
 }
 
 #[derive(Default)]
-struct Ends {
-    of: HashMap<String, End>,
+struct MarkerExpiries {
+    by_key: HashMap<String, MarkerExpiry>,
     /// When the expiry task next wakes up. Without markers there is no task.
-    next: Option<Moment>,
+    next_wakeup: Option<Moment>,
 }
 
 #[derive(Clone, Copy)]
-struct End {
+struct MarkerExpiry {
     at: Moment,
-    last: Node,
+    last_write: NodeVersion,
     tries: u32,
 }
 
 impl Markers {
-    fn ends(&self) -> MutexGuard<'_, Ends> {
+    fn expiries(&self) -> MutexGuard<'_, MarkerExpiries> {
         // Each use leaves the map consistent, so a panic elsewhere does not damage it.
-        self.ends.lock()
+        self.expiries.lock()
     }
 
     /// Records a write that gave the key a marker for `span`, or left it without one.
-    pub(crate) fn note(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
-        let mut expiries = self.ends();
+    pub(crate) fn record_write(
+        &self,
+        records: &Arc<ZooKeeperCells>,
+        key: &str,
+        written: NodeVersion,
+        span: Option<Duration>,
+    ) {
+        let mut expiries = self.expiries();
         // The responses to two writes may be handled out of order.
-        if expiries
-            .of
-            .get(key)
-            .is_some_and(|expiry| expiry.last.made == written.made && expiry.last.is_after(written))
-        {
+        if expiries.by_key.get(key).is_some_and(|expiry| {
+            expiry.last_write.created_zxid == written.created_zxid && expiry.last_write.is_after(written)
+        }) {
             return;
         }
         match span {
             Some(span) => {
-                self.set(expiries, records, key, End { at: Moment::now() + span, last: written, tries: 0 });
+                self.schedule(
+                    expiries,
+                    records,
+                    key,
+                    MarkerExpiry { at: Moment::now() + span, last_write: written, tries: 0 },
+                );
             }
-            None => drop(expiries.of.remove(key)),
+            None => drop(expiries.by_key.remove(key)),
         }
     }
 
     /// Records a write whose outcome is unknown.
-    pub(crate) fn doubt(&self, records: &Arc<Records>, key: &str, written: Node, span: Option<Duration>) {
-        let expiries = self.ends();
-        let before = expiries.of.get(key).map(|expiry| expiry.at);
+    pub(crate) fn record_uncertain_write(
+        &self,
+        records: &Arc<ZooKeeperCells>,
+        key: &str,
+        written: NodeVersion,
+        span: Option<Duration>,
+    ) {
+        let expiries = self.expiries();
+        let before = expiries.by_key.get(key).map(|expiry| expiry.at);
         let Some(at) = span.map(|span| Moment::now() + span).max(before) else { return };
-        self.set(expiries, records, key, End { at, last: written, tries: 0 });
+        self.schedule(expiries, records, key, MarkerExpiry { at, last_write: written, tries: 0 });
     }
 
-    fn set(&self, mut expiries: MutexGuard<'_, Ends>, records: &Arc<Records>, key: &str, expiry: End) {
-        expiries.of.insert(key.to_owned(), expiry);
-        match expiries.next {
+    fn schedule(
+        &self,
+        mut expiries: MutexGuard<'_, MarkerExpiries>,
+        records: &Arc<ZooKeeperCells>,
+        key: &str,
+        expiry: MarkerExpiry,
+    ) {
+        expiries.by_key.insert(key.to_owned(), expiry);
+        match expiries.next_wakeup {
             None => {
-                expiries.next = Some(expiry.at);
-                tokio::spawn(look_after(Arc::clone(records)));
+                expiries.next_wakeup = Some(expiry.at);
+                tokio::spawn(delete_expired_markers(Arc::clone(records)));
             }
             Some(next) if expiry.at < next => {
-                expiries.next = Some(expiry.at);
-                self.sooner.notify_one();
+                expiries.next_wakeup = Some(expiry.at);
+                self.rescheduled.notify_one();
             }
             Some(_) => {}
         }
     }
 
     /// Removes and returns the expired markers, or how long until the next one expires; `None` if there are none left.
-    fn over(&self, now: Moment) -> Option<Result<Vec<(String, End)>, Duration>> {
-        let mut expiries = self.ends();
-        expiries.next = expiries.of.values().map(|expiry| expiry.at).min();
-        let wait = now.until(expiries.next?);
+    fn take_expired(&self, now: Moment) -> Option<Result<Vec<(String, MarkerExpiry)>, Duration>> {
+        let mut expiries = self.expiries();
+        expiries.next_wakeup = expiries.by_key.values().map(|expiry| expiry.at).min();
+        let wait = now.until(expiries.next_wakeup?);
         if !wait.is_zero() {
             return Some(Err(wait));
         }
-        Some(Ok(expiries.of.extract_if(|_, expiry| expiry.at <= now).collect()))
+        Some(Ok(expiries.by_key.extract_if(|_, expiry| expiry.at <= now).collect()))
     }
 }
 
-async fn look_after(records: Arc<Records>) {
-    while let Some(over) = records.markers.over(Moment::now()) {
+async fn delete_expired_markers(records: Arc<ZooKeeperCells>) {
+    while let Some(over) = records.markers.take_expired(Moment::now()) {
         match over {
-            Err(wait) => drop(timeout(wait, records.markers.sooner.notified()).await),
+            Err(wait) => drop(timeout(wait, records.markers.rescheduled.notified()).await),
             Ok(over) => {
                 for (key, expiry) in over {
-                    let is_settled = matches!(records.unmark(&key, expiry.last).await, Ok(true));
-                    if !is_settled && expiry.tries < TRIES {
-                        let retry = End { at: Moment::now() + PAUSE, tries: expiry.tries + 1, ..expiry };
-                        records.markers.ends().of.entry(key).or_insert(retry);
+                    let is_settled = matches!(records.delete_marker(&key, expiry.last_write).await, Ok(true));
+                    if !is_settled && expiry.tries < MAX_RETRIES {
+                        let retry = MarkerExpiry {
+                            at: Moment::now() + RETRY_BACKOFF,
+                            tries: expiry.tries + 1,
+                            ..expiry
+                        };
+                        records.markers.expiries().by_key.entry(key).or_insert(retry);
                     }
                 }
             }

@@ -13,22 +13,22 @@ use std::time::Duration;
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteResult, MultiWriter, Stat};
 
 use self::markers::Markers;
-use self::scan::Rest;
+use self::scan::ScanCursor;
 use super::codec::Codec;
 use super::connection::{Connection, Marker};
-use super::error::{Conflict, conflict, of};
+use super::error::{Conflict, classify_conflict, request_error};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::Cell;
 
 /// ZooKeeper accepts requests of up to 1,048,575 bytes, and closes the connection after a longer one.
-const LARGEST: usize = 1_000_000;
+const MAX_RECORD_BYTES: usize = 1_000_000;
 /// How many times a write is attempted if other records of its directory keep being removed.
-const ROUNDS: usize = 16;
+const MAX_WRITE_ATTEMPTS: usize = 16;
 /// The session ID of a persistent marker, which belongs to no session.
 const NO_SESSION: i64 = 0;
 /// ZooKeeper's wildcard, which matches any version.
-const ANY: i32 = -1;
+const ANY_VERSION: i32 = -1;
 
 /// The version of a key's record and marker in ZooKeeper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,23 +36,23 @@ pub struct Revision {
     /// How many records were removed from the same directory. A recreated record's version restarts at zero, so the
     /// version alone cannot distinguish it from its predecessor.
     pub(super) removals: i32,
-    pub(super) record: Option<Node>,
+    pub(super) record: Option<NodeVersion>,
     /// The session that owns the marker.
     pub(super) mark: Option<i64>,
 }
 
 /// Identifies one version of a record's znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Node {
+pub(super) struct NodeVersion {
     /// The ID of the transaction that created it; 0 if unknown.
-    pub(super) made: i64,
+    pub(super) created_zxid: i64,
     pub(super) version: i32,
 }
 
-impl Node {
+impl NodeVersion {
     /// Whether it was written or created after `other`.
     pub(super) fn is_after(self, other: Self) -> bool {
-        let is_same = other.made == 0 || self.made == other.made;
+        let is_same = other.created_zxid == 0 || self.created_zxid == other.created_zxid;
         !is_same || self.version > other.version
     }
 }
@@ -62,37 +62,38 @@ impl Node {
 pub(super) struct Write {
     /// If empty, the record is removed.
     pub(super) bytes: Vec<u8>,
-    pub(super) mark: Option<Duration>,
-    pub(super) frees: bool,
+    pub(super) marker_ttl: Option<Duration>,
+    pub(super) frees_capacity: bool,
 }
 
-pub(super) struct Records {
+pub(super) struct ZooKeeperCells {
     pub(super) connection: Connection,
     pub(super) codec: Codec,
     pub(super) markers: Markers,
-    pub(super) rests: Mutex<Vec<Rest>>,
+    pub(super) cursors: Mutex<Vec<ScanCursor>>,
     /// The ACL of new znodes.
     acls: Vec<Acl>,
 }
 
 /// Builds a cell from what was read under a key.
-pub(super) fn cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
+pub(super) fn to_cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     let cell = Cell::new(bytes, revision);
     // A persistent marker never expires, so it says nothing about the lease.
     if revision.mark == Some(NO_SESSION) { cell.untimed() } else { cell.marked(revision.mark.is_some()) }
 }
 
-impl Records {
+impl ZooKeeperCells {
     /// Creates the parent znodes of records and markers if they are missing, and checks that this user may write below
     /// them.
     pub(super) async fn new(connection: Connection, codec: Codec) -> Result<Self, StoreError> {
         let acls = connection.read(|client| acl::choose(client, &codec)).await?;
-        let records = Self { connection, codec, acls, markers: Markers::default(), rests: Mutex::default() };
-        records.make(records.codec.marks()).await?;
-        records.make(records.codec.records()).await?;
+        let records =
+            Self { connection, codec, acls, markers: Markers::default(), cursors: Mutex::default() };
+        records.create_path(records.codec.markers_path()).await?;
+        records.create_path(records.codec.records_path()).await?;
         let acls = Acls::new(&records.acls);
         let never = |client: Client| {
-            let paths = [records.codec.marks(), records.codec.records()];
+            let paths = [records.codec.markers_path(), records.codec.records_path()];
             async move {
                 let mut changes = client.new_multi_writer();
                 for path in &paths {
@@ -116,7 +117,8 @@ impl Records {
     }
 
     pub(super) async fn read(&self, key: &str) -> Result<(Vec<u8>, Revision), StoreError> {
-        let paths = [self.codec.directory(key), self.codec.record(key), self.codec.mark(key)];
+        let paths =
+            [self.codec.directory_path(key), self.codec.record_path(key), self.codec.marker_path(key)];
         let request = |client: Client| {
             let [directory, record, mark] = paths.clone();
             async move {
@@ -126,7 +128,7 @@ impl Records {
                     (client.check_stat(&directory), client.get_data(&record), client.check_stat(&mark));
                 synced.await?;
                 let removals = directory.await?.map_or(0, |stat| stat.version);
-                let (bytes, record) = found(record.await)?.unzip();
+                let (bytes, record) = optional_record(record.await)?.unzip();
                 let mark = mark.await?.map(|stat| stat.ephemeral_owner);
                 Ok((bytes.unwrap_or_default(), Revision { removals, record, mark }))
             }
@@ -141,49 +143,59 @@ impl Records {
         mut seen: Revision,
         write: &Write,
     ) -> Result<Option<Revision>, StoreError> {
-        if write.bytes.len() > LARGEST {
+        if write.bytes.len() > MAX_RECORD_BYTES {
             return Err(StoreError::refused(
                 "the key's record would exceed ZooKeeper's 1 MB limit; use fewer holders per key",
             ));
         }
         // No lease is longer than the longest session, so a longer span is a minimum hold.
-        let is_long = write.mark.is_some_and(|span| span > self.connection.ttl_range().max);
-        let span = write.mark.filter(|_| !is_long);
-        let marker =
-            span.map(|span| Marker { span, path_bytes: self.codec.mark(key).len(), session: seen.mark });
+        let is_long = write.marker_ttl.is_some_and(|span| span > self.connection.ttl_range().max);
+        let span = write.marker_ttl.filter(|_| !is_long);
+        let marker = span.map(|span| Marker {
+            ttl: span,
+            path_bytes: self.codec.marker_path(key).len(),
+            session: seen.mark,
+        });
         let client = self.connection.client(marker).await?;
-        let mark = write.mark.map(|_| if is_long { NO_SESSION } else { client.session_id().0 });
-        for _ in 0..ROUNDS {
-            let mut changes = self.changes(&client, key, &seen, write, mark).map_err(|error| of(&error))?;
-            let response = match self.connection.answer(changes.commit()).await {
+        let mark = write.marker_ttl.map(|_| if is_long { NO_SESSION } else { client.session_id().0 });
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            let mut changes = self
+                .build_transaction(&client, key, &seen, write, mark)
+                .map_err(|error| request_error(&error))?;
+            let response = match self.connection.with_response_timeout(changes.commit()).await {
                 Ok(Ok(done)) => {
                     let is_removal = write.bytes.is_empty();
-                    let record = done.iter().rev().find_map(written).filter(|_| !is_removal);
-                    self.markers.note(self, key, record.unwrap_or_default(), span);
+                    let record = done.iter().rev().find_map(written_version).filter(|_| !is_removal);
+                    self.markers.record_write(self, key, record.unwrap_or_default(), span);
                     let removals = seen.removals.wrapping_add(i32::from(is_removal));
                     return Ok(Some(Revision { removals, record, mark }));
                 }
-                Ok(Err(error)) => conflict(error),
+                Ok(Err(error)) => classify_conflict(error),
                 Err(error) => Err(error),
             };
             match response {
-                Ok(Conflict::Directory) => {
+                Ok(Conflict::DirectoryChanged) => {
                     let (_, now) = self.read(key).await?;
                     if now.record != seen.record {
                         return Ok(None);
                     }
                     seen = now;
                 }
-                Ok(Conflict::Missing) => {
-                    self.make(self.codec.directory(key)).await?;
-                    self.make(self.codec.marks()).await?;
+                Ok(Conflict::NodeMissing) => {
+                    self.create_path(self.codec.directory_path(key)).await?;
+                    self.create_path(self.codec.markers_path()).await?;
                     return Ok(None);
                 }
-                Ok(Conflict::Overtaken) => return Ok(None),
+                Ok(Conflict::RecordChanged) => return Ok(None),
                 Err(error) => {
                     if error.is_unknown() {
-                        let Node { made, version } = seen.record.unwrap_or_default();
-                        self.markers.doubt(self, key, Node { made, version: version.wrapping_add(1) }, span);
+                        let NodeVersion { created_zxid: made, version } = seen.record.unwrap_or_default();
+                        self.markers.record_uncertain_write(
+                            self,
+                            key,
+                            NodeVersion { created_zxid: made, version: version.wrapping_add(1) },
+                            span,
+                        );
                     }
                     return Err(error);
                 }
@@ -193,7 +205,7 @@ impl Records {
     }
 
     /// Builds the transaction for a write. Its first operation checks the directory's version.
-    fn changes<'a>(
+    fn build_transaction<'a>(
         &self,
         client: &'a Client,
         key: &str,
@@ -202,11 +214,11 @@ impl Records {
         mark: Option<i64>,
     ) -> Result<MultiWriter<'a>, Error> {
         let (directory, record, path) =
-            (self.codec.directory(key), self.codec.record(key), self.codec.mark(key));
+            (self.codec.directory_path(key), self.codec.record_path(key), self.codec.marker_path(key));
         let mut changes = client.new_multi_writer();
         if write.bytes.is_empty() {
             changes.add_set_data(&directory, b"", Some(seen.removals))?;
-            if let Some(Node { version, .. }) = seen.record {
+            if let Some(NodeVersion { version, .. }) = seen.record {
                 changes.add_delete(&record, Some(version))?;
             }
         } else {
@@ -215,15 +227,15 @@ impl Records {
             if version.is_none() {
                 changes.add_create(&record, b"", &CreateMode::Persistent.with_acls(Acls::new(&self.acls)))?;
                 version = Some(0);
-            } else if version == Some(ANY - 1) {
+            } else if version == Some(ANY_VERSION - 1) {
                 // The next version would equal the wildcard, so skip it.
                 changes.add_set_data(&record, b"", version)?;
-                version = Some(ANY);
+                version = Some(ANY_VERSION);
             }
             changes.add_set_data(&record, &write.bytes, version)?;
         }
-        if mark.is_some() && mark == seen.mark && !write.frees {
-            changes.add_check_version(&path, ANY)?;
+        if mark.is_some() && mark == seen.mark && !write.frees_capacity {
+            changes.add_check_version(&path, ANY_VERSION)?;
             return Ok(changes);
         }
         // Waiters are notified when a marker is deleted. So if a write frees capacity but keeps the marker, the marker
@@ -239,7 +251,7 @@ impl Records {
     }
 
     /// Creates a znode and its ancestors.
-    pub(super) async fn make(&self, path: String) -> Result<(), StoreError> {
+    pub(super) async fn create_path(&self, path: String) -> Result<(), StoreError> {
         let options = CreateMode::Persistent.with_acls(Acls::new(&self.acls));
         let make = |client: Client| {
             let (path, options) = (path.clone(), options.clone());
@@ -250,38 +262,44 @@ impl Records {
 
     /// Deletes a key's marker if a session of this store owns it, and the record was not written after `last`. Returns
     /// `false` if this has to be retried.
-    pub(super) async fn unmark(&self, key: &str, last: Node) -> Result<bool, StoreError> {
+    pub(super) async fn delete_marker(&self, key: &str, last: NodeVersion) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
-        let is_ours = seen.mark.is_some_and(|session| self.connection.has(session));
+        let is_ours = seen.mark.is_some_and(|session| self.connection.owns_session(session));
         let Some(record) = seen.record.filter(|record| is_ours && !record.is_after(last)) else {
             return Ok(true);
         };
         let client = self.connection.client(None).await?;
         let mut changes = client.new_multi_writer();
         changes
-            .add_check_version(&self.codec.directory(key), seen.removals)
-            .and_then(|()| changes.add_check_version(&self.codec.record(key), record.version))
-            .and_then(|()| changes.add_delete(&self.codec.mark(key), None))
-            .map_err(|error| of(&error))?;
-        match self.connection.answer(changes.commit()).await? {
+            .add_check_version(&self.codec.directory_path(key), seen.removals)
+            .and_then(|()| changes.add_check_version(&self.codec.record_path(key), record.version))
+            .and_then(|()| changes.add_delete(&self.codec.marker_path(key), None))
+            .map_err(|error| request_error(&error))?;
+        match self.connection.with_response_timeout(changes.commit()).await? {
             Ok(_) => Ok(true),
-            Err(error) => Ok(conflict(error)? != Conflict::Directory),
+            Err(error) => Ok(classify_conflict(error)? != Conflict::DirectoryChanged),
         }
     }
 }
 
 /// The record and its bytes, if there is one.
-pub(super) fn found(response: Result<(Vec<u8>, Stat), Error>) -> Result<Option<(Vec<u8>, Node)>, Error> {
+pub(super) fn optional_record(
+    response: Result<(Vec<u8>, Stat), Error>,
+) -> Result<Option<(Vec<u8>, NodeVersion)>, Error> {
     match response {
-        Ok((bytes, stat)) => Ok(Some((bytes, Node { made: stat.czxid, version: stat.version }))),
+        Ok((bytes, stat)) => {
+            Ok(Some((bytes, NodeVersion { created_zxid: stat.czxid, version: stat.version })))
+        }
         Err(Error::NoNode) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-fn written(result: &MultiWriteResult) -> Option<Node> {
+fn written_version(result: &MultiWriteResult) -> Option<NodeVersion> {
     match result {
-        MultiWriteResult::SetData { stat } => Some(Node { made: stat.czxid, version: stat.version }),
+        MultiWriteResult::SetData { stat } => {
+            Some(NodeVersion { created_zxid: stat.czxid, version: stat.version })
+        }
         _ => None,
     }
 }

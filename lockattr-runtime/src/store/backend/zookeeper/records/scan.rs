@@ -7,46 +7,46 @@ use std::vec::IntoIter;
 use tokio::time::{Instant, sleep};
 use zookeeper_client::{Client, Error};
 
-use super::{Records, Revision, cell, found};
+use super::{Revision, ZooKeeperCells, optional_record, to_cell};
 use crate::error::StoreError;
 use crate::store::adapter::cells::Cell;
 use crate::store::backend::zookeeper::codec;
 
 /// How long a cursor is kept for the next page.
-const FRESH: Duration = Duration::from_secs(5);
+const CURSOR_TTL: Duration = Duration::from_secs(5);
 
 /// The keys that follow a page. Without it, each page would list all directories again.
 ///
 /// Stale keys do no harm: records are read with their page, ZooKeeper rejects the removal of one that was written
 /// meanwhile, and a paged list cannot include all keys that are added while it is read anyway.
-pub(crate) struct Rest {
+pub(crate) struct ScanCursor {
     prefix: String,
     /// The last key of the page.
     after: String,
     keys: IntoIter<(String, i32)>,
-    since: Instant,
+    created_at: Instant,
 }
 
-impl Records {
-    fn rests(&self) -> MutexGuard<'_, Vec<Rest>> {
+impl ZooKeeperCells {
+    fn cursors(&self) -> MutexGuard<'_, Vec<ScanCursor>> {
         // Each use leaves the list consistent, so a panic elsewhere does not damage it.
-        self.rests.lock()
+        self.cursors.lock()
     }
 
-    fn rest(&self, prefix: &str, after: &str) -> Option<IntoIter<(String, i32)>> {
-        let mut cursors = self.rests();
+    fn take_cursor(&self, prefix: &str, after: &str) -> Option<IntoIter<(String, i32)>> {
+        let mut cursors = self.cursors();
         let latest = cursors.iter().rposition(|cursor| cursor.prefix == prefix && cursor.after == after)?;
         Some(cursors.remove(latest).keys)
     }
 
     /// Keeps a cursor for a limited time, since the next page may never be requested.
-    fn keep(self: &Arc<Self>, cursor: Rest) {
-        self.rests().push(cursor);
+    fn save_cursor(self: &Arc<Self>, cursor: ScanCursor) {
+        self.cursors().push(cursor);
         let records = Arc::downgrade(self);
         tokio::spawn(async move {
-            sleep(FRESH).await;
+            sleep(CURSOR_TTL).await;
             if let Some(records) = records.upgrade() {
-                records.rests().retain(|cursor| cursor.since.elapsed() < FRESH);
+                records.cursors().retain(|cursor| cursor.created_at.elapsed() < CURSOR_TTL);
             }
         });
     }
@@ -58,10 +58,10 @@ impl Records {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
-        let mut keys = if let Some(cursor) = after.and_then(|after| self.rest(prefix, after)) {
+        let mut keys = if let Some(cursor) = after.and_then(|after| self.take_cursor(prefix, after)) {
             cursor
         } else {
-            let mut keys = self.keys().await?;
+            let mut keys = self.list_keys().await?;
             keys.retain(|(key, _)| key.starts_with(prefix) && after.is_none_or(|after| **key > *after));
             keys.sort_unstable();
             keys.into_iter()
@@ -72,19 +72,24 @@ impl Records {
             let chunk: Arc<[_]> = keys.by_ref().take(limit - page.len()).collect();
             let request = |client: Client| {
                 let (records, chunk) = (Arc::clone(self), Arc::clone(&chunk));
-                async move { records.cells(&client, &chunk).await }
+                async move { records.read_cells(&client, &chunk).await }
             };
             page.extend(self.connection.read(request).await?);
         }
         if let Some((last, _)) = page.last() {
-            self.keep(Rest { prefix: prefix.to_owned(), after: last.clone(), keys, since: Instant::now() });
+            self.save_cursor(ScanCursor {
+                prefix: prefix.to_owned(),
+                after: last.clone(),
+                keys,
+                created_at: Instant::now(),
+            });
         }
         Ok(page)
     }
 
     /// The keys that have a record, each with the number of removals from its directory.
-    async fn keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
-        let records = self.codec.records();
+    async fn list_keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
+        let records = self.codec.records_path();
         let request = |client: Client| {
             let records = records.clone();
             async move {
@@ -103,7 +108,9 @@ impl Records {
                 let mut keys = Vec::new();
                 for list in lists {
                     let (names, stat) = list.await?;
-                    keys.extend(names.iter().filter_map(|name| Some((codec::key(name)?, stat.version))));
+                    keys.extend(
+                        names.iter().filter_map(|name| Some((codec::decode_key(name)?, stat.version))),
+                    );
                 }
                 Ok(keys)
             }
@@ -111,21 +118,21 @@ impl Records {
         self.connection.read(request).await
     }
 
-    async fn cells(
+    async fn read_cells(
         &self,
         client: &Client,
         keys: &[(String, i32)],
     ) -> Result<Vec<(String, Cell<Revision>)>, Error> {
         let requests = keys.iter().map(|(key, _)| {
-            (client.get_data(&self.codec.record(key)), client.check_stat(&self.codec.mark(key)))
+            (client.get_data(&self.codec.record_path(key)), client.check_stat(&self.codec.marker_path(key)))
         });
         let mut cells = Vec::new();
         for ((key, removals), (record, mark)) in keys.iter().zip(requests.collect::<Vec<_>>()) {
-            let (record, mark) = (found(record.await)?, mark.await?);
+            let (record, mark) = (optional_record(record.await)?, mark.await?);
             if let Some((bytes, record)) = record {
                 let mark = mark.map(|stat| stat.ephemeral_owner);
                 let revision = Revision { removals: *removals, record: Some(record), mark };
-                cells.push((key.clone(), cell(bytes, revision)));
+                cells.push((key.clone(), to_cell(bytes, revision)));
             }
         }
         Ok(cells)
