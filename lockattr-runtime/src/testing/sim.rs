@@ -237,6 +237,6 @@ impl Quorum {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn simulated(self, machine: &SimMachine) -> Self {
-        self.on(Arc::new(machine.clone()))
+        self.with_env(Arc::new(machine.clone()))
     }
 }

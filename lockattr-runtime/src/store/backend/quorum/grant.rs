@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::Quorum;
-use super::fanout::{release, renew, why};
-use super::round::{Late, Round};
-use super::votes::{self, Answers, Verdict};
+use super::fanout::{cause_message, release, renew};
+use super::round::{OnAbandon, Round};
+use super::votes::{self, Verdict, Votes};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Mode, RemarkSlot, Renewed};
 
 impl Quorum {
-    pub(super) async fn grant(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    pub(super) async fn acquire_on_majority(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         if lease.mode != Mode::Exclusive || lease.once_per.is_some() {
             return Err(StoreError::refused("a quorum supports only exclusive locks without `once_per`")
                 .not_retryable());
@@ -19,14 +19,14 @@ impl Quorum {
         let lease = &Lease { remarks: RemarkSlot::default(), ..lease.clone() };
         let sent = self.env.now();
         let on_abandon =
-            Late::GiveBack { until: sent + lease.ttl, lease: lease.clone(), if_it: votes::may_hold };
+            OnAbandon::Release { until: sent + lease.ttl, lease: lease.clone(), predicate: votes::may_hold };
         let responses = self
-            .ask(self.limit(lease.ttl), on_abandon, |node| {
+            .send_to_all(self.lease_timeouts(lease.ttl), on_abandon, |node| {
                 let lease = lease.clone();
                 Box::pin(async move { node.acquire(&lease).await })
             })
             .await?;
-        let outcome = match votes::acquired(&responses) {
+        let outcome = match votes::tally_acquire(&responses) {
             Verdict::Granted { token, remaining } => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
                 return Ok(Acquired::Granted { token, remaining });
@@ -35,14 +35,14 @@ impl Quorum {
                 Ok(remaining) => return Ok(Acquired::Granted { token, remaining }),
                 Err(failure) => Err(failure),
             },
-            Verdict::Taken { remaining, holder } => Ok(Acquired::Taken { remaining, holder, queued: false }),
+            Verdict::Held { remaining, holder } => Ok(Acquired::Taken { remaining, holder, queued: false }),
             Verdict::Spent => Ok(Acquired::Spent),
             Verdict::Failed => {
-                let failure = self.failure(&responses, "grant the lock");
+                let failure = self.no_majority_error(&responses, "grant the lock");
                 // If the request had no effect on any node, the same owner may retry.
                 let did_any = responses.iter().any(votes::may_hold);
                 Err(if did_any {
-                    StoreError::unknown(why(&failure)).with_retry_policy_of(&failure)
+                    StoreError::unknown(cause_message(&failure)).with_retry_policy_of(&failure)
                 } else {
                     failure
                 })
@@ -58,7 +58,7 @@ impl Quorum {
         &self,
         lease: &Lease,
         token: FencingToken,
-        responses: &Answers<Acquired>,
+        responses: &Votes<Acquired>,
     ) -> Result<Duration, StoreError> {
         let shortest = responses.iter().flatten().filter_map(|response| match response {
             Acquired::Granted { remaining, .. } => Some(*remaining),
@@ -68,14 +68,16 @@ impl Quorum {
         let ttl = shortest.min().unwrap_or(lease.ttl) / 2;
         let raised = Lease { ttl, token_floor: Some(token.get()), ..lease.clone() };
         let sent = self.env.now();
-        let mut round = Round::new(&self.env, Late::Forget);
+        let mut round = Round::new(&self.env, OnAbandon::Cancel);
         for (node, response) in self.nodes.iter().zip(responses) {
             if matches!(response, Ok(Acquired::Granted { .. })) {
                 round.add(node, |node| renew(node, raised.clone()));
             }
         }
-        let raised = round.answers(self.limit(lease.ttl), self.majority(), |one| *one != Renewed::Lost).await;
-        let validity = votes::confirmed(&raised, self.majority());
+        let raised = round
+            .responses(self.lease_timeouts(lease.ttl), self.majority(), |one| *one != Renewed::Lost)
+            .await;
+        let validity = votes::confirmed_remaining(&raised, self.majority());
         let left = validity.map(|validity| validity.saturating_sub(self.env.now().since(sent)));
         left.filter(|left| !left.is_zero()).ok_or_else(|| {
             StoreError::unknown(format!(
@@ -87,8 +89,8 @@ impl Quorum {
     }
 
     /// Releases whatever the nodes may hold for a failed acquisition.
-    async fn undo(&self, lease: &Lease, responses: &Answers<Acquired>) {
-        let mut round = Round::new(&self.env, Late::Finish { until: self.env.now() + lease.ttl });
+    async fn undo(&self, lease: &Lease, responses: &Votes<Acquired>) {
+        let mut round = Round::new(&self.env, OnAbandon::Finish { until: self.env.now() + lease.ttl });
         for (node, response) in self.nodes.iter().zip(responses) {
             if votes::may_hold(response) {
                 round.add(node, |node| release(node, lease.clone(), None));
@@ -96,10 +98,10 @@ impl Quorum {
         }
         let granted =
             responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
-        let released = round.answers(self.limit(lease.ttl), granted, |_| true).await;
+        let released = round.responses(self.lease_timeouts(lease.ttl), granted, |_| true).await;
         for failure in released.iter().filter_map(|response| response.as_ref().err()) {
             tracing::debug!(
-                error = why(failure),
+                error = cause_message(failure),
                 "failed to undo a grant on a quorum store; it remains until it expires"
             );
         }

@@ -25,18 +25,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::fanout::{release, renew, why};
+use self::fanout::{cause_message, release, renew};
 pub use self::options::QuorumOptions;
-use self::records::Agreed;
-use self::round::{Late, Limit, Node, Round};
-use self::votes::Answers;
+use self::records::MajorityRecord;
+use self::round::{DynStore, OnAbandon, Round, RoundTimeouts};
+use self::votes::Votes;
 use crate::error::{LockError, StoreError};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
 use crate::rt::env::Env;
 use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange};
 
 /// How long a node may take to scan many keys.
-const SWEEP: Duration = Duration::from_secs(30);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Holds locks on a majority of independent stores (Redlock). It works while fewer than half of them are down.
 ///
@@ -75,7 +75,7 @@ const SWEEP: Duration = Duration::from_secs(30);
 /// Concurrent callers may split the vote, in which case they all see the lock as busy and retry. An unresponsive
 /// store delays each operation by a [timeout](QuorumOptions::node_timeout).
 pub struct Quorum {
-    nodes: Arc<[Node]>,
+    nodes: Arc<[DynStore]>,
     env: Env,
     node_timeout: Option<Duration>,
 }
@@ -93,30 +93,33 @@ impl Quorum {
 
     /// The same quorum with another environment's clock, tasks and randomness.
     #[cfg(feature = "testing")]
-    pub(crate) fn on(self, env: Env) -> Self {
+    pub(crate) fn with_env(self, env: Env) -> Self {
         Self { env, ..self }
     }
 
     /// Each node's record of a key, or the node's error.
-    async fn records(&self, key: &Arc<str>) -> Result<Vec<Result<Option<Record>, StoreError>>, StoreError> {
-        self.ask(self.look(), Late::Forget, |node| {
+    async fn inspect_all(
+        &self,
+        key: &Arc<str>,
+    ) -> Result<Vec<Result<Option<Record>, StoreError>>, StoreError> {
+        self.send_to_all(self.read_timeouts(), OnAbandon::Cancel, |node| {
             let key = Arc::clone(key);
             Box::pin(async move { node.inspect(&key).await })
         })
         .await
     }
 
-    fn agreed(
+    fn majority_record(
         &self,
         key: &Arc<str>,
-        responses: &Answers<Option<Record>>,
+        responses: &Votes<Option<Record>>,
     ) -> Result<Option<Record>, StoreError> {
         let seen: Vec<_> = responses.iter().flatten().map(Option::as_ref).collect();
-        match records::agreed(key, &seen, self.nodes.len()) {
-            _ if seen.len() < self.majority() => Err(self.failure(responses, "respond")),
-            Agreed::Unclear => Err(self.failure(responses, "agree on the holder")),
-            Agreed::Nothing => Ok(None),
-            Agreed::Record(record) => Ok(Some(record)),
+        match records::majority_record(key, &seen, self.nodes.len()) {
+            _ if seen.len() < self.majority() => Err(self.no_majority_error(responses, "respond")),
+            MajorityRecord::Undecided => Err(self.no_majority_error(responses, "agree on the holder")),
+            MajorityRecord::Absent => Ok(None),
+            MajorityRecord::Record(record) => Ok(Some(record)),
         }
     }
 }
@@ -152,36 +155,37 @@ impl Store for Quorum {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.grant(lease).await
+        self.acquire_on_majority(lease).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let sent = self.env.now();
         let request = |node| renew(node, lease.clone());
-        let round = self.round(Late::Forget, request)?;
-        let responses =
-            round.answers(self.limit(lease.ttl), self.majority(), |one| *one != Renewed::Lost).await;
-        match votes::renewed(&responses) {
+        let round = self.round(OnAbandon::Cancel, request)?;
+        let responses = round
+            .responses(self.lease_timeouts(lease.ttl), self.majority(), |one| *one != Renewed::Lost)
+            .await;
+        match votes::tally_renew(&responses) {
             Some(Renewed::Renewed { remaining }) => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
                 Ok(Renewed::Renewed { remaining })
             }
             Some(Renewed::Lost) => Ok(Renewed::Lost),
-            None => Err(self.failure(&responses, "renew the lock")),
+            None => Err(self.no_majority_error(&responses, "renew the lock")),
         }
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let on_abandon = Late::Finish { until: self.env.now() + lease.ttl };
+        let on_abandon = OnAbandon::Finish { until: self.env.now() + lease.ttl };
         let request = |node| release(node, lease.clone(), keep);
-        let responses = self.ask(self.limit(lease.ttl), on_abandon, request).await?;
-        votes::released(&responses).ok_or_else(|| self.failure(&responses, "release the lock"))
+        let responses = self.send_to_all(self.lease_timeouts(lease.ttl), on_abandon, request).await?;
+        votes::tally_release(&responses).ok_or_else(|| self.no_majority_error(&responses, "release the lock"))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key = Arc::from(key);
-        let responses = self.records(&key).await?;
-        self.agreed(&key, &responses)
+        let responses = self.inspect_all(&key).await?;
+        self.majority_record(&key, &responses)
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -190,14 +194,14 @@ impl Store for Quorum {
         let mut records = Vec::new();
         while records.len() < limit {
             let responses = self
-                .ask(Limit::fixed(SWEEP), Late::Forget, |node| {
+                .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), OnAbandon::Cancel, |node| {
                     let (prefix, after) = (Arc::clone(&prefix), after.clone());
                     Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
                 })
                 .await?;
-            let page = records::page(&self.enough(responses)?, limit, self.nodes.len());
+            let page = records::merge_pages(&self.require_majority(responses)?, limit, self.nodes.len());
             records.extend(page.records);
-            unclear.extend(page.unclear);
+            unclear.extend(page.undecided_keys);
             if page.next.is_none() {
                 break;
             }
@@ -219,13 +223,13 @@ impl Store for Quorum {
     /// a majority agrees.
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
-        let responses = self.records(&key).await?;
-        let record = self.agreed(&key, &responses)?;
+        let responses = self.inspect_all(&key).await?;
+        let record = self.majority_record(&key, &responses)?;
         if record.is_none_or(|record| record.token != token) {
             return Ok(Forced::Changed);
         }
         // Each node compares its own token, and a node that the write-back did not reach has a smaller one.
-        let mut round = Round::new(&self.env, Late::Finish { until: self.env.now() + SWEEP });
+        let mut round = Round::new(&self.env, OnAbandon::Finish { until: self.env.now() + SCAN_TIMEOUT });
         for (node, response) in self.nodes.iter().zip(responses) {
             // An expired lease looks free, but still blocks callers that have a lock delay.
             if let Ok(Some(record)) = response
@@ -235,7 +239,7 @@ impl Store for Quorum {
                 round.add(node, |node| Box::pin(async move { node.force_release(&key, record.token).await }));
             }
         }
-        let responses = round.answers(self.look(), self.majority(), |_| true).await;
+        let responses = round.responses(self.read_timeouts(), self.majority(), |_| true).await;
         let forced = responses.iter().filter(|response| matches!(response, Ok(Forced::Released))).count();
         if forced >= self.majority() {
             return Ok(Forced::Released);
@@ -253,16 +257,19 @@ impl Store for Quorum {
     /// Returns how many records the busiest node removed. Other nodes may have removed others, so there may be more.
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let responses = self
-            .ask(Limit::fixed(SWEEP), Late::Forget, |node| {
+            .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), OnAbandon::Cancel, |node| {
                 Box::pin(async move { node.collect(retention, limit).await })
             })
             .await?;
-        Ok(self.enough(responses)?.into_iter().max().unwrap_or_default())
+        Ok(self.require_majority(responses)?.into_iter().max().unwrap_or_default())
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        let responses =
-            self.ask(self.look(), Late::Forget, |node| Box::pin(async move { node.audit().await })).await?;
+        let responses = self
+            .send_to_all(self.read_timeouts(), OnAbandon::Cancel, |node| {
+                Box::pin(async move { node.audit().await })
+            })
+            .await?;
         let mut findings = vec![Finding::new(
             Level::P1,
             format!(
@@ -285,12 +292,12 @@ impl Store for Quorum {
                 Err(error) => {
                     findings.push(Finding::new(
                         Level::P1,
-                        format!("{label} could not be audited: {}", why(error)),
+                        format!("{label} could not be audited: {}", cause_message(error)),
                     ));
                 }
             }
         }
-        self.enough(responses)?;
+        self.require_majority(responses)?;
         findings.retain(|finding| finding.level >= level);
         Ok(Audit::new(level, findings))
     }

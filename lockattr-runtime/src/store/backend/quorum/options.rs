@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Quorum;
-use super::round::{Limit, Node};
+use super::round::{DynStore, RoundTimeouts};
 use crate::error::LockError;
 use crate::rt::env::SystemEnv;
 use crate::store::contract::erased::erase;
 use crate::store::contract::{Feature, Store, TtlRange};
 
-const FEWEST: usize = 3;
+const MIN_NODES: usize = 3;
 
 /// A builder for a [`Quorum`].
 ///
@@ -33,7 +33,7 @@ const FEWEST: usize = 3;
 #[derive(Clone, Default)]
 #[must_use]
 pub struct QuorumOptions {
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<DynStore>,
     node_timeout: Option<Duration>,
 }
 
@@ -67,7 +67,7 @@ impl QuorumOptions {
     ///
     /// [`LockError::Setup`], see [`Quorum::new`].
     pub fn open(self) -> Result<Quorum, LockError> {
-        check(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
+        check_nodes(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
         Ok(Quorum {
             nodes: self.nodes.into(),
             env: Arc::new(SystemEnv::new()),
@@ -85,10 +85,10 @@ impl fmt::Debug for QuorumOptions {
     }
 }
 
-fn check(nodes: &[Node]) -> Result<(), String> {
+fn check_nodes(nodes: &[DynStore]) -> Result<(), String> {
     let count = nodes.len();
-    if count < FEWEST || count.is_multiple_of(2) {
-        return Err(format!("a quorum needs an odd number of stores, at least {FEWEST}, but has {count}"));
+    if count < MIN_NODES || count.is_multiple_of(2) {
+        return Err(format!("a quorum needs an odd number of stores, at least {MIN_NODES}, but has {count}"));
     }
     for (number, node) in (1..).zip(nodes) {
         let lacks = [
@@ -119,7 +119,7 @@ fn check(nodes: &[Node]) -> Result<(), String> {
 }
 
 /// The TTLs that all nodes support.
-pub(super) fn ttl_range(nodes: &[Node]) -> TtlRange {
+pub(super) fn ttl_range(nodes: &[DynStore]) -> TtlRange {
     let ranges = || nodes.iter().map(|node| node.ttl_range());
     let all = TtlRange::default();
     TtlRange::new(
@@ -129,13 +129,13 @@ pub(super) fn ttl_range(nodes: &[Node]) -> TtlRange {
 }
 
 /// The timeouts for a request about a lease of `ttl`.
-pub(super) fn limit(wanted: Option<Duration>, ttl: Duration) -> Limit {
+pub(super) fn round_timeouts(wanted: Option<Duration>, ttl: Duration) -> RoundTimeouts {
     let usual = (ttl / 20).min(Duration::from_millis(50));
     let attempt = (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
     // One attempt of the locker must fit two rounds, and preferably a third that undoes them.
     match wanted {
-        Some(wanted) => Limit::fixed(wanted.min(attempt / 3).min(ttl / 4)),
-        None => Limit { majority: (attempt * 9 / 20).min(ttl / 4), stragglers: usual },
+        Some(wanted) => RoundTimeouts::fixed(wanted.min(attempt / 3).min(ttl / 4)),
+        None => RoundTimeouts { majority: (attempt * 9 / 20).min(ttl / 4), stragglers: usual },
     }
 }
 
@@ -144,9 +144,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_gets_a_part_of_the_ttl() {
+    fn node_timeouts_are_a_fraction_of_the_ttl() {
         let millis = Duration::from_millis;
-        let limit = |wanted, ttl| limit(wanted, ttl).stragglers;
+        let limit = |wanted, ttl| round_timeouts(wanted, ttl).stragglers;
         assert_eq!(limit(None, millis(100)), millis(5));
         assert_eq!(limit(None, millis(60_000)), millis(50));
         assert_eq!(limit(Some(millis(200)), millis(60_000)), millis(200));

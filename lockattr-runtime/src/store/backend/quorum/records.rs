@@ -11,45 +11,49 @@ use crate::lease::{FencingToken, Record, RecordState};
 
 /// What the nodes agree on about one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Agreed {
+pub(super) enum MajorityRecord {
     /// A majority of the nodes has no record.
-    Nothing,
+    Absent,
     Record(Record),
     /// Some nodes report that the key is not free, and with those that did not respond they may be a majority.
-    Unclear,
+    Undecided,
 }
 
 /// Combines the records that the nodes returned. `nodes` is the number of all nodes.
-pub(super) fn agreed(key: &Arc<str>, seen: &[Option<&Record>], nodes: usize) -> Agreed {
+pub(super) fn majority_record(key: &Arc<str>, seen: &[Option<&Record>], nodes: usize) -> MajorityRecord {
     let majority = majority(nodes);
     let records = || seen.iter().copied().flatten();
-    let alike = |one: &Record| records().filter(|other| is_same(one, other)).count();
+    let alike = |one: &Record| records().filter(|other| is_same_grant(one, other)).count();
     let most_common =
         records().filter(|record| record.state != RecordState::Free).max_by_key(|record| alike(record));
     if let Some(record) = most_common {
         let count = alike(record);
         if count >= majority {
-            return Agreed::Record(lasting(record, records(), majority));
+            return MajorityRecord::Record(with_majority_expiry(record, records(), majority));
         }
         if count + (nodes - seen.len()) >= majority {
-            return Agreed::Unclear;
+            return MajorityRecord::Undecided;
         }
     }
     if seen.iter().filter(|record| record.is_none()).count() >= majority {
-        return Agreed::Nothing;
+        return MajorityRecord::Absent;
     }
     let token = records().map(|record| record.token).max().unwrap_or(FencingToken::new(0));
-    Agreed::Record(Record::new(Arc::clone(key), token, RecordState::Free))
+    MajorityRecord::Record(Record::new(Arc::clone(key), token, RecordState::Free))
 }
 
 /// Whether both records show the same lease, or the same minimum hold after a release.
-fn is_same(one: &Record, other: &Record) -> bool {
+fn is_same_grant(one: &Record, other: &Record) -> bool {
     one.token == other.token && std::mem::discriminant(&one.state) == std::mem::discriminant(&other.state)
 }
 
 /// Of the records like `record`, the one that lasts as long as a majority of them does.
-fn lasting<'a>(record: &Record, all: impl Iterator<Item = &'a Record>, majority: usize) -> Record {
-    let mut alike: Vec<_> = all.filter(|other| is_same(record, other)).collect();
+fn with_majority_expiry<'a>(
+    record: &Record,
+    all: impl Iterator<Item = &'a Record>,
+    majority: usize,
+) -> Record {
+    let mut alike: Vec<_> = all.filter(|other| is_same_grant(record, other)).collect();
     let remaining = |record: &Record| match record.state {
         RecordState::Held { remaining, .. }
         | RecordState::Shared { remaining, .. }
@@ -66,11 +70,11 @@ pub(super) struct Page {
     /// The key after which the next page begins; `None` at the end.
     pub(super) next: Option<Arc<str>>,
     /// The keys whose holder too few nodes agree on.
-    pub(super) unclear: Vec<Arc<str>>,
+    pub(super) undecided_keys: Vec<Arc<str>>,
 }
 
 /// Combines pages of at most `limit` records each. `nodes` is the number of all nodes.
-pub(super) fn page(pages: &[Vec<Record>], limit: usize, nodes: usize) -> Page {
+pub(super) fn merge_pages(pages: &[Vec<Record>], limit: usize, nodes: usize) -> Page {
     // A full page says nothing about the keys after it.
     let full = pages.iter().filter(|page| page.len() >= limit);
     let next = full.filter_map(|page| page.last()).map(|record| Arc::clone(&record.key)).min();
@@ -84,13 +88,13 @@ pub(super) fn page(pages: &[Vec<Record>], limit: usize, nodes: usize) -> Page {
     for key in keys {
         let position = |page: &'_ Vec<Record>| page.binary_search_by(|record| record.key.cmp(key)).ok();
         let seen: Vec<_> = pages.iter().map(|page| position(page).map(|index| &page[index])).collect();
-        match agreed(key, &seen, nodes) {
-            Agreed::Record(record) if record.state != RecordState::Free => records.push(record),
-            Agreed::Unclear => unclear.push(Arc::clone(key)),
-            Agreed::Record(_) | Agreed::Nothing => {}
+        match majority_record(key, &seen, nodes) {
+            MajorityRecord::Record(record) if record.state != RecordState::Free => records.push(record),
+            MajorityRecord::Undecided => unclear.push(Arc::clone(key)),
+            MajorityRecord::Record(_) | MajorityRecord::Absent => {}
         }
     }
-    Page { records, next, unclear }
+    Page { records, next, undecided_keys: unclear }
 }
 
 #[cfg(test)]
@@ -112,38 +116,44 @@ mod tests {
         Record::new("k".into(), FencingToken::new(token), RecordState::Free)
     }
 
-    fn of_five(seen: &[Option<Record>]) -> Agreed {
+    fn majority_of_five(seen: &[Option<Record>]) -> MajorityRecord {
         let seen: Vec<_> = seen.iter().map(Option::as_ref).collect();
-        agreed(&Arc::from("k"), &seen, 5)
+        majority_record(&Arc::from("k"), &seen, 5)
     }
 
     #[test]
     fn a_majority_with_one_token_decides() {
         let seen = [Some(held("k", 7, 9)), Some(held("k", 7, 3)), Some(held("k", 7, 5)), Some(free(6)), None];
-        assert_eq!(of_five(&seen), Agreed::Record(held("k", 7, 3)));
+        assert_eq!(majority_of_five(&seen), MajorityRecord::Record(held("k", 7, 3)));
         let split =
             [Some(held("k", 7, 9)), Some(held("k", 7, 3)), Some(held("k", 8, 5)), Some(free(9)), None];
-        assert_eq!(of_five(&split), Agreed::Record(free(9)));
-        assert_eq!(of_five(&[None, None, None, Some(held("k", 7, 1)), Some(free(9))]), Agreed::Nothing);
+        assert_eq!(majority_of_five(&split), MajorityRecord::Record(free(9)));
+        assert_eq!(
+            majority_of_five(&[None, None, None, Some(held("k", 7, 1)), Some(free(9))]),
+            MajorityRecord::Absent
+        );
     }
 
     #[test]
-    fn what_the_silent_might_decide_is_unclear() {
-        assert_eq!(of_five(&[Some(held("k", 7, 9)), Some(held("k", 7, 9)), Some(free(6))]), Agreed::Unclear);
-        assert_eq!(of_five(&[Some(free(5)), Some(free(6)), None]), Agreed::Record(free(6)));
+    fn a_record_is_undecided_if_silent_nodes_could_form_a_majority() {
+        assert_eq!(
+            majority_of_five(&[Some(held("k", 7, 9)), Some(held("k", 7, 9)), Some(free(6))]),
+            MajorityRecord::Undecided
+        );
+        assert_eq!(majority_of_five(&[Some(free(5)), Some(free(6)), None]), MajorityRecord::Record(free(6)));
     }
 
     #[test]
-    fn pages_are_joined_as_far_as_every_node_has_spoken() {
+    fn pages_are_merged_up_to_the_last_key_that_every_node_covers() {
         let one = || vec![held("a", 1, 1), held("c", 1, 1)];
         let other = || vec![held("a", 1, 1), held("b", 1, 1)];
-        let joined = page(&[one(), other(), other()], 2, 3);
+        let joined = merge_pages(&[one(), other(), other()], 2, 3);
         // The other two nodes have not reached `c` yet.
         let keys: Vec<_> = joined.records.iter().map(|record| &*record.key).collect();
         assert_eq!((keys, joined.next.as_deref()), (vec!["a", "b"], Some("b")));
-        let last = page(&[vec![held("c", 1, 1)], vec![held("c", 1, 1)], vec![]], 2, 3);
-        assert_eq!((last.records.len(), last.next, last.unclear.len()), (1, None, 0));
-        let doubtful = page(&[vec![held("c", 1, 1)], vec![]], 2, 3);
-        assert_eq!((doubtful.records.len(), doubtful.unclear), (0, vec!["c".into()]));
+        let last = merge_pages(&[vec![held("c", 1, 1)], vec![held("c", 1, 1)], vec![]], 2, 3);
+        assert_eq!((last.records.len(), last.next, last.undecided_keys.len()), (1, None, 0));
+        let doubtful = merge_pages(&[vec![held("c", 1, 1)], vec![]], 2, 3);
+        assert_eq!((doubtful.records.len(), doubtful.undecided_keys), (0, vec!["c".into()]));
     }
 }

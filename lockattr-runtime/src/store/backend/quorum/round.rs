@@ -17,85 +17,85 @@ use crate::store::contract::erased::ErasedStore;
 use crate::store::dispatch;
 use crate::time::Moment;
 
-pub(super) type Node = Arc<dyn ErasedStore>;
-pub(super) type Request<T> = BoxFuture<'static, Result<T, StoreError>>;
+pub(super) type DynStore = Arc<dyn ErasedStore>;
+pub(super) type StoreFuture<T> = BoxFuture<'static, Result<T, StoreError>>;
 
 /// The timeouts of a round, from its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Limit {
+pub(super) struct RoundTimeouts {
     /// While the outcome is open.
     pub(super) majority: Duration,
     /// For nodes that the outcome no longer depends on.
     pub(super) stragglers: Duration,
 }
 
-impl Limit {
+impl RoundTimeouts {
     pub(super) const fn fixed(timeout: Duration) -> Self {
         Self { majority: timeout, stragglers: timeout }
     }
 }
 
 /// What happens to a request when its caller has stopped waiting.
-pub(super) enum Late<T> {
+pub(super) enum OnAbandon<T> {
     /// It is dropped, because it only reads, or because nothing depends on it.
-    Forget,
+    Cancel,
     /// It continues, until this time at the latest.
     Finish { until: Moment },
     /// It continues likewise, and the lease is released if `predicate` accepts its response.
-    GiveBack { until: Moment, lease: Lease, if_it: Judge<T> },
+    Release { until: Moment, lease: Lease, predicate: Predicate<T> },
 }
 
-type Judge<T> = fn(&Result<T, StoreError>) -> bool;
+type Predicate<T> = fn(&Result<T, StoreError>) -> bool;
 
-struct Flight<T> {
-    place: usize,
-    node: Node,
-    request: Request<T>,
+struct InFlight<T> {
+    index: usize,
+    node: DynStore,
+    request: StoreFuture<T>,
 }
 
 pub(super) struct Round<T: Send + 'static> {
     env: Env,
-    flights: Vec<Flight<T>>,
-    late: Late<T>,
+    in_flight: Vec<InFlight<T>>,
+    on_abandon: OnAbandon<T>,
 }
 
 impl<T: Send + 'static> Round<T> {
     /// A round without requests.
-    pub(super) fn new(env: &Env, on_abandon: Late<T>) -> Self {
-        Self { env: Arc::clone(env), flights: Vec::new(), late: on_abandon }
+    pub(super) fn new(env: &Env, on_abandon: OnAbandon<T>) -> Self {
+        Self { env: Arc::clone(env), in_flight: Vec::new(), on_abandon }
     }
 
     /// Adds a request. It is sent when [`responses`](Self::responses) is polled.
-    pub(super) fn add(&mut self, node: &Node, request: impl FnOnce(Node) -> Request<T>) {
-        let (index, request) = (self.flights.len(), request(Arc::clone(node)));
-        self.flights.push(Flight { place: index, node: Arc::clone(node), request });
+    pub(super) fn add(&mut self, node: &DynStore, request: impl FnOnce(DynStore) -> StoreFuture<T>) {
+        let (index, request) = (self.in_flight.len(), request(Arc::clone(node)));
+        self.in_flight.push(InFlight { index, node: Arc::clone(node), request });
     }
 
     /// The responses in request order. The outcome of a request that times out is unknown.
     ///
     /// Slow nodes are cut off once `needed` responses satisfy `counts`, or once that has become impossible.
-    pub(super) async fn answers(
+    pub(super) async fn responses(
         mut self,
-        timeouts: Limit,
+        timeouts: RoundTimeouts,
         needed: usize,
         counts: fn(&T) -> bool,
     ) -> Vec<Result<T, StoreError>> {
-        let mut responses: Vec<_> = self.flights.iter().map(|_| None).collect();
+        let mut responses: Vec<_> = self.in_flight.iter().map(|_| None).collect();
         let (mut timer, started) = (None, self.env.now());
         let (mut counted, mut is_decided, mut timeout) = (0, false, timeouts.majority);
         poll_fn(|cx| {
-            self.flights.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
+            self.in_flight.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
                 Poll::Ready(response) => {
                     counted += usize::from(response.as_ref().is_ok_and(counts));
-                    responses[flight.place] = Some(response);
+                    responses[flight.index] = Some(response);
                     false
                 }
                 Poll::Pending => true,
             });
-            if self.flights.is_empty() {
+            if self.in_flight.is_empty() {
                 return Poll::Ready(());
             }
-            if !is_decided && (counted >= needed || counted + self.flights.len() < needed) {
+            if !is_decided && (counted >= needed || counted + self.in_flight.len() < needed) {
                 // Nodes that are about as far away as the majority still take part.
                 timeout = timeout.min(timeouts.stragglers.max(self.env.now().since(started) * 3 / 2));
                 (is_decided, timer) = (true, None);
@@ -110,16 +110,16 @@ impl<T: Send + 'static> Round<T> {
 
 impl<T: Send + 'static> Drop for Round<T> {
     fn drop(&mut self) {
-        let (until, lease) = match &self.late {
-            Late::Forget => return,
-            Late::Finish { until } => (*until, None),
-            Late::GiveBack { until, lease, if_it: predicate } => (*until, Some((lease, *predicate))),
+        let (until, lease) = match &self.on_abandon {
+            OnAbandon::Cancel => return,
+            OnAbandon::Finish { until } => (*until, None),
+            OnAbandon::Release { until, lease, predicate } => (*until, Some((lease, *predicate))),
         };
         // In a forked child nothing would run them.
         if self.env.is_forked() {
             return;
         }
-        for flight in self.flights.drain(..) {
+        for flight in self.in_flight.drain(..) {
             let (env, lease) =
                 (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
@@ -130,7 +130,7 @@ impl<T: Send + 'static> Drop for Round<T> {
     }
 }
 
-async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
+async fn finish<T>(flight: InFlight<T>, undo: Option<(Lease, Predicate<T>)>) {
     let response =
         if undo.is_some() { dispatch::abandoned(flight.request).await } else { flight.request.await };
     if let Some((lease, predicate)) = undo
@@ -140,7 +140,7 @@ async fn finish<T>(flight: Flight<T>, undo: Option<(Lease, Judge<T>)>) {
         tracing::debug!(
             store = flight.node.name(),
             %error,
-            why = super::fanout::why(&error),
+            why = super::fanout::cause_message(&error),
             "failed to release a late grant on a quorum store; it remains until it expires"
         );
     }

@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Holder, Released, Renewed};
 
 /// The responses to one round, in the order of the nodes. A node that timed out has an error.
-pub(crate) type Answers<T> = [Result<T, StoreError>];
+pub(crate) type Votes<T> = [Result<T, StoreError>];
 
 /// How many of `nodes` are a majority. Two majorities have a node in common.
 pub(crate) const fn majority(nodes: usize) -> usize {
@@ -30,7 +30,7 @@ pub(crate) enum Verdict {
     WriteBack {
         token: FencingToken,
     },
-    Taken {
+    Held {
         remaining: Duration,
         holder: Option<Arc<Holder>>,
     },
@@ -39,7 +39,7 @@ pub(crate) enum Verdict {
     Failed,
 }
 
-pub(crate) fn acquired(responses: &Answers<Acquired>) -> Verdict {
+pub(crate) fn tally_acquire(responses: &Votes<Acquired>) -> Verdict {
     let majority = majority(responses.len());
     let (mut granted, mut taken, mut spent) = (Vec::new(), Vec::new(), 0);
     for response in responses.iter().flatten() {
@@ -51,7 +51,7 @@ pub(crate) fn acquired(responses: &Answers<Acquired>) -> Verdict {
         }
     }
     if granted.len() >= majority {
-        return grant(&granted, majority);
+        return grant_verdict(&granted, majority);
     }
     if granted.len() + taken.len() + spent < majority {
         return Verdict::Failed;
@@ -65,10 +65,10 @@ pub(crate) fn acquired(responses: &Answers<Acquired>) -> Verdict {
     let needed = majority - granted.len();
     let mut left: Vec<_> = taken.iter().map(|(remaining, _)| *remaining).collect();
     left.sort();
-    Verdict::Taken { remaining: left[needed.min(left.len()) - 1], holder: most_frequent(&taken) }
+    Verdict::Held { remaining: left[needed.min(left.len()) - 1], holder: most_frequent_holder(&taken) }
 }
 
-fn grant(granted: &[(FencingToken, Duration)], majority: usize) -> Verdict {
+fn grant_verdict(granted: &[(FencingToken, Duration)], majority: usize) -> Verdict {
     let largest = granted.iter().map(|(token, _)| *token).max().unwrap_or(FencingToken::new(0));
     let carries =
         |token: FencingToken| granted.iter().filter(|(other, _)| *other == token).count() >= majority;
@@ -78,27 +78,27 @@ fn grant(granted: &[(FencingToken, Duration)], majority: usize) -> Verdict {
         return Verdict::WriteBack { token: largest };
     };
     let same = granted.iter().filter(|(other, _)| other == token).map(|(_, remaining)| *remaining);
-    Verdict::Granted { token: *token, remaining: lasting(same, majority).unwrap_or_default() }
+    Verdict::Granted { token: *token, remaining: majority_remaining(same, majority).unwrap_or_default() }
 }
 
 /// How long a majority of these leases lasts; `None` if they are fewer than a majority.
-fn lasting(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option<Duration> {
+fn majority_remaining(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option<Duration> {
     let mut remaining: Vec<_> = remaining.collect();
     remaining.sort_by(|one, other| other.cmp(one));
     remaining.get(majority - 1).copied()
 }
 
 /// The holder on most nodes. Among holders with equally many nodes, the first.
-fn most_frequent(taken: &[(Duration, Option<Arc<Holder>>)]) -> Option<Arc<Holder>> {
+fn most_frequent_holder(taken: &[(Duration, Option<Arc<Holder>>)]) -> Option<Arc<Holder>> {
     let frequency = |holder: &Option<Arc<Holder>>| taken.iter().filter(|(_, other)| other == holder).count();
     let max_count = taken.iter().map(|(_, holder)| frequency(holder)).max()?;
     taken.iter().find(|(_, holder)| frequency(holder) == max_count)?.1.clone()
 }
 
 /// Tallies the responses to `renew`; `None` if there is a majority for neither a renewal nor a loss.
-pub(crate) fn renewed(responses: &Answers<Renewed>) -> Option<Renewed> {
+pub(crate) fn tally_renew(responses: &Votes<Renewed>) -> Option<Renewed> {
     let majority = majority(responses.len());
-    if let Some(remaining) = confirmed(responses, majority) {
+    if let Some(remaining) = confirmed_remaining(responses, majority) {
         return Some(Renewed::Renewed { remaining });
     }
     let lost = responses.iter().filter(|response| matches!(response, Ok(Renewed::Lost))).count();
@@ -106,16 +106,16 @@ pub(crate) fn renewed(responses: &Answers<Renewed>) -> Option<Renewed> {
 }
 
 /// How long a majority of nodes keeps the lease; `None` if too few have renewed it.
-pub(crate) fn confirmed(responses: &Answers<Renewed>, majority: usize) -> Option<Duration> {
+pub(crate) fn confirmed_remaining(responses: &Votes<Renewed>, majority: usize) -> Option<Duration> {
     let remaining = responses.iter().flatten().filter_map(|response| match response {
         Renewed::Renewed { remaining } => Some(*remaining),
         Renewed::Lost => None,
     });
-    lasting(remaining, majority)
+    majority_remaining(remaining, majority)
 }
 
 /// Tallies the responses to `release`; `None` if fewer than a majority responded.
-pub(crate) fn released(responses: &Answers<Released>) -> Option<Released> {
+pub(crate) fn tally_release(responses: &Votes<Released>) -> Option<Released> {
     let majority = majority(responses.len());
     let count = |wanted| responses.iter().flatten().filter(|response| **response == wanted).count();
     let (released, already, not_held) =
@@ -151,7 +151,7 @@ mod tests {
         Ok(Acquired::Granted { token: FencingToken::new(token), remaining: SECOND })
     }
 
-    fn taken(seconds: u32, label: &str) -> Result<Acquired, StoreError> {
+    fn held(seconds: u32, label: &str) -> Result<Acquired, StoreError> {
         let holder = Some(Arc::new(Holder::new("host", 1, label)));
         Ok(Acquired::Taken { remaining: SECOND * seconds, holder, queued: false })
     }
@@ -169,64 +169,64 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_of_all_and_not_of_those_that_answered() {
+    fn a_majority_counts_all_nodes_not_only_those_that_responded() {
         assert_eq!([3, 5, 7].map(majority), [2, 3, 4]);
         assert_eq!(
-            acquired(&[granted(7), granted(7), dead()]),
+            tally_acquire(&[granted(7), granted(7), dead()]),
             Verdict::Granted { token: FencingToken::new(7), remaining: SECOND }
         );
-        assert_eq!(acquired(&[granted(7), dead(), dead()]), Verdict::Failed);
-        assert_eq!(renewed(&[renewal(1), dead(), dead()]), None);
-        assert_eq!(renewed(&[Ok(Renewed::Lost), dead(), dead()]), None);
-        assert_eq!(released(&[Ok(Released::Released), dead(), dead()]), None);
+        assert_eq!(tally_acquire(&[granted(7), dead(), dead()]), Verdict::Failed);
+        assert_eq!(tally_renew(&[renewal(1), dead(), dead()]), None);
+        assert_eq!(tally_renew(&[Ok(Renewed::Lost), dead(), dead()]), None);
+        assert_eq!(tally_release(&[Ok(Released::Released), dead(), dead()]), None);
     }
 
     #[test]
     fn the_largest_token_is_written_back_unless_a_majority_has_the_same() {
         let largest = Verdict::WriteBack { token: FencingToken::new(9) };
-        assert_eq!(acquired(&[granted(7), granted(9), granted(8), dead(), dead()]), largest);
-        assert_eq!(acquired(&[granted(9), granted(9), granted(8), granted(8), dead()]), largest);
-        let settled = acquired(&[granted(12), granted(7), granted(7), granted(9), granted(7)]);
+        assert_eq!(tally_acquire(&[granted(7), granted(9), granted(8), dead(), dead()]), largest);
+        assert_eq!(tally_acquire(&[granted(9), granted(9), granted(8), granted(8), dead()]), largest);
+        let settled = tally_acquire(&[granted(12), granted(7), granted(7), granted(9), granted(7)]);
         assert_eq!(settled, Verdict::Granted { token: FencingToken::new(7), remaining: SECOND });
     }
 
     #[test]
-    fn a_vote_that_is_split_is_taken_and_one_that_too_few_gave_has_failed() {
-        let split = acquired(&[granted(1), granted(2), taken(9, "a"), taken(4, "b"), taken(6, "b")]);
-        let Verdict::Taken { remaining, holder } = split else { panic!("{split:?}") };
+    fn a_split_vote_means_held_and_too_few_votes_mean_failure() {
+        let split = tally_acquire(&[granted(1), granted(2), held(9, "a"), held(4, "b"), held(6, "b")]);
+        let Verdict::Held { remaining, holder } = split else { panic!("{split:?}") };
         assert_eq!((remaining, holder.unwrap().label.as_str()), (4 * SECOND, "b"));
         assert!(matches!(
-            acquired(&[taken(9, "a"), taken(8, "a"), taken(7, "a"), dead(), dead()]),
-            Verdict::Taken { remaining, .. } if remaining == 9 * SECOND
+            tally_acquire(&[held(9, "a"), held(8, "a"), held(7, "a"), dead(), dead()]),
+            Verdict::Held { remaining, .. } if remaining == 9 * SECOND
         ));
-        assert_eq!(acquired(&[taken(9, "a"), taken(8, "a"), dead(), dead(), dead()]), Verdict::Failed);
-        assert_eq!(acquired(&[dead(), dead(), dead()]), Verdict::Failed);
+        assert_eq!(tally_acquire(&[held(9, "a"), held(8, "a"), dead(), dead(), dead()]), Verdict::Failed);
+        assert_eq!(tally_acquire(&[dead(), dead(), dead()]), Verdict::Failed);
     }
 
     #[test]
-    fn an_owner_that_is_over_anywhere_is_over_unless_a_majority_grants_it() {
-        assert_eq!(acquired(&[spent(), taken(1, "a"), granted(1)]), Verdict::Spent);
-        assert!(matches!(acquired(&[spent(), granted(1), granted(1)]), Verdict::Granted { .. }));
-        assert_eq!(acquired(&[spent(), dead(), dead()]), Verdict::Failed);
+    fn an_owner_spent_on_one_node_is_spent_unless_a_majority_grants_it() {
+        assert_eq!(tally_acquire(&[spent(), held(1, "a"), granted(1)]), Verdict::Spent);
+        assert!(matches!(tally_acquire(&[spent(), granted(1), granted(1)]), Verdict::Granted { .. }));
+        assert_eq!(tally_acquire(&[spent(), dead(), dead()]), Verdict::Failed);
     }
 
     #[test]
-    fn it_lasts_as_long_as_a_majority_does() {
+    fn a_renewed_lease_lasts_as_long_as_a_majority_keeps_it() {
         let responses = [renewal(9), renewal(2), renewal(5), Ok(Renewed::Lost), dead()];
-        assert_eq!(renewed(&responses), Some(Renewed::Renewed { remaining: 2 * SECOND }));
+        assert_eq!(tally_renew(&responses), Some(Renewed::Renewed { remaining: 2 * SECOND }));
         let responses = [renewal(9), renewal(2), renewal(5), renewal(7), dead()];
-        assert_eq!(renewed(&responses), Some(Renewed::Renewed { remaining: 5 * SECOND }));
+        assert_eq!(tally_renew(&responses), Some(Renewed::Renewed { remaining: 5 * SECOND }));
     }
 
     #[test]
     fn an_error_is_not_a_loss() {
         let (lost, one) = (|| Ok(Renewed::Lost), || renewal(1));
-        assert_eq!(renewed(&[lost(), lost(), one(), one(), dead()]), None);
-        assert_eq!(renewed(&[lost(), lost(), lost(), one(), dead()]), Some(Renewed::Lost));
+        assert_eq!(tally_renew(&[lost(), lost(), one(), one(), dead()]), None);
+        assert_eq!(tally_renew(&[lost(), lost(), lost(), one(), dead()]), Some(Renewed::Lost));
     }
 
     #[test]
-    fn a_release_is_what_the_majority_says_and_the_silent_are_not_counted_against_it() {
+    fn the_majority_decides_a_release_and_silent_nodes_do_not_count_against_it() {
         use Released::{AlreadyReleased as Already, NotHeld, Released as Done};
         for (responses, wanted) in [
             ([Some(Done), Some(Done), Some(Done), Some(NotHeld), Some(NotHeld)], Some(Done)),
@@ -238,7 +238,7 @@ mod tests {
             ([Some(Done), Some(Done), None, None, None], None),
         ] {
             let given: Vec<_> = responses.iter().map(|response| response.map_or_else(dead, Ok)).collect();
-            assert_eq!(released(&given), wanted, "{responses:?}");
+            assert_eq!(tally_release(&given), wanted, "{responses:?}");
         }
     }
 }

@@ -1,37 +1,37 @@
 //! The model's client. It acts on verdicts as `grant.rs` does.
 
-use super::nodes::{Heard, NODES, Name, Node, Request, Rules};
+use super::nodes::{AttemptId, NODES, Node, Request, Response, Variant};
 use crate::store::backend::quorum::votes::{Verdict, may_hold};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     #[default]
     Idle,
-    Asking,
-    Writing {
+    Acquiring,
+    WritingBack {
         token: u64,
     },
     Holding,
 }
 
 /// A set of nodes.
-pub(super) type Nodes = [bool; NODES];
+pub(super) type NodeSet = [bool; NODES];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Client {
-    pub(super) me: usize,
+    pub(super) index: usize,
     /// The client's last attempt.
-    pub(super) name: Name,
+    pub(super) attempt: AttemptId,
     pub(super) phase: Phase,
     /// The largest token that any client had been given before this attempt began.
-    pub(super) floor: u64,
+    pub(super) token_floor: u64,
 }
 
 impl Client {
-    pub(super) fn begin(&mut self, attempt: Name, floor: u64, nodes: &mut [Node; NODES]) {
-        (self.name, self.phase, self.floor) = (attempt, Phase::Asking, floor);
+    pub(super) fn begin(&mut self, attempt: AttemptId, floor: u64, nodes: &mut [Node; NODES]) {
+        (self.attempt, self.phase, self.token_floor) = (attempt, Phase::Acquiring, floor);
         for node in nodes {
-            node.heard[self.me] = None;
+            node.responses[self.index] = None;
             node.requests.insert(Request::Acquire(attempt));
         }
     }
@@ -39,21 +39,23 @@ impl Client {
     /// Whether the client waits for a response to `request`.
     pub(super) fn waits_for(&self, request: Request) -> bool {
         match request {
-            Request::Acquire(attempt) => self.name == attempt && self.phase == Phase::Asking,
-            Request::Raise(attempt, token) => self.name == attempt && self.phase == Phase::Writing { token },
+            Request::Acquire(attempt) => self.attempt == attempt && self.phase == Phase::Acquiring,
+            Request::RaiseToken(attempt, token) => {
+                self.attempt == attempt && self.phase == Phase::WritingBack { token }
+            }
             Request::Release(_) => false,
         }
     }
 
     /// The sets of responses with which the client may proceed: all that it has, none, or any set that is enough.
-    pub(super) fn choices(&self, variant: Rules, nodes: &[Node; NODES]) -> Vec<Nodes> {
+    pub(super) fn possible_response_sets(&self, variant: Variant, nodes: &[Node; NODES]) -> Vec<NodeSet> {
         if matches!(self.phase, Phase::Idle | Phase::Holding) {
             return Vec::new();
         }
-        let responded: Nodes = std::array::from_fn(|node| nodes[node].heard[self.me].is_some());
+        let responded: NodeSet = std::array::from_fn(|node| nodes[node].responses[self.index].is_some());
         let subsets = (0..1_u8 << NODES).map(|bits| std::array::from_fn(|node| bits >> node & 1 == 1));
         let possible =
-            subsets.filter(|subset: &Nodes| (0..NODES).all(|node| responded[node] || !subset[node]));
+            subsets.filter(|subset: &NodeSet| (0..NODES).all(|node| responded[node] || !subset[node]));
         possible
             .filter(|subset| {
                 *subset == responded || *subset == [false; NODES] || self.is_enough(variant, nodes, *subset)
@@ -61,27 +63,32 @@ impl Client {
             .collect()
     }
 
-    fn is_enough(&self, variant: Rules, nodes: &[Node; NODES], with: Nodes) -> bool {
-        let response = |node: usize| nodes[node].heard[self.me].filter(|_| with[node]);
+    fn is_enough(&self, variant: Variant, nodes: &[Node; NODES], with: NodeSet) -> bool {
+        let response = |node: usize| nodes[node].responses[self.index].filter(|_| with[node]);
         match self.phase {
-            Phase::Asking => {
+            Phase::Acquiring => {
                 let verdict =
-                    variant.verdict((0..NODES).map(|node| Heard::acquired(response(node))).collect());
+                    variant.verdict((0..NODES).map(|node| Response::to_acquired(response(node))).collect());
                 matches!(verdict, Verdict::Granted { .. } | Verdict::WriteBack { .. })
             }
-            _ => {
-                variant.confirmed(&(0..NODES).map(|node| Heard::renewed(response(node))).collect::<Vec<_>>())
-            }
+            _ => variant.is_confirmed(
+                &(0..NODES).map(|node| Response::to_renewed(response(node))).collect::<Vec<_>>(),
+            ),
         }
     }
 
     /// Proceeds with the responses of these nodes. Returns the token if the client has acquired the lock.
-    pub(super) fn go_on(&mut self, variant: Rules, with: Nodes, nodes: &mut [Node; NODES]) -> Option<u64> {
+    pub(super) fn proceed(
+        &mut self,
+        variant: Variant,
+        with: NodeSet,
+        nodes: &mut [Node; NODES],
+    ) -> Option<u64> {
         let in_time: Vec<_> =
-            (0..NODES).map(|node| nodes[node].heard[self.me].filter(|_| with[node])).collect();
+            (0..NODES).map(|node| nodes[node].responses[self.index].filter(|_| with[node])).collect();
         let token = match self.phase {
-            Phase::Asking => self.asked(variant, &in_time, nodes),
-            Phase::Writing { token } => self.written(variant, token, &in_time, nodes),
+            Phase::Acquiring => self.finish_acquire_round(variant, &in_time, nodes),
+            Phase::WritingBack { token } => self.finish_write_back(variant, token, &in_time, nodes),
             Phase::Idle | Phase::Holding => None,
         };
         if let Some(token) = token {
@@ -89,53 +96,59 @@ impl Client {
             for (node, response) in nodes.iter_mut().zip(in_time) {
                 let counts = match response {
                     // Without a write-back, the majority consists of the nodes that have the token.
-                    Some(Heard::Granted(carried)) => carried == token || variant == Rules::NoWriteBack,
-                    Some(Heard::Raised(is_ours)) => is_ours,
-                    Some(Heard::Taken | Heard::Spent) | None => false,
+                    Some(Response::Granted(carried)) => carried == token || variant == Variant::NoWriteBack,
+                    Some(Response::TokenRaised(is_ours)) => is_ours,
+                    Some(Response::Held | Response::Spent) | None => false,
                 };
                 if counts {
-                    node.counted.insert(self.name);
+                    node.counted_by.insert(self.attempt);
                 }
             }
         }
-        if !matches!(self.phase, Phase::Writing { .. }) {
+        if !matches!(self.phase, Phase::WritingBack { .. }) {
             for node in nodes {
-                node.heard[self.me] = None;
+                node.responses[self.index] = None;
             }
         }
         token
     }
 
-    fn asked(&mut self, variant: Rules, in_time: &[Option<Heard>], nodes: &mut [Node; NODES]) -> Option<u64> {
+    fn finish_acquire_round(
+        &mut self,
+        variant: Variant,
+        in_time: &[Option<Response>],
+        nodes: &mut [Node; NODES],
+    ) -> Option<u64> {
         for (node, in_time) in nodes.iter_mut().zip(in_time) {
             if in_time.is_none()
-                && let Some(response) = node.heard[self.me]
+                && let Some(response) = node.responses[self.index]
             {
-                self.hear_late(variant, response, node);
+                self.on_late_response(variant, response, node);
             }
         }
-        let responses = || in_time.iter().map(|response| Heard::acquired(*response));
+        let responses = || in_time.iter().map(|response| Response::to_acquired(*response));
         match variant.verdict(responses().collect()) {
             Verdict::Granted { token, .. } => Some(token.get()),
-            Verdict::WriteBack { token } if variant == Rules::NoWriteBack => Some(token.get()),
+            Verdict::WriteBack { token } if variant == Variant::NoWriteBack => Some(token.get()),
             Verdict::WriteBack { token } => {
                 let token = token.get();
-                self.phase = Phase::Writing { token };
+                self.phase = Phase::WritingBack { token };
                 for (node, in_time) in nodes.iter_mut().zip(in_time) {
                     // Remember the nodes that granted the lease in time: they get the token, and if too few confirm it,
                     // the lease is released on them.
-                    node.heard[self.me] = in_time.filter(|response| matches!(response, Heard::Granted(_)));
-                    if node.heard[self.me].is_some() {
-                        node.requests.insert(Request::Raise(self.name, token));
+                    node.responses[self.index] =
+                        in_time.filter(|response| matches!(response, Response::Granted(_)));
+                    if node.responses[self.index].is_some() {
+                        node.requests.insert(Request::RaiseToken(self.attempt, token));
                     }
                 }
                 None
             }
-            Verdict::Taken { .. } | Verdict::Spent | Verdict::Failed => {
+            Verdict::Held { .. } | Verdict::Spent | Verdict::Failed => {
                 self.phase = Phase::Idle;
                 for (node, result) in nodes.iter_mut().zip(responses()) {
                     if may_hold(&result) {
-                        node.requests.insert(Request::Release(self.name));
+                        node.requests.insert(Request::Release(self.attempt));
                     }
                 }
                 None
@@ -143,33 +156,33 @@ impl Client {
         }
     }
 
-    fn written(
+    fn finish_write_back(
         &mut self,
-        variant: Rules,
+        variant: Variant,
         token: u64,
-        in_time: &[Option<Heard>],
+        in_time: &[Option<Response>],
         nodes: &mut [Node; NODES],
     ) -> Option<u64> {
-        let responses: Vec<_> = in_time.iter().map(|response| Heard::renewed(*response)).collect();
-        if variant.confirmed(&responses) {
+        let responses: Vec<_> = in_time.iter().map(|response| Response::to_renewed(*response)).collect();
+        if variant.is_confirmed(&responses) {
             return Some(token);
         }
         self.phase = Phase::Idle;
-        for node in nodes.iter_mut().filter(|node| node.heard[self.me].is_some()) {
-            node.requests.insert(Request::Release(self.name));
+        for node in nodes.iter_mut().filter(|node| node.responses[self.index].is_some()) {
+            node.requests.insert(Request::Release(self.attempt));
         }
         None
     }
 
     /// Handles a response to `acquire` that arrives after the client has stopped waiting for it.
-    pub(super) fn hear_late(&self, variant: Rules, response: Heard, node: &mut Node) {
-        hear_late(variant, self.name, response, node);
+    pub(super) fn on_late_response(&self, variant: Variant, response: Response, node: &mut Node) {
+        on_late_response(variant, self.attempt, response, node);
     }
 }
 
 /// Handles a response to `attempt`'s `acquire` that arrives after its client has stopped waiting for it.
-pub(super) fn hear_late(variant: Rules, attempt: Name, response: Heard, node: &mut Node) {
-    if may_hold(&Heard::acquired(Some(response))) && variant != Rules::LateAnswersForgotten {
+pub(super) fn on_late_response(variant: Variant, attempt: AttemptId, response: Response, node: &mut Node) {
+    if may_hold(&Response::to_acquired(Some(response))) && variant != Variant::LateGrantsNotReleased {
         node.requests.insert(Request::Release(attempt));
     }
 }

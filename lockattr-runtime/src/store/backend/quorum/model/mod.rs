@@ -20,54 +20,54 @@ mod client;
 mod nodes;
 mod system;
 
-use self::nodes::Rules;
-use self::system::{LEFT_OVER, System, TOKENS};
+use self::nodes::Variant;
+use self::system::{NO_LEAK_PROPERTY, System, TOKEN_ORDER_PROPERTY};
 use crate::rt::model_check::{assert_holds, assert_violates, extra_depth};
 
-fn holds(variant: Rules, attempts: u8) {
-    assert_holds(variant, System { rules: variant, attempts: attempts + extra_depth() });
+fn assert_properties_hold(variant: Variant, attempts: u8) {
+    assert_holds(variant, System { variant, attempts: attempts + extra_depth() });
 }
 
-fn breaks(variant: Rules, property: &'static str) {
-    assert_violates(variant, System { rules: variant, attempts: 2 }, property);
+fn assert_property_fails(variant: Variant, property: &'static str) {
+    assert_violates(variant, System { variant, attempts: 2 }, property);
 }
 
 #[test]
 fn tokens_grow_in_the_order_of_grants() {
-    holds(Rules::Sound, 2);
+    assert_properties_hold(Variant::Sound, 2);
 }
 
 #[test]
 fn without_the_write_back_a_later_grant_has_no_larger_token() {
-    breaks(Rules::NoWriteBack, TOKENS);
+    assert_property_fails(Variant::NoWriteBack, TOKEN_ORDER_PROPERTY);
 }
 
 #[test]
-fn a_write_back_to_a_node_that_another_has_by_then_does_not_count() {
-    breaks(Rules::WriteBackToAnyone, TOKENS);
+fn counting_a_write_back_to_a_node_held_by_another_breaks_token_order() {
+    assert_property_fails(Variant::WriteBackToAnyone, TOKEN_ORDER_PROPERTY);
 }
 
 #[test]
 fn a_write_back_to_a_minority_is_not_enough() {
-    breaks(Rules::OneConfirmation, TOKENS);
+    assert_property_fails(Variant::OneConfirmation, TOKEN_ORDER_PROPERTY);
 }
 
 #[test]
-fn a_majority_of_those_that_answered_is_none() {
-    breaks(Rules::MajorityOfAnswers, TOKENS);
+fn a_majority_of_only_the_responding_nodes_breaks_token_order() {
+    assert_property_fails(Variant::MajorityOfResponses, TOKEN_ORDER_PROPERTY);
 }
 
 #[test]
-fn what_is_not_given_back_after_a_late_answer_stays() {
-    breaks(Rules::LateAnswersForgotten, LEFT_OVER);
+fn not_releasing_a_late_grant_leaks_the_lease() {
+    assert_property_fails(Variant::LateGrantsNotReleased, NO_LEAK_PROPERTY);
 }
 
 #[test]
-fn a_node_that_forgets_its_counter_gives_a_token_again() {
-    breaks(Rules::NodeForgetsItsCounter, TOKENS);
+fn a_node_that_forgets_its_counter_reuses_a_token() {
+    assert_property_fails(Variant::NodeForgetsItsCounter, TOKEN_ORDER_PROPERTY);
 }
 
 #[test]
-fn a_node_that_forgets_but_has_a_clock_gives_larger_ones() {
-    holds(Rules::NodeForgets, 2);
+fn tokens_from_a_clock_keep_growing_after_a_node_loses_its_data() {
+    assert_properties_hold(Variant::NodeForgetsButHasClock, 2);
 }

@@ -23,7 +23,7 @@ const TTL: Duration = Duration::from_secs(60);
 const KEY: &str = "key";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rules {
+pub(super) enum Variant {
     /// The real algorithm.
     Sound,
     /// The client gets the largest token although only the nodes that granted it have it.
@@ -33,48 +33,48 @@ pub(super) enum Rules {
     /// One confirmation of the token is enough.
     OneConfirmation,
     /// A majority of the responses that arrived in time decides.
-    MajorityOfAnswers,
+    MajorityOfResponses,
     /// A grant that arrives too late is not released.
-    LateAnswersForgotten,
+    LateGrantsNotReleased,
     /// One node may restart without its records.
     NodeForgetsItsCounter,
     /// The same, and tokens come from clocks, as they really do.
-    NodeForgets,
+    NodeForgetsButHasClock,
 }
 
-impl Rules {
-    pub(super) fn forgets(self) -> bool {
-        matches!(self, Self::NodeForgetsItsCounter | Self::NodeForgets)
+impl Variant {
+    pub(super) fn allows_data_loss(self) -> bool {
+        matches!(self, Self::NodeForgetsItsCounter | Self::NodeForgetsButHasClock)
     }
 
     /// The verdict on these responses. A node that timed out has an error.
     pub(super) fn verdict(self, responses: Vec<Result<Acquired, StoreError>>) -> votes::Verdict {
         match self {
-            Self::MajorityOfAnswers => {
+            Self::MajorityOfResponses => {
                 let in_time: Vec<_> = responses.into_iter().flatten().map(Ok).collect();
-                votes::acquired(&in_time)
+                votes::tally_acquire(&in_time)
             }
-            _ => votes::acquired(&responses),
+            _ => votes::tally_acquire(&responses),
         }
     }
 
     /// Whether enough nodes have confirmed the token of a grant.
-    pub(super) fn confirmed(self, responses: &votes::Answers<Renewed>) -> bool {
+    pub(super) fn is_confirmed(self, responses: &votes::Votes<Renewed>) -> bool {
         let needed = if self == Self::OneConfirmation { 1 } else { votes::majority(NODES) };
-        votes::confirmed(responses, needed).is_some()
+        votes::confirmed_remaining(responses, needed).is_some()
     }
 
     /// The wall clock of a node. After a restart it is ahead of all tokens that were given out before.
-    fn wall(self, after_restart: bool) -> Duration {
-        Duration::from_micros(if self == Self::NodeForgets && after_restart { 100 } else { 0 })
+    fn wall_clock(self, after_restart: bool) -> Duration {
+        Duration::from_micros(if self == Self::NodeForgetsButHasClock && after_restart { 100 } else { 0 })
     }
 }
 
 /// An owner, identified by the number of its attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Name(pub(super) u8);
+pub(super) struct AttemptId(pub(super) u8);
 
-impl Name {
+impl AttemptId {
     fn lease(self) -> Lease {
         Lease::new(KEY, Owner::from_uuid(Uuid::from_u128(u128::from(self.0) + 1)), TTL)
     }
@@ -90,50 +90,50 @@ fn now() -> Moment {
 pub(super) struct Node {
     record: RecordData,
     /// The clients' attempts that got the key on this node, in this order.
-    pub(super) had: Vec<Name>,
+    pub(super) grant_order: Vec<AttemptId>,
     /// The successful attempts that counted this node towards their majority.
-    pub(super) counted: BTreeSet<Name>,
+    pub(super) counted_by: BTreeSet<AttemptId>,
     pub(super) requests: BTreeSet<Request>,
     /// Each client's response from this node to its latest request.
-    pub(super) heard: [Option<Heard>; CLIENTS],
+    pub(super) responses: [Option<Response>; CLIENTS],
 }
 
 /// A request in flight to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Request {
-    Acquire(Name),
+    Acquire(AttemptId),
     /// Raises the token of this owner's lease: the write-back.
-    Raise(Name, u64),
-    Release(Name),
+    RaiseToken(AttemptId, u64),
+    Release(AttemptId),
 }
 
 /// A response that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Heard {
+pub(super) enum Response {
     Granted(u64),
-    Taken,
+    Held,
     Spent,
     /// The response to a write-back: whether the lease was still the client's.
-    Raised(bool),
+    TokenRaised(bool),
 }
 
 impl Node {
-    pub(super) fn acquire(&mut self, variant: Rules, attempt: Name, after_restart: bool) -> Heard {
-        let at = ClockReading { now: now(), wall: variant.wall(after_restart) };
+    pub(super) fn acquire(&mut self, variant: Variant, attempt: AttemptId, after_restart: bool) -> Response {
+        let at = ClockReading { now: now(), wall: variant.wall_clock(after_restart) };
         let response = step(&mut self.record, Acquire(&attempt.lease()), at);
         match response.expect("a token below the largest").0 {
             Acquired::Granted { token, .. } => {
-                self.had.push(attempt);
-                Heard::Granted(token.get())
+                self.grant_order.push(attempt);
+                Response::Granted(token.get())
             }
-            Acquired::Taken { .. } | Acquired::OtherMode { .. } => Heard::Taken,
-            Acquired::Spent => Heard::Spent,
+            Acquired::Taken { .. } | Acquired::OtherMode { .. } => Response::Held,
+            Acquired::Spent => Response::Spent,
         }
     }
 
     /// Raises the token. Returns whether that counts as a confirmation.
-    pub(super) fn raise(&mut self, variant: Rules, attempt: Name, token: u64) -> bool {
-        if variant == Rules::WriteBackToAnyone {
+    pub(super) fn raise_token(&mut self, variant: Variant, attempt: AttemptId, token: u64) -> bool {
+        if variant == Variant::WriteBackToAnyone {
             self.record.token = self.record.token.max(token);
             return true;
         }
@@ -142,7 +142,7 @@ impl Node {
         matches!(step(&mut self.record, Renew(&raised), at), Ok((Renewed::Renewed { .. }, _)))
     }
 
-    pub(super) fn release(&mut self, attempt: Name) {
+    pub(super) fn release(&mut self, attempt: AttemptId) {
         let at = ClockReading { now: now(), wall: Duration::ZERO };
         step(&mut self.record, Release(&attempt.lease(), None), at).expect("a release does not fail");
     }
@@ -152,29 +152,29 @@ impl Node {
         self.record.owner.filter(|_| self.record.expires > Some(now()))
     }
 
-    pub(super) fn is_held_by(&self, attempt: Name) -> bool {
+    pub(super) fn is_held_by(&self, attempt: AttemptId) -> bool {
         self.holder() == Some(attempt.lease().owner)
     }
 
-    pub(super) fn run_out(&mut self) {
+    pub(super) fn expire_lease(&mut self) {
         self.record.expires = self.record.expires.map(|_| now());
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(super) fn lose_data(&mut self) {
         self.record = RecordData::default();
     }
 
     /// The parts of a node that make two states of the model different.
-    fn seen(&self) -> impl Ord + Hash {
+    fn comparison_key(&self) -> impl Ord + Hash {
         let RecordData { owner, last_owner, token, expires, .. } = self.record;
         let record = (owner, last_owner, token, expires);
-        (record, &self.had, &self.counted, &self.requests, &self.heard)
+        (record, &self.grant_order, &self.counted_by, &self.requests, &self.responses)
     }
 }
 
 impl Ord for Node {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.seen().cmp(&other.seen())
+        self.comparison_key().cmp(&other.comparison_key())
     }
 }
 
@@ -194,27 +194,27 @@ impl Eq for Node {}
 
 impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.seen().hash(state);
+        self.comparison_key().hash(state);
     }
 }
 
-impl Heard {
+impl Response {
     /// Converts a response for `votes`. A missing one is an error.
-    pub(super) fn acquired(response: Option<Self>) -> Result<Acquired, StoreError> {
+    pub(super) fn to_acquired(response: Option<Self>) -> Result<Acquired, StoreError> {
         match response {
             Some(Self::Granted(token)) => {
                 Ok(Acquired::Granted { token: FencingToken::new(token), remaining: TTL })
             }
-            Some(Self::Taken) => Ok(Acquired::Taken { remaining: TTL, holder: None, queued: false }),
+            Some(Self::Held) => Ok(Acquired::Taken { remaining: TTL, holder: None, queued: false }),
             Some(Self::Spent) => Ok(Acquired::Spent),
-            Some(Self::Raised(_)) | None => Err(StoreError::unknown("no answer in time")),
+            Some(Self::TokenRaised(_)) | None => Err(StoreError::unknown("no answer in time")),
         }
     }
 
-    pub(super) fn renewed(response: Option<Self>) -> Result<Renewed, StoreError> {
+    pub(super) fn to_renewed(response: Option<Self>) -> Result<Renewed, StoreError> {
         match response {
-            Some(Self::Raised(true)) => Ok(Renewed::Renewed { remaining: TTL }),
-            Some(Self::Raised(false)) => Ok(Renewed::Lost),
+            Some(Self::TokenRaised(true)) => Ok(Renewed::Renewed { remaining: TTL }),
+            Some(Self::TokenRaised(false)) => Ok(Renewed::Lost),
             _ => Err(StoreError::unknown("no answer in time")),
         }
     }

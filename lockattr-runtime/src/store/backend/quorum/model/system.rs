@@ -2,15 +2,15 @@
 
 use stateright::{Model, Property};
 
-use super::client::{Client, Nodes, Phase, hear_late};
-use super::nodes::{CLIENTS, Heard, NODES, Name, Node, Request, Rules};
+use super::client::{Client, NodeSet, Phase, on_late_response};
+use super::nodes::{AttemptId, CLIENTS, NODES, Node, Request, Response, Variant};
 
-pub(super) const TOKENS: &str = "tokens grow in the order of grants";
-pub(super) const LEFT_OVER: &str = "a lease that no client knows of is being given back";
+pub(super) const TOKEN_ORDER_PROPERTY: &str = "tokens grow in the order of grants";
+pub(super) const NO_LEAK_PROPERTY: &str = "a lease that no client knows of is being given back";
 
 #[derive(Clone, Debug)]
 pub(super) struct System {
-    pub(super) rules: Rules,
+    pub(super) variant: Variant,
     /// How many attempts all clients make together.
     pub(super) attempts: u8,
 }
@@ -21,58 +21,60 @@ pub(super) struct State {
     /// The nodes are alike, so the model sorts them, and has fewer states to search.
     nodes: [Node; NODES],
     attempts: u8,
-    told: Vec<Told>,
+    successes: Vec<SuccessfulAttempt>,
     /// Whether a node has forgotten its records.
-    forgot: bool,
+    has_lost_data: bool,
 }
 
 /// An attempt that acquired the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Told {
-    name: Name,
+struct SuccessfulAttempt {
+    attempt: AttemptId,
     token: u64,
     /// The token must be larger than this one.
-    floor: u64,
+    token_floor: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Action {
     Begin(usize),
-    Arrive(usize, Request),
+    Deliver(usize, Request),
     /// A client proceeds with the responses of these nodes.
-    GoOn(usize, Nodes),
-    RunOut(usize),
-    Forget(usize),
+    Proceed(usize, NodeSet),
+    ExpireLease(usize),
+    LoseData(usize),
 }
 
 impl State {
     /// Whether the tokens of all successful attempts increase in the order in which they held the lock.
-    fn is_in_order(&self) -> bool {
-        let had_before = |one: &Told, other: &Told| {
+    fn tokens_are_in_order(&self) -> bool {
+        let had_before = |one: &SuccessfulAttempt, other: &SuccessfulAttempt| {
             let both = self
                 .nodes
                 .iter()
-                .filter(|node| [one, other].iter().all(|success| node.counted.contains(&success.name)));
-            let position =
-                |node: &Node, success: &Told| node.had.iter().position(|attempt| *attempt == success.name);
+                .filter(|node| [one, other].iter().all(|success| node.counted_by.contains(&success.attempt)));
+            let position = |node: &Node, success: &SuccessfulAttempt| {
+                node.grant_order.iter().position(|attempt| *attempt == success.attempt)
+            };
             both.into_iter().any(|node| position(node, one) < position(node, other))
         };
-        let pairs = self.told.iter().flat_map(|one| self.told.iter().map(move |other| (one, other)));
-        let mut pairs = pairs.filter(|(one, other)| one.name != other.name);
-        self.told.iter().all(|success| success.token > success.floor)
+        let pairs =
+            self.successes.iter().flat_map(|one| self.successes.iter().map(move |other| (one, other)));
+        let mut pairs = pairs.filter(|(one, other)| one.attempt != other.attempt);
+        self.successes.iter().all(|success| success.token > success.token_floor)
             && pairs.all(|(one, other)| {
                 one.token < other.token || one.token > other.token && !had_before(one, other)
             })
     }
 
     /// Whether each lease belongs to a client that knows of it, or is being released.
-    fn is_looked_after(&self) -> bool {
-        let mut names = (0..self.attempts).map(Name);
+    fn has_no_leaked_lease(&self) -> bool {
+        let mut names = (0..self.attempts).map(AttemptId);
         names.all(|attempt| {
             // A client that acquired the lock releases it itself.
             let is_known =
-                self.clients.iter().any(|client| client.name == attempt && client.phase != Phase::Idle)
-                    || self.told.iter().any(|success| success.name == attempt);
+                self.clients.iter().any(|client| client.attempt == attempt && client.phase != Phase::Idle)
+                    || self.successes.iter().any(|success| success.attempt == attempt);
             is_known
                 || self.nodes.iter().all(|node| {
                     !node.is_held_by(attempt) || node.requests.contains(&Request::Release(attempt))
@@ -80,22 +82,22 @@ impl State {
         })
     }
 
-    fn arrive(&mut self, variant: Rules, index: usize, request: Request) {
+    fn deliver(&mut self, variant: Variant, index: usize, request: Request) {
         let node = &mut self.nodes[index];
         node.requests.remove(&request);
         let waiting = self.clients.iter().find(|client| client.waits_for(request));
         match request {
             Request::Acquire(attempt) => {
-                let response = node.acquire(variant, attempt, self.forgot);
+                let response = node.acquire(variant, attempt, self.has_lost_data);
                 match waiting {
-                    Some(client) => node.heard[client.me] = Some(response),
-                    None => hear_late(variant, attempt, response, node),
+                    Some(client) => node.responses[client.index] = Some(response),
+                    None => on_late_response(variant, attempt, response, node),
                 }
             }
-            Request::Raise(attempt, token) => {
-                let is_ours = node.raise(variant, attempt, token);
+            Request::RaiseToken(attempt, token) => {
+                let is_ours = node.raise_token(variant, attempt, token);
                 if let Some(client) = waiting {
-                    node.heard[client.me] = Some(Heard::Raised(is_ours));
+                    node.responses[client.index] = Some(Response::TokenRaised(is_ours));
                 }
             }
             Request::Release(attempt) => node.release(attempt),
@@ -109,11 +111,15 @@ impl Model for System {
 
     fn init_states(&self) -> Vec<State> {
         vec![State {
-            clients: std::array::from_fn(|me| Client { me, name: Name(u8::MAX), ..Client::default() }),
+            clients: std::array::from_fn(|me| Client {
+                index: me,
+                attempt: AttemptId(u8::MAX),
+                ..Client::default()
+            }),
             nodes: Default::default(),
             attempts: 0,
-            told: Vec::new(),
-            forgot: false,
+            successes: Vec::new(),
+            has_lost_data: false,
         }]
     }
 
@@ -123,10 +129,10 @@ impl Model for System {
         for client in &state.clients[..begun] {
             // A holder may stop forever at any moment. Then it sends nothing more, or starts a new attempt.
             if matches!(client.phase, Phase::Idle | Phase::Holding) && state.attempts < self.attempts {
-                actions.push(Action::Begin(client.me));
+                actions.push(Action::Begin(client.index));
             }
-            let choices = client.choices(self.rules, &state.nodes);
-            actions.extend(choices.into_iter().map(|with| Action::GoOn(client.me, with)));
+            let choices = client.possible_response_sets(self.variant, &state.nodes);
+            actions.extend(choices.into_iter().map(|with| Action::Proceed(client.index, with)));
         }
         for (index, node) in state.nodes.iter().enumerate() {
             // The end of a lease makes no difference until another request comes to the node.
@@ -134,14 +140,18 @@ impl Model for System {
                 node.requests.iter().filter(|request| !matches!(request, Request::Release(_))).count();
             for request in &node.requests {
                 if !matches!(request, Request::Release(_)) || others > 0 {
-                    actions.push(Action::Arrive(index, *request));
+                    actions.push(Action::Deliver(index, *request));
                 }
             }
             if node.holder().is_some() && others > 0 {
-                actions.push(Action::RunOut(index));
+                actions.push(Action::ExpireLease(index));
             }
-            if self.rules.forgets() && !state.forgot && !node.counted.is_empty() && others > 0 {
-                actions.push(Action::Forget(index));
+            if self.variant.allows_data_loss()
+                && !state.has_lost_data
+                && !node.counted_by.is_empty()
+                && others > 0
+            {
+                actions.push(Action::LoseData(index));
             }
         }
     }
@@ -150,21 +160,25 @@ impl Model for System {
         let mut state = state.clone();
         match action {
             Action::Begin(index) => {
-                let floor = state.told.iter().map(|success| success.token).max().unwrap_or_default();
-                let attempt = Name(state.attempts);
+                let floor = state.successes.iter().map(|success| success.token).max().unwrap_or_default();
+                let attempt = AttemptId(state.attempts);
                 state.attempts += 1;
                 state.clients[index].begin(attempt, floor, &mut state.nodes);
             }
-            Action::Arrive(node, request) => state.arrive(self.rules, node, request),
-            Action::GoOn(index, with) => {
+            Action::Deliver(node, request) => state.deliver(self.variant, node, request),
+            Action::Proceed(index, with) => {
                 let client = &mut state.clients[index];
-                let token = client.go_on(self.rules, with, &mut state.nodes);
-                state.told.extend(token.map(|token| Told { name: client.name, token, floor: client.floor }));
+                let token = client.proceed(self.variant, with, &mut state.nodes);
+                state.successes.extend(token.map(|token| SuccessfulAttempt {
+                    attempt: client.attempt,
+                    token,
+                    token_floor: client.token_floor,
+                }));
             }
-            Action::RunOut(node) => state.nodes[node].run_out(),
-            Action::Forget(node) => {
-                state.nodes[node].forget();
-                state.forgot = true;
+            Action::ExpireLease(node) => state.nodes[node].expire_lease(),
+            Action::LoseData(node) => {
+                state.nodes[node].lose_data();
+                state.has_lost_data = true;
             }
         }
         state.nodes.sort();
@@ -173,14 +187,14 @@ impl Model for System {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(TOKENS, |_, state: &State| state.is_in_order()),
-            Property::always(LEFT_OVER, |_, state: &State| state.is_looked_after()),
+            Property::always(TOKEN_ORDER_PROPERTY, |_, state: &State| state.tokens_are_in_order()),
+            Property::always(NO_LEAK_PROPERTY, |_, state: &State| state.has_no_leaked_lease()),
             Property::sometimes("two clients have it one after the other", |_, state: &State| {
-                state.told.len() > 1
+                state.successes.len() > 1
             }),
             Property::sometimes("a second token is written back", |_, state: &State| {
-                let is_writing = |client: &Client| matches!(client.phase, Phase::Writing { .. });
-                !state.told.is_empty() && state.clients.iter().any(is_writing)
+                let is_writing = |client: &Client| matches!(client.phase, Phase::WritingBack { .. });
+                !state.successes.is_empty() && state.clients.iter().any(is_writing)
             }),
         ]
     }

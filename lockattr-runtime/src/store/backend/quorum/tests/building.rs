@@ -1,7 +1,7 @@
 use super::*;
 use crate::{LockError, Locker};
 
-fn refusal(result: Result<Quorum, LockError>) -> String {
+fn setup_error(result: Result<Quorum, LockError>) -> String {
     match result {
         Err(LockError::Setup { reason }) => reason,
         other => panic!("{other:?}"),
@@ -9,10 +9,10 @@ fn refusal(result: Result<Quorum, LockError>) -> String {
 }
 
 #[test]
-fn it_takes_an_odd_number_of_at_least_three() {
+fn a_quorum_needs_an_odd_number_of_at_least_three_stores() {
     for count in [0, 1, 2, 4, 6] {
         let result = Quorum::new((0..count).map(|_| MemoryStore::new()));
-        assert!(refusal(result).contains(&format!("but has {count}")));
+        assert!(setup_error(result).contains(&format!("but has {count}")));
     }
     for count in [3, 5, 7] {
         assert!(Quorum::new((0..count).map(|_| MemoryStore::new())).is_ok());
@@ -20,20 +20,20 @@ fn it_takes_an_odd_number_of_at_least_three() {
 }
 
 #[test]
-fn a_store_that_cannot_do_its_part_is_refused() {
+fn a_store_that_lacks_a_required_feature_is_rejected() {
     for (feature, word) in [(Feature::TokenFloor, "floor"), (Feature::OneStep, "one step")] {
-        let stores: [Stand; 3] = std::array::from_fn(|_| FaultStore::new(MemoryStore::new()));
+        let stores: [FaultyNode; 3] = std::array::from_fn(|_| FaultStore::new(MemoryStore::new()));
         stores[1].faults().hide(feature);
-        let why = refusal(Quorum::new(stores));
+        let why = setup_error(Quorum::new(stores));
         assert!(why.contains("store 2 of the quorum (memory)") && why.contains(word), "{why}");
     }
     let three = || Quorum::new([(); 3].map(|()| MemoryStore::new())).unwrap();
-    assert!(refusal(Quorum::new([three(), three(), three()])).contains("one step"));
+    assert!(setup_error(Quorum::new([three(), three(), three()])).contains("one step"));
 }
 
 #[test]
-fn what_it_can_do_depends_on_all() {
-    let stores: [Stand; 3] = std::array::from_fn(|_| FaultStore::new(MemoryStore::new()));
+fn a_feature_is_supported_only_if_all_nodes_support_it() {
+    let stores: [FaultyNode; 3] = std::array::from_fn(|_| FaultStore::new(MemoryStore::new()));
     let quorum = Quorum::new(stores.clone()).unwrap();
     assert!(quorum.supports(Feature::Keep) && quorum.supports(Feature::TokenBlocks));
     assert!(!quorum.supports(Feature::OncePer) && !quorum.supports(Feature::OneStep));
@@ -42,7 +42,7 @@ fn what_it_can_do_depends_on_all() {
 }
 
 #[tokio::test]
-async fn it_is_made_of_a_list_of_urls() {
+async fn a_quorum_connects_from_a_list_of_urls() {
     let locker = Locker::connect("quorum:memory: memory:\n memory:").await.unwrap();
     assert!(locker.lock("k").acquire().await.unwrap().is_held());
     assert!(Quorum::connect(["memory:"; 3]).await.is_ok());
@@ -64,21 +64,21 @@ async fn it_is_made_of_a_list_of_urls() {
 async fn a_server_that_is_down_does_not_keep_the_others_from_being_used() {
     // Nothing listens on port 1.
     let quorum = Quorum::connect(["memory:", "redis://:hunter2@127.0.0.1:1", "memory:"]).await.unwrap();
-    take(&quorum, &lease("k")).await;
+    expect_grant(&quorum, &lease("k")).await;
     let audit = quorum.audit().await.unwrap();
     let texts = format!("{:?}", audit.findings);
     assert!(texts.contains("store 2 of the quorum (redis) could not be audited"), "{texts}");
     assert!(!texts.contains("hunter2"), "{texts}");
 
     let twice = ["memory:", "redis://:hunter2@127.0.0.1:1", "redis://:hunter2@127.0.0.1:1"];
-    let why = refusal(Quorum::connect(twice).await);
+    let why = setup_error(Quorum::connect(twice).await);
     assert!(why.contains("number 3") && why.contains("twice") && !why.contains("hunter2"), "{why}");
     let wrong = Quorum::connect(["memory:", "redis://:hunter2@host:port", "memory:"]).await;
-    assert!(!refusal(wrong).contains("hunter2"));
+    assert!(!setup_error(wrong).contains("hunter2"));
 }
 
 #[tokio::test]
-async fn an_audit_promises_no_more_than_a_majority_can_and_than_its_weakest() {
+async fn the_audit_level_is_capped_at_p1() {
     let quorum = Quorum::new([(); 3].map(|()| MemoryStore::new())).unwrap();
     assert_eq!(quorum.audit().await.unwrap().level, Level::P1);
 }

@@ -3,120 +3,120 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_have_it_with_one_token_until_it_is_given_back() {
-    let fixture = Five::with_clocks([0, 3, 1, 0, 2]);
+async fn all_nodes_hold_the_lease_with_one_token_until_it_is_released() {
+    let fixture = FiveNodes::with_clocks([0, 3, 1, 0, 2]);
     let (quorum, lease) = (fixture.quorum(), lease("k"));
-    let token = take(&quorum, &lease).await;
-    assert_eq!(fixture.holding("k").await, [0, 1, 2, 3, 4]);
+    let token = expect_grant(&quorum, &lease).await;
+    assert_eq!(fixture.nodes_holding("k").await, [0, 1, 2, 3, 4]);
     for node in 0..NODES {
         assert_eq!(fixture.token(node, "k").await, token);
     }
-    assert_eq!(take(&quorum, &lease).await, token, "a repeat gives the same");
-    assert!(is_taken(&quorum, "k").await);
+    assert_eq!(expect_grant(&quorum, &lease).await, token, "a repeat gives the same");
+    assert!(is_held(&quorum, "k").await);
     assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released);
     assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::AlreadyReleased);
-    assert_eq!(fixture.holding("k").await, [0; 0]);
+    assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn tokens_grow_from_one_majority_to_another() {
     // The first node's clock is an hour ahead, so its tokens are the largest. Later this node is gone.
-    let fixture = Five::with_clocks([3600, 0, 1, 2, 3]);
+    let fixture = FiveNodes::with_clocks([3600, 0, 1, 2, 3]);
     let (quorum, first) = (fixture.quorum(), lease("k"));
-    fixture.all_go(&[3, 4], Fault::Refuse);
-    let token = take(&quorum, &first).await;
+    fixture.inject_fault(&[3, 4], Fault::Refuse);
+    let token = expect_grant(&quorum, &first).await;
     quorum.release(&first, None).await.unwrap();
     fixture.heal();
-    fixture.all_go(&[0], Fault::Refuse);
+    fixture.inject_fault(&[0], Fault::Refuse);
     // A node that did not see the first grant gives a smaller token by itself.
-    assert!(take(fixture.nodes[3].inner(), &lease("other")).await < token);
-    let next = take(&quorum, &lease("k")).await;
+    assert!(expect_grant(fixture.nodes[3].inner(), &lease("other")).await < token);
+    let next = expect_grant(&quorum, &lease("k")).await;
     assert!(next > token, "{next} after {token}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_token_that_did_not_get_to_a_majority_is_not_given_out() {
-    let fixture = Five::with_clocks([3600, 1, 2, 3, 4]);
+    let fixture = FiveNodes::with_clocks([3600, 1, 2, 3, 4]);
     let (quorum, first) = (fixture.quorum(), lease("k"));
     for node in &fixture.nodes[2..] {
         node.faults().once(Verb::Renew, Fault::LoseRequest);
     }
     let error = quorum.acquire(&first).await.expect_err("two have its token");
     assert!(error.is_unknown());
-    assert_eq!(fixture.holding("k").await, [0; 0], "it was given back");
-    take(&quorum, &lease("k")).await;
+    assert_eq!(fixture.nodes_holding("k").await, [0; 0], "it was given back");
+    expect_grant(&quorum, &lease("k")).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeat_gives_no_more_time() {
-    let fixture = Five::with_clocks([9, 3, 0, 1, 2]);
+async fn a_repeated_acquire_does_not_extend_the_lease() {
+    let fixture = FiveNodes::with_clocks([9, 3, 0, 1, 2]);
     let (quorum, lease) = (fixture.quorum(), lease("k"));
-    take(&quorum, &lease).await;
-    tokio::time::sleep(LONG / 2).await;
-    let longer = Lease { ttl: LONG * 10, ..lease.clone() };
+    expect_grant(&quorum, &lease).await;
+    tokio::time::sleep(LONG_TTL / 2).await;
+    let longer = Lease { ttl: LONG_TTL * 10, ..lease.clone() };
     let Ok(Acquired::Granted { remaining, .. }) = quorum.acquire(&longer).await else { panic!("it is live") };
-    assert!(remaining <= LONG / 2);
-    tokio::time::sleep(LONG / 2).await;
-    assert_eq!(fixture.holding("k").await, [0; 0]);
+    assert!(remaining <= LONG_TTL / 2);
+    tokio::time::sleep(LONG_TTL / 2).await;
+    assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_spent_on_asking_is_taken_off() {
-    let fixture = Five::new();
-    fixture.all_go(&[0, 1], Fault::Hang);
-    fixture.nodes[2].faults().once(Verb::Renew, Fault::LateAnswer(LIMIT / 2));
+async fn request_latency_is_subtracted_from_the_remaining_time() {
+    let fixture = FiveNodes::new();
+    fixture.inject_fault(&[0, 1], Fault::Hang);
+    fixture.nodes[2].faults().once(Verb::Renew, Fault::LateAnswer(STRAGGLER_TIMEOUT / 2));
     let Ok(Acquired::Granted { remaining, .. }) = fixture.quorum().acquire(&lease("k")).await else {
         panic!("three are enough")
     };
-    assert!(remaining + LIMIT / 2 <= LONG, "{remaining:?}");
+    assert!(remaining + STRAGGLER_TIMEOUT / 2 <= LONG_TTL, "{remaining:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_is_given_back_and_its_owner_is_over() {
-    let fixture = Five::with_clocks([1, 2, 3, 4, 5]);
+async fn a_minority_grant_is_released_and_its_owner_is_spent() {
+    let fixture = FiveNodes::with_clocks([1, 2, 3, 4, 5]);
     let quorum = fixture.quorum();
     // Two other owners have two nodes each, as can happen when they ask at the same time.
     for (node, owner) in [(0, "a"), (1, "a"), (2, "b"), (3, "b")] {
         let mut other = lease("k");
         other.holder = Arc::new(crate::lease::Holder::new("host", 1, owner));
-        take(fixture.nodes[node].inner(), &other).await;
+        expect_grant(fixture.nodes[node].inner(), &other).await;
     }
     let mine = lease("k");
     assert!(matches!(quorum.acquire(&mine).await, Ok(Acquired::Taken { .. })));
-    assert_eq!(fixture.holding("k").await, [0, 1, 2, 3]);
+    assert_eq!(fixture.nodes_holding("k").await, [0, 1, 2, 3]);
     assert_eq!(quorum.acquire(&mine).await.unwrap(), Acquired::Spent);
     assert_eq!(quorum.inspect("k").await.unwrap().expect("there are records").state, RecordState::Free);
 }
 
 #[tokio::test(start_paused = true)]
-async fn force_reaches_the_nodes_that_the_token_did_not() {
-    let fixture = Five::with_clocks([3600, 1, 2, 3, 4]);
+async fn force_release_frees_nodes_that_missed_the_write_back() {
+    let fixture = FiveNodes::with_clocks([3600, 1, 2, 3, 4]);
     let (quorum, stuck) = (fixture.quorum(), lease("k"));
     fixture.nodes[4].faults().once(Verb::Renew, Fault::LoseRequest);
-    let token = take(&quorum, &stuck).await;
+    let token = expect_grant(&quorum, &stuck).await;
     assert!(fixture.token(4, "k").await < token);
     for wrong in [token.get() - 1, token.get() + 1] {
         let response = quorum.force_release("k", FencingToken::new(wrong)).await.unwrap();
         assert_eq!(response, Forced::Changed);
     }
-    assert_eq!(fixture.holding("k").await.len(), NODES);
-    fixture.all_go(&[3], Fault::Refuse);
+    assert_eq!(fixture.nodes_holding("k").await.len(), NODES);
+    fixture.inject_fault(&[3], Fault::Refuse);
     assert_eq!(quorum.force_release("k", token).await.unwrap(), Forced::Released);
-    assert_eq!(fixture.holding("k").await, [3]);
+    assert_eq!(fixture.nodes_holding("k").await, [3]);
     fixture.heal();
     assert_eq!(quorum.renew(&stuck).await.unwrap(), Renewed::Lost);
-    assert!(take(&quorum, &lease("k")).await > token);
+    assert!(expect_grant(&quorum, &lease("k")).await > token);
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_are_what_a_majority_has() {
-    let fixture = Five::new();
+async fn list_returns_only_keys_held_on_a_majority() {
+    let fixture = FiveNodes::new();
     let quorum = fixture.quorum();
     for number in 0..7 {
-        take(&quorum, &lease(&format!("k{number}"))).await;
-        take(fixture.nodes[number % NODES].inner(), &lease(&format!("k{number}-orphan"))).await;
+        expect_grant(&quorum, &lease(&format!("k{number}"))).await;
+        expect_grant(fixture.nodes[number % NODES].inner(), &lease(&format!("k{number}-orphan"))).await;
     }
-    fixture.all_go(&[1, 3], Fault::Refuse);
+    fixture.inject_fault(&[1, 3], Fault::Refuse);
     let mut after = None;
     for wanted in [vec!["k0", "k1", "k2"], vec!["k3", "k4", "k5"], vec!["k6"]] {
         let page = quorum.list("k", after.as_deref(), 3).await.unwrap();

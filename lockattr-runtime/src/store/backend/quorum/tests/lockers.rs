@@ -4,17 +4,17 @@ use super::*;
 use crate::lease::Holder;
 use crate::{LockError, Locker};
 
-fn locker(fixture: &Five) -> Locker {
+fn locker(fixture: &FiveNodes) -> Locker {
     Locker::simulated(fixture.quorum(), &fixture.machine)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_outlives_its_leases_and_a_minority() {
-    let fixture = Five::new();
+async fn a_lock_is_renewed_while_a_minority_is_down() {
+    let fixture = FiveNodes::new();
     let (locker, other) = (locker(&fixture), locker(&fixture));
     let guard = locker.lock("k").expires(Duration::from_secs(3)).acquire().await.unwrap();
-    fixture.all_go(&[2], Fault::Refuse);
-    fixture.all_go(&[4], Fault::Hang);
+    fixture.inject_fault(&[2], Fault::Refuse);
+    fixture.inject_fault(&[4], Fault::Hang);
     for _ in 0..30 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(guard.is_held());
@@ -25,11 +25,11 @@ async fn a_lock_outlives_its_leases_and_a_minority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_majority_the_store_has_failed_and_nobody_is_busy() {
+async fn no_majority_is_a_store_error_not_busy() {
     for fault in [Fault::Refuse, Fault::LoseRequest, Fault::Hang] {
-        let fixture = Five::new();
+        let fixture = FiveNodes::new();
         let holder = locker(&fixture).lock("held").acquire().await.unwrap();
-        fixture.all_go(&[0, 1, 2], fault);
+        fixture.inject_fault(&[0, 1, 2], fault);
         for key in ["k", "held"] {
             for wait in [Duration::ZERO, Duration::from_secs(5)] {
                 let error =
@@ -39,7 +39,7 @@ async fn without_a_majority_the_store_has_failed_and_nobody_is_busy() {
         }
         fixture.heal();
         holder.release().await.unwrap();
-        tokio::time::sleep(LONG).await;
+        tokio::time::sleep(LONG_TTL).await;
         assert!(locker(&fixture).lock("k").try_acquire().await.unwrap().is_some());
     }
 }
@@ -47,7 +47,7 @@ async fn without_a_majority_the_store_has_failed_and_nobody_is_busy() {
 /// Redis rejects a lock delay that is longer than its retention. Only reconfiguration can change that.
 #[cfg(feature = "redis")]
 #[tokio::test]
-async fn a_majority_that_refuses_for_good_ends_the_wait() {
+async fn a_permanent_rejection_by_a_majority_ends_the_wait() {
     use crate::store::RedisStore;
     let client = redis::Client::open("redis+unix:///no/such/socket").unwrap();
     for refusing in [2, 3] {
@@ -67,37 +67,37 @@ async fn a_majority_that_refuses_for_good_ends_the_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_draws_a_new_owner_each_time_its_vote_was_split() {
-    let fixture = Five::new();
+    let fixture = FiveNodes::new();
     // Another contender died while it held three of the nodes, and its leases last longer than a dozen
     // attempts.
     let mut orphan = Lease { ttl: Duration::from_secs(8), ..lease("k") };
     orphan.holder = Arc::new(Holder::new("elsewhere", 1, "crashed"));
     for node in &fixture.nodes[1..4] {
-        take(node.inner(), &orphan).await;
+        expect_grant(node.inner(), &orphan).await;
     }
     let guard = locker(&fixture).lock("k").wait(Duration::from_secs(20)).acquire().await.unwrap();
     assert!(guard.is_held());
     assert!(fixture.nodes[0].faults().calls(Verb::Acquire) > 6);
-    assert_eq!(fixture.holding("k").await, [0, 1, 2, 3, 4]);
+    assert_eq!(fixture.nodes_holding("k").await, [0, 1, 2, 3, 4]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_comes_late_does_not_end_what_the_next_attempt_got() {
-    let fixture = Five::new();
+async fn a_late_response_does_not_release_the_lease_of_the_next_attempt() {
+    let fixture = FiveNodes::new();
     for node in &fixture.nodes[..3] {
-        node.faults().once(Verb::Acquire, Fault::LateRequest(LATE));
+        node.faults().once(Verb::Acquire, Fault::LateRequest(LATE_DELAY));
     }
     let guard = locker(&fixture).lock("k").acquire().await.unwrap();
-    tokio::time::sleep(LATE * 3).await;
+    tokio::time::sleep(LATE_DELAY * 3).await;
     assert!(guard.is_held());
-    assert_eq!(fixture.holding("k").await, [0, 1, 2, 3, 4]);
+    assert_eq!(fixture.nodes_holding("k").await, [0, 1, 2, 3, 4]);
     guard.release().await.unwrap();
-    assert_eq!(fixture.holding("k").await, [0; 0]);
+    assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_guard_of_a_majority_that_forgot_is_lost() {
-    let fixture = Five::new();
+async fn a_lock_is_lost_when_a_majority_loses_its_data() {
+    let fixture = FiveNodes::new();
     let guard = locker(&fixture).lock("k").expires(Duration::from_secs(3)).acquire().await.unwrap();
     for node in &fixture.nodes[..3] {
         node.inner().forget_all();

@@ -13,21 +13,21 @@ mod granting;
 mod lockers;
 
 const NODES: usize = 5;
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TTL: Duration = Duration::from_secs(60);
 /// How long the quorum waits for a minority.
-const LIMIT: Duration = Duration::from_millis(50);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(50);
 /// A response after this delay is too late.
-const LATE: Duration = Duration::from_secs(3);
+const LATE_DELAY: Duration = Duration::from_secs(3);
 
-type Stand = FaultStore<MemoryStore>;
+type FaultyNode = FaultStore<MemoryStore>;
 
 /// The stores below a quorum. A test can open several quorums on them.
-struct Five {
-    nodes: Vec<Stand>,
+struct FiveNodes {
+    nodes: Vec<FaultyNode>,
     machine: SimMachine,
 }
 
-impl Five {
+impl FiveNodes {
     fn new() -> Self {
         Self::with_clocks([0; NODES])
     }
@@ -50,7 +50,7 @@ impl Five {
     }
 
     /// Makes every request to these nodes fail with `fault`.
-    fn all_go(&self, nodes: &[usize], fault: Fault) {
+    fn inject_fault(&self, nodes: &[usize], fault: Fault) {
         for node in nodes {
             self.nodes[*node].faults().cut_with(fault);
         }
@@ -63,7 +63,7 @@ impl Five {
     }
 
     /// The nodes on which anybody holds the key.
-    async fn holding(&self, key: &str) -> Vec<usize> {
+    async fn nodes_holding(&self, key: &str) -> Vec<usize> {
         let mut holding = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
             let record = node.inner().inspect(key).await.expect("it answers");
@@ -80,16 +80,16 @@ impl Five {
 }
 
 fn lease(key: &str) -> Lease {
-    Lease::new(key, Owner::random(), LONG)
+    Lease::new(key, Owner::random(), LONG_TTL)
 }
 
-async fn take(store: &impl Store, lease: &Lease) -> FencingToken {
+async fn expect_grant(store: &impl Store, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
         other => panic!("it must be granted, but: {other:?}"),
     }
 }
 
-async fn is_taken(store: &impl Store, key: &str) -> bool {
+async fn is_held(store: &impl Store, key: &str) -> bool {
     matches!(store.acquire(&lease(key)).await.expect("it answers"), Acquired::Taken { .. })
 }
