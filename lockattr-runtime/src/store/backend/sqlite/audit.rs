@@ -1,14 +1,14 @@
 //! What a SQLite file guarantees, and what puts that at risk.
 
 use super::connection::file::{File, Handle, pragma};
-use super::connection::path::{is_inspectable, is_mounted, network};
+use super::connection::path::{is_mount_inspectable, is_mount_point, network_file_system};
 use super::error;
-use super::records::{self, Here};
+use super::records::{self, BootClock};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
 /// Why SQLite is outdated, and how to upgrade it.
-const UPGRADE: &str = if cfg!(feature = "sqlite") {
+const UPGRADE_ADVICE: &str = if cfg!(feature = "sqlite") {
     "it is bundled with `libsqlite3-sys`, which `Cargo.lock` or another dependency (such as sqlx 0.8 or an older rusqlite) \
      keeps below 0.37: run `cargo update libsqlite3-sys`, and if that changes nothing, upgrade the crate that \
      `cargo tree --invert libsqlite3-sys` or `Cargo.lock` shows to depend on it"
@@ -19,13 +19,17 @@ const UPGRADE: &str = if cfg!(feature = "sqlite") {
 
 impl File {
     /// Reports what the file system, SQLite and the connection's settings guarantee.
-    pub(super) async fn audit(&self, handle: &mut Handle, clock: &Here<'_>) -> Result<Audit, StoreError> {
+    pub(super) async fn audit(
+        &self,
+        handle: &mut Handle,
+        clock: &BootClock<'_>,
+    ) -> Result<Audit, StoreError> {
         let sqlite = &mut handle.sqlite;
         let mode: String = sqlx::query_scalar("pragma journal_mode")
             .fetch_one(&mut *sqlite)
             .await
-            .map_err(error::nothing_done)?;
-        let synchronous = pragma(sqlite, "pragma synchronous").await.map_err(error::nothing_done)?;
+            .map_err(error::no_effect)?;
+        let synchronous = pragma(sqlite, "pragma synchronous").await.map_err(error::no_effect)?;
         let mut findings = vec![Finding::new(
             Level::P2,
             format!(
@@ -33,13 +37,13 @@ impl File {
                 self.path.display()
             ),
         )];
-        if let Some(kind) = network(&self.path) {
+        if let Some(kind) = network_file_system(&self.path) {
             findings.push(Finding::new(
                 Level::None,
                 format!("its file system ({kind}) is shared between machines, and SQLite's locks do not hold there"),
             ));
         }
-        if is_mounted(&self.path) {
+        if is_mount_point(&self.path) {
             findings.push(Finding::new(
                 Level::None,
                 "it is mounted by itself: containers do not share the files beside it, so each may lock the same key; mount its \
@@ -55,12 +59,12 @@ impl File {
         let version: String = sqlx::query_scalar("select sqlite_version()")
             .fetch_one(&mut *sqlite)
             .await
-            .map_err(error::nothing_done)?;
-        if !is_sound(&version) {
+            .map_err(error::no_effect)?;
+        if !has_wal_reset_fix(&version) {
             findings.push(Finding::new(
                 Level::None,
                 format!(
-                    "SQLite {version} can corrupt a file that several processes write, which 3.51.3 fixes; {UPGRADE}"
+                    "SQLite {version} can corrupt a file that several processes write, which 3.51.3 fixes; {UPGRADE_ADVICE}"
                 ),
             ));
         }
@@ -71,7 +75,7 @@ impl File {
                  the wall clock, or another machine, where SQLite's locks do not hold; use a store with a server",
             ));
         }
-        if !is_inspectable(&self.path) {
+        if !is_mount_inspectable(&self.path) {
             findings.push(Finding::new(
                 Level::P2,
                 "the file's mount was not checked, because this system does not report it; keep it on a local file system, and \
@@ -84,7 +88,7 @@ impl File {
 }
 
 /// Whether this version of SQLite has the fix for "The WAL-Reset Bug" (sqlite.org, "Write-Ahead Logging").
-fn is_sound(version: &str) -> bool {
+fn has_wal_reset_fix(version: &str) -> bool {
     let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0_u32));
     let mut next = || numbers.next().unwrap_or_default();
     (next(), next(), next()) >= (3, 51, 3)
@@ -95,12 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_that_may_damage_the_file_are_known() {
+    fn versions_with_the_wal_reset_bug_are_detected() {
         for fixed in ["3.51.3", "3.52.0", "4.0.0"] {
-            assert!(is_sound(fixed), "{fixed}");
+            assert!(has_wal_reset_fix(fixed), "{fixed}");
         }
         for other in ["3.51.2", "3.46.1", "3.7.0"] {
-            assert!(!is_sound(other), "{other}");
+            assert!(!has_wal_reset_fix(other), "{other}");
         }
     }
 }

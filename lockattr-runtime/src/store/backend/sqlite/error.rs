@@ -16,7 +16,7 @@ pub(super) const NOTADB: i64 = 26;
 
 /// Classifies an error before the commit. It has no effect, because closing the connection rolls back.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn nothing_done(error: sqlx::Error) -> StoreError {
+pub(super) fn no_effect(error: sqlx::Error) -> StoreError {
     let rejected = StoreError::refused(error.to_string())
         .not_retryable_if(matches!(code(&error), Some(READONLY | CORRUPT | NOTADB)));
     // The table is missing or has a different schema.
@@ -30,7 +30,7 @@ pub(super) fn is_busy(error: &sqlx::Error) -> bool {
 
 /// Classifies an error during or after a commit, whose outcome may be unknown.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn perhaps_done(error: sqlx::Error) -> StoreError {
+pub(super) fn commit_error(error: sqlx::Error) -> StoreError {
     match code(&error) {
         Some(READONLY) => StoreError::refused(error.to_string()).not_retryable(),
         Some(BUSY | LOCKED | FULL | CONSTRAINT) => StoreError::refused(error.to_string()),

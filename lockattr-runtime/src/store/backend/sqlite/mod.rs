@@ -108,15 +108,18 @@ impl SqliteStore {
     }
 
     /// Runs `rule` on the records of `keys` in one transaction, after the requests before it.
-    async fn step<T: Send + 'static, N: IntoIterator<Item = Event>>(
+    async fn apply_rule<T: Send + 'static, N: IntoIterator<Item = Event>>(
         &self,
         priority: Priority,
         keys: Vec<Arc<str>>,
         durable: bool,
         rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.on_keeper(priority, |connection| async move { connection.step(&keys, durable, rule).await })
-            .await
+        self.on_keeper(
+            priority,
+            |connection| async move { connection.apply_rule(&keys, durable, rule).await },
+        )
+        .await
     }
 }
 
@@ -148,14 +151,14 @@ impl Store for SqliteStore {
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let (lease, connection) = (lease.clone(), Arc::clone(&self.0));
         let durable = lease.once_per.is_some();
-        self.step(
+        self.apply_rule(
             Priority::Acquisition(lease.owner),
             vec![Arc::clone(&lease.key)],
             durable,
             move |records, at| {
                 let result = step(&mut records[0], Acquire(&lease), at)?;
                 if let Acquired::Taken { .. } = result.0 {
-                    connection.refused.note(&lease);
+                    connection.watched_keys.insert(&lease);
                 }
                 Ok(result)
             },
@@ -170,7 +173,7 @@ impl Store for SqliteStore {
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
         self.on_keeper(waitlist::priority(&lease, request), |connection| async move {
-            connection.refused.note(&lease);
+            connection.watched_keys.insert(&lease);
             let keys = [Arc::clone(&lease.key), waitlist::record_key(&lease.key).into()];
             // Most polls change nothing, and must not compete with the holder for the write lock.
             let lock = connection.read(&keys[0]).await?.unwrap_or_default();
@@ -183,7 +186,7 @@ impl Store for SqliteStore {
             let update = |lists: &mut [RecordData], at| {
                 Ok((waitlist::step(&lock, &mut lists[0], &lease, request, at), None))
             };
-            connection.step(&keys[1..], false, update).await
+            connection.apply_rule(&keys[1..], false, update).await
         })
         .await
     }
@@ -192,14 +195,16 @@ impl Store for SqliteStore {
         let lease = lease.clone();
         self.on_keeper(Priority::Renewal, |connection| async move {
             let keys = [Arc::clone(&lease.key)];
-            connection.step(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at)).await
+            connection
+                .apply_rule(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at))
+                .await
         })
         .await
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let lease = lease.clone();
-        self.step(
+        self.apply_rule(
             Priority::Release(lease.owner),
             vec![Arc::clone(&lease.key)],
             keep.is_some() || lease.is_unused,
@@ -213,10 +218,10 @@ impl Store for SqliteStore {
         let work = async move {
             let durable = leases.iter().any(|lease| lease.once_per.is_some());
             let connection = Arc::clone(&store.0);
-            let step = store.step(priority, keys(&leases), durable, move |records, at| {
+            let step = store.apply_rule(priority, keys(&leases), durable, move |records, at| {
                 let result = ops::acquire_many(records, &leases, at)?;
                 if let AcquiredMany::Taken { index, .. } = result.0 {
-                    connection.refused.note(&leases[index]);
+                    connection.watched_keys.insert(&leases[index]);
                 }
                 Ok(result)
             });
@@ -231,9 +236,12 @@ impl Store for SqliteStore {
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
         let leases = leases.to_vec();
-        self.step(Priority::Release(owner(&leases)), keys(&leases), keep.is_some(), move |records, at| {
-            ops::release_many(records, &leases, keep, at)
-        })
+        self.apply_rule(
+            Priority::Release(owner(&leases)),
+            keys(&leases),
+            keep.is_some(),
+            move |records, at| ops::release_many(records, &leases, keep, at),
+        )
         .await
     }
 
@@ -248,26 +256,26 @@ impl Store for SqliteStore {
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
         self.on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.handle().await?;
+            let (mut slot, mut handle) = connection.take_handle().await?;
             let mut records = Vec::new();
             while records.len() < limit {
                 let wanted = limit - records.len();
-                let rows = records::page(&mut handle.sqlite, &prefix, after.as_deref(), wanted).await?;
-                let clock = connection.here();
+                let rows = records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), wanted).await?;
+                let clock = connection.boot_clock();
                 let entries = rows.into_entries(&clock)?;
                 let was_last = entries.len() < wanted;
                 after = entries.last_key_value().map(|(key, _)| key.to_string());
                 records.extend(
                     entries
                         .into_iter()
-                        .map(|(key, entry)| entry.to_record(key, clock.at))
+                        .map(|(key, entry)| entry.to_record(key, clock.time))
                         .filter(|record| record.state != RecordState::Free),
                 );
                 if was_last {
                     break;
                 }
             }
-            connection.put_back(&mut slot, handle)?;
+            connection.return_handle(&mut slot, handle)?;
             Ok(records)
         })
         .await
@@ -275,14 +283,14 @@ impl Store for SqliteStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.step(Priority::Other, vec![Arc::clone(&key)], false, move |records, at| {
+        self.apply_rule(Priority::Other, vec![Arc::clone(&key)], false, move |records, at| {
             step(&mut records[0], ForceRelease(&key, token), at)
         })
         .await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.step(Priority::Other, vec![key.into()], true, move |records, at| {
+        self.apply_rule(Priority::Other, vec![key.into()], true, move |records, at| {
             step(&mut records[0], Reopen(token), at)
         })
         .await
@@ -290,9 +298,10 @@ impl Store for SqliteStore {
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         self.on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.handle().await?;
-            let removed = records::collect(&mut handle.sqlite, &connection.here(), retention, limit).await?;
-            connection.put_back(&mut slot, handle)?;
+            let (mut slot, mut handle) = connection.take_handle().await?;
+            let removed =
+                records::collect(&mut handle.sqlite, &connection.boot_clock(), retention, limit).await?;
+            connection.return_handle(&mut slot, handle)?;
             Ok(removed)
         })
         .await
@@ -308,9 +317,9 @@ impl Store for SqliteStore {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         self.on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.handle().await?;
-            let audit = connection.file.audit(&mut handle, &connection.here()).await?;
-            connection.put_back(&mut slot, handle)?;
+            let (mut slot, mut handle) = connection.take_handle().await?;
+            let audit = connection.file.audit(&mut handle, &connection.boot_clock()).await?;
+            connection.return_handle(&mut slot, handle)?;
             Ok(audit)
         })
         .await

@@ -8,9 +8,9 @@ use std::time::Duration;
 use sqlx::sqlite::SqlitePool;
 use tokio::sync::Mutex;
 
-use super::connection::file::{Closed, File};
-use super::connection::path::look_at_mount;
-use super::watch::Refused;
+use super::connection::file::{File, OpenError};
+use super::connection::path::warn_if_mount_point;
+use super::watch::WatchedKeys;
 use super::{Connection, LIMITS, SqliteStore};
 use crate::error::{LockError, Step};
 use crate::rt::keeper::Keeper;
@@ -21,7 +21,7 @@ use crate::store::support::listener::Listener;
 use crate::time::Moment;
 
 /// The ID of the first process that used SQLite, or zero.
-static FIRST_USED_IN: AtomicU32 = AtomicU32::new(0);
+static FIRST_USER_PID: AtomicU32 = AtomicU32::new(0);
 
 /// Options for opening a [`SqliteStore`].
 ///
@@ -113,8 +113,8 @@ impl SqliteOptions {
     pub async fn open(self, path: impl AsRef<Path>) -> Result<SqliteStore, LockError> {
         let path = path.as_ref();
         self.open_checked(path).await.map_err(|error| match error {
-            Closed::Unfit(reason) | Closed::Foreign(reason) => LockError::Setup { reason },
-            Closed::Locked(_) => {
+            OpenError::Unusable(reason) | OpenError::NotLockDatabase(reason) => LockError::Setup { reason },
+            OpenError::Locked(_) => {
                 LockError::store_error(&path.display().to_string(), Step::Connect, "sqlite", error.into())
             }
         })
@@ -136,14 +136,14 @@ impl SqliteOptions {
                           `SqliteStore::open` with a path instead";
             return Err(LockError::Setup { reason: reason.to_owned() });
         }
-        look_at_mount(Path::new(name));
+        warn_if_mount_point(Path::new(name));
         let mut path = name.to_owned();
         path.push(".locks");
         self.open(path).await
     }
 
-    async fn open_checked(self, path: &Path) -> Result<SqliteStore, Closed> {
-        refuse_in_fork(&FIRST_USED_IN, std::process::id())?;
+    async fn open_checked(self, path: &Path) -> Result<SqliteStore, OpenError> {
+        check_not_forked(&FIRST_USER_PID, std::process::id())?;
         let file = File::new(path, self.allow_network_file_system)?;
         let boot = match self.boot {
             Some(boot) => boot,
@@ -156,15 +156,15 @@ impl SqliteOptions {
             .spawn(async move { file.open(busy_timeout).await.map(|handle| (file, handle)) })
             .await
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
-        look_at_mount(&file.path);
+        warn_if_mount_point(&file.path);
         Ok(SqliteStore(Arc::new(Connection {
             file,
             clock: self.clock,
-            boot,
-            patience: busy_timeout,
+            boot_id: boot,
+            busy_timeout,
             handle: Mutex::new(Some(handle)),
             dispatcher: Dispatcher::new(LIMITS),
-            refused: Refused::default(),
+            watched_keys: WatchedKeys::default(),
             listener: Listener::default(),
         })))
     }
@@ -172,7 +172,7 @@ impl SqliteOptions {
 
 /// SQLite tracks its process's file locks in memory. A forked child inherits that state but not the locks (sqlite.org,
 /// "How To Corrupt An SQLite Database File").
-fn refuse_in_fork(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
+fn check_not_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
     match first_used_in.compare_exchange(0, pid, Ordering::Relaxed, Ordering::Relaxed) {
         Err(first) if first != pid => Err(
             "this process was forked after its parent opened a SQLite store, which breaks SQLite's locking; fork first, \
@@ -187,7 +187,9 @@ fn refuse_in_fork(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
 fn boot_id() -> Result<Box<str>, String> {
     const ID: &str = "/proc/sys/kernel/random/boot_id";
     // A time namespace shifts the boot clock. Its processes would disagree with others on every expiry.
-    if std::fs::read_to_string("/proc/self/timens_offsets").is_ok_and(|offsets| is_shifted(&offsets)) {
+    if std::fs::read_to_string("/proc/self/timens_offsets")
+        .is_ok_and(|offsets| has_boot_clock_offset(&offsets))
+    {
         return Err(
             "this process's time namespace offsets the boot clock, so processes would disagree on lease expiry; run it \
              outside the namespace, or use another store"
@@ -208,7 +210,7 @@ fn boot_id() -> Result<Box<str>, String> {
 
 /// Whether `/proc/self/timens_offsets` (`time_namespaces(7)`) shifts the boot clock.
 #[cfg(target_os = "linux")]
-fn is_shifted(offsets: &str) -> bool {
+fn has_boot_clock_offset(offsets: &str) -> bool {
     offsets
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("boottime"))
@@ -220,18 +222,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_fork_of_a_process_that_has_used_sqlite_is_refused() {
+    fn only_a_fork_of_a_process_that_has_used_sqlite_is_rejected() {
         let first_used_in = AtomicU32::new(0);
-        assert!(refuse_in_fork(&first_used_in, 7).is_ok() && refuse_in_fork(&first_used_in, 7).is_ok());
-        assert!(refuse_in_fork(&first_used_in, 8).is_err_and(|reason| reason.contains("fork first")));
+        assert!(check_not_forked(&first_used_in, 7).is_ok() && check_not_forked(&first_used_in, 7).is_ok());
+        assert!(check_not_forked(&first_used_in, 8).is_err_and(|reason| reason.contains("fork first")));
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_shifted_boot_clock_is_seen() {
-        assert!(!is_shifted("monotonic           0         0\nboottime            0         0\n"));
-        assert!(!is_shifted("monotonic          77         0\nboottime            0         0\n"));
-        assert!(is_shifted("monotonic           0         0\nboottime        86400         0\n"));
-        assert!(is_shifted("boottime           -1 999999999\n"));
+    fn a_boot_clock_offset_is_detected() {
+        assert!(!has_boot_clock_offset("monotonic           0         0\nboottime            0         0\n"));
+        assert!(!has_boot_clock_offset("monotonic          77         0\nboottime            0         0\n"));
+        assert!(has_boot_clock_offset("monotonic           0         0\nboottime        86400         0\n"));
+        assert!(has_boot_clock_offset("boottime           -1 999999999\n"));
     }
 }

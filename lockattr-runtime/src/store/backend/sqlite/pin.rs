@@ -10,7 +10,7 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
-use super::connection::file::Identity;
+use super::connection::file::FileId;
 use super::connection::path::resolve;
 use super::{SqliteStore, error, records};
 use crate::error::StoreError;
@@ -20,7 +20,7 @@ use crate::store::dispatch::Priority;
 use std::sync::Arc;
 
 /// How long the file must stay write-locked to count as pinned. Ordinary requests only lock it briefly.
-const PATIENCE: Duration = Duration::from_millis(100);
+const PIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl PinStore for SqliteStore {
     type Connection = SqliteConnection;
@@ -34,15 +34,15 @@ impl PinStore for SqliteStore {
         let rows = self
             .0
             .file
-            .steady(async |path, file_id| {
-                let schema = attached(transaction, path, file_id).await.map_err(explained)?;
-                records::hold(transaction, &schema, keys).await.map_err(explained)
+            .with_unchanged_file(async |path, file_id| {
+                let schema = ensure_attached(transaction, path, file_id).await.map_err(pin_error)?;
+                records::lock_and_read(transaction, &schema, keys).await.map_err(pin_error)
             })
             .await?;
-        let clock = self.0.here();
+        let clock = self.0.boot_clock();
         let entries = rows.into_entries(&clock)?;
         let is_held = |lease: &Lease| {
-            entries.get(&lease.key).is_some_and(|entry| entry.is_live_for(lease.owner, clock.at.now))
+            entries.get(&lease.key).is_some_and(|entry| entry.is_live_for(lease.owner, clock.time.now))
         };
         Ok(leases.iter().all(is_held))
     }
@@ -54,26 +54,27 @@ impl PinStore for SqliteStore {
         self.0
             .dispatcher
             .run(Priority::Renewal, async move {
-                let mut sqlite = connection.file.connect(PATIENCE).await.map_err(explained)?;
+                let mut sqlite = connection.file.connect(PIN_PROBE_TIMEOUT).await.map_err(pin_error)?;
                 let mut is_pinned = match sqlite.execute("begin immediate").await {
                     Ok(_) => false,
                     Err(error) if error::is_busy(&error) => true,
-                    Err(error) => return Err(explained(error)),
+                    Err(error) => return Err(pin_error(error)),
                 };
                 for lease in &leases {
-                    let entries =
-                        records::look(&mut sqlite, &lease.key).await?.into_entries(&connection.here())?;
+                    let entries = records::read(&mut sqlite, &lease.key)
+                        .await?
+                        .into_entries(&connection.boot_clock())?;
                     is_pinned &= entries.values().any(|entry| entry.owner == Some(lease.owner));
                 }
                 // This also ends the transaction.
-                sqlite.close().await.map_err(explained)?;
+                sqlite.close().await.map_err(pin_error)?;
                 Ok(is_pinned)
             })
             .await
     }
 }
 
-fn explained(error: sqlx::Error) -> StoreError {
+fn pin_error(error: sqlx::Error) -> StoreError {
     if error::is_busy(&error) {
         return StoreError::refused(
             "timed out waiting for another transaction to unlock the lock file; retry, or increase `busy_timeout` on your \
@@ -86,27 +87,28 @@ fn explained(error: sqlx::Error) -> StoreError {
             StoreError::refused("cannot pin on a read-only connection; use a connection with write access")
                 .not_retryable()
         }
-        _ => error::nothing_done(error),
+        _ => error::no_effect(error),
     }
 }
 
 /// Whether a path that SQLite reports leads to `resolved`. On Windows, SQLite keeps the application's spelling.
-fn is_same(reported: &Path, resolved: &Path) -> bool {
+fn is_same_path(reported: &Path, resolved: &Path) -> bool {
     reported == resolved || cfg!(windows) && resolve(reported).is_ok_and(|path| path == resolved)
 }
 
 /// Attaches the file if necessary, and returns its schema name on this connection.
-async fn attached(
+async fn ensure_attached(
     sqlite: &mut SqliteConnection,
     path: &Path,
-    file_id: Identity,
+    file_id: FileId,
 ) -> Result<String, sqlx::Error> {
-    let ours = file_id.name();
+    let ours = file_id.schema_name();
     let is_ours = |row: &SqliteRow| -> Result<Option<String>, sqlx::Error> {
         let (name, file) = (row.try_get::<String, _>("name")?, row.try_get::<Option<String>, _>("file")?);
         // A `lockattr_` schema with the same path may be an older file that has since been replaced.
-        let is_path =
-            || !name.starts_with("lockattr_") && file.is_some_and(|file| is_same(Path::new(&file), path));
+        let is_path = || {
+            !name.starts_with("lockattr_") && file.is_some_and(|file| is_same_path(Path::new(&file), path))
+        };
         Ok((name == ours || is_path()).then_some(name))
     };
     for row in sqlite.fetch_all("pragma database_list").await? {

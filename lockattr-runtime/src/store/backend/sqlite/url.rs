@@ -8,7 +8,7 @@ use super::connection::path::has_drive;
 use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
 
 /// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
-const FOR_APPLICATIONS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
+const APPLICATION_DB_PARAMETERS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 
 /// Parses the options and the path from the part after the scheme. An error may quote the path and a parameter's name.
 pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
@@ -18,7 +18,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
     }
     let path = match path.strip_prefix("//") {
         // This URL was meant for a server, and may have a password. An error would show it as part of the path.
-        Some(path) if has_login(path, query) => {
+        Some(path) if has_credentials(path, query) => {
             return Err(
                 "a `sqlite:` URL takes no user and no host; if the `@` is part of the path, encode it as `%40`"
                     .to_owned(),
@@ -41,7 +41,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
             ("allow_network_file_system", "false", _) => options.allow_network_file_system(false),
             ("busy_timeout", _, Ok(seconds)) => options.busy_timeout(Duration::from_secs(seconds)),
             _ if path.starts_with(":memory:") => options,
-            _ if FOR_APPLICATIONS.contains(&name) => {
+            _ if APPLICATION_DB_PARAMETERS.contains(&name) => {
                 return Err(format!(
                     "`{name}=` is not supported, and locks cannot share an application's database; use a dedicated file, \
                      such as `sqlite:{path}.locks`, or call `SqliteStore::beside` with your pool"
@@ -64,7 +64,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
 }
 
 /// Whether the text after `//` starts with `user@` or `user:password@`.
-fn has_login(path: &str, query: &str) -> bool {
+fn has_credentials(path: &str, query: &str) -> bool {
     let first = path.split('/').next().unwrap_or_default();
     // A `/` or `?` in the password moves the `@` further back. An existing directory, such as `C:`, is not a login.
     let is_cut = first.contains(':') && (path.contains('@') || query.contains('@'));

@@ -12,54 +12,54 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _, Executor as _};
 
-use super::path::{is_writable, network, resolve};
+use super::path::{is_writable, network_file_system, resolve};
 use crate::error::StoreError;
 use crate::store::backend::sqlite::error::{self, CANTOPEN, ERROR, NOTADB, READONLY};
-use crate::store::backend::sqlite::records::TABLE;
+use crate::store::backend::sqlite::records::CREATE_TABLE;
 
 /// "lkat", in the file's header.
-const APPLICATION: i64 = 0x6C6B_6174;
-const VERSION: i64 = 1;
+const APPLICATION_ID: i64 = 0x6C6B_6174;
+const SCHEMA_VERSION: i64 = 1;
 /// The smallest page of a SQLite database.
-const SMALLEST: u64 = 512;
-const TRIES: u32 = 5;
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_PAGE_SIZE: u64 = 512;
+const MAX_ATTEMPTS: u32 = 5;
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// An open connection, and the file that it opened.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) sqlite: SqliteConnection,
-    identity: Identity,
+    file_id: FileId,
     /// The `-wal` and `-shm` files, through which processes see each other's writes.
-    beside: [(PathBuf, Identity); 2],
+    wal_files: [(PathBuf, FileId); 2],
     /// Whether each commit is synced to disk before it returns.
-    syncs: bool,
+    is_durable: bool,
 }
 
 impl Handle {
     /// State that outlives its holder, such as a used window, must also survive a power failure. Ordinary leases end
     /// with the power failure anyway, so their commits are not synced.
-    pub(crate) async fn set_syncs(&mut self, durable: bool) -> Result<(), sqlx::Error> {
-        if self.syncs != durable {
+    pub(crate) async fn set_durable(&mut self, durable: bool) -> Result<(), sqlx::Error> {
+        if self.is_durable != durable {
             self.sqlite
                 .execute(if durable { "pragma synchronous = full" } else { "pragma synchronous = normal" })
                 .await?;
-            self.syncs = durable;
+            self.is_durable = durable;
         }
         Ok(())
     }
 
     /// The `-shm` file, which every process that uses the database has open.
-    pub(crate) fn index(&self) -> &Path {
-        &self.beside[1].0
+    pub(crate) fn shm_path(&self) -> &Path {
+        &self.wal_files[1].0
     }
 }
 
 /// Device and inode, on systems that have them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Identity(Option<(u64, u64)>);
+pub(crate) struct FileId(Option<(u64, u64)>);
 
-impl Identity {
+impl FileId {
     #[cfg(unix)]
     pub(crate) fn of(metadata: &Metadata) -> Self {
         use std::os::unix::fs::MetadataExt as _;
@@ -73,12 +73,12 @@ impl Identity {
     }
 
     /// Falls back to a hash of the resolved path on systems without inodes.
-    fn or_path(self, path: &Path) -> Self {
+    fn or_path_hash(self, path: &Path) -> Self {
         Self(self.0.or_else(|| Some((0, BuildHasherDefault::<DefaultHasher>::default().hash_one(path)))))
     }
 
     /// The schema name under which the file is attached. It is unique among open files.
-    pub(crate) fn name(self) -> String {
+    pub(crate) fn schema_name(self) -> String {
         let (device, inode) = self.0.unwrap_or_default();
         format!("lockattr_{device:x}_{inode:x}")
     }
@@ -86,26 +86,26 @@ impl Identity {
 
 /// Why the file could not be opened.
 #[derive(Debug)]
-pub(crate) enum Closed {
+pub(crate) enum OpenError {
     /// The file or its location is unusable.
-    Unfit(String),
+    Unusable(String),
     /// It belongs to another program, or lacks the store's table.
-    Foreign(String),
+    NotLockDatabase(String),
     /// Another process has it locked.
     Locked(String),
 }
 
-impl From<String> for Closed {
+impl From<String> for OpenError {
     fn from(reason: String) -> Self {
-        Self::Unfit(reason)
+        Self::Unusable(reason)
     }
 }
 
-impl From<Closed> for StoreError {
-    fn from(error: Closed) -> Self {
+impl From<OpenError> for StoreError {
+    fn from(error: OpenError) -> Self {
         match error {
-            Closed::Foreign(reason) => Self::refused(reason).lasting(),
-            Closed::Unfit(reason) | Closed::Locked(reason) => Self::refused(reason),
+            OpenError::NotLockDatabase(reason) => Self::refused(reason).lasting(),
+            OpenError::Unusable(reason) | OpenError::Locked(reason) => Self::refused(reason),
         }
     }
 }
@@ -138,26 +138,26 @@ impl File {
     }
 
     /// Whether the database, `-wal` and `-shm` paths still lead to the files that `handle` opened.
-    pub(crate) fn is_at_its_path(&self, handle: &Handle) -> bool {
+    pub(crate) fn is_current(&self, handle: &Handle) -> bool {
         // Windows does not let anyone delete or replace the open files, and its metadata calls are slow.
         if cfg!(windows) {
             return true;
         }
         let is = |path: &Path, file_id| {
-            std::fs::metadata(path).is_ok_and(|metadata| Identity::of(&metadata) == file_id)
+            std::fs::metadata(path).is_ok_and(|metadata| FileId::of(&metadata) == file_id)
         };
-        is(&self.path, handle.identity) && handle.beside.iter().all(|(path, file_id)| is(path, *file_id))
+        is(&self.path, handle.file_id) && handle.wal_files.iter().all(|(path, file_id)| is(path, *file_id))
     }
 
     /// Runs `action` on the resolved path. Fails if the file was replaced or deleted in the meantime.
-    pub(crate) async fn steady<T>(
+    pub(crate) async fn with_unchanged_file<T>(
         &self,
-        action: impl AsyncFnOnce(&Path, Identity) -> Result<T, StoreError>,
+        action: impl AsyncFnOnce(&Path, FileId) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let file_id = || std::fs::metadata(&self.path).map(|metadata| Identity::of(&metadata));
+        let file_id = || std::fs::metadata(&self.path).map(|metadata| FileId::of(&metadata));
         let path = resolve(&self.path).map_err(StoreError::refused)?;
         let before = file_id().map_err(StoreError::refused)?;
-        let value = action(&path, before.or_path(&path)).await?;
+        let value = action(&path, before.or_path_hash(&path)).await?;
         if file_id().map_err(StoreError::refused)? != before {
             return Err(StoreError::refused("the database file was replaced or deleted during the request"));
         }
@@ -165,29 +165,35 @@ impl File {
     }
 
     /// Checks the file, creates it if it is missing, and opens it.
-    pub(crate) async fn open(&self, busy_timeout: Duration) -> Result<Handle, Closed> {
-        for _ in 0..TRIES {
-            let before = self.look()?;
+    pub(crate) async fn open(&self, busy_timeout: Duration) -> Result<Handle, OpenError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let before = self.stat()?;
             match before.as_ref().map(Metadata::len) {
                 None | Some(0) => {}
                 // SQLite would treat it as an empty database.
-                Some(..SMALLEST) => return Err(self.no_database().into()),
-                Some(_) => self.check_ours().await?,
+                Some(..MIN_PAGE_SIZE) => return Err(self.not_a_database_message().into()),
+                Some(_) => self.check_header().await?,
             }
-            let options = options(&self.path).create_if_missing(before.is_none()).busy_timeout(busy_timeout);
-            let mut sqlite = options.connect().await.map_err(|error| self.explain("open", &error))?;
-            if let Err(error) = prepare(&mut sqlite, busy_timeout).await {
+            let options =
+                connect_options(&self.path).create_if_missing(before.is_none()).busy_timeout(busy_timeout);
+            let mut sqlite = options.connect().await.map_err(|error| self.open_error("open", &error))?;
+            if let Err(error) = initialize(&mut sqlite, busy_timeout).await {
                 // Wait for the close, so that no `-wal` file remains next to a rejected database.
                 sqlite.close().await.ok();
-                return Err(self.explain("initialize", &error));
+                return Err(self.open_error("initialize", &error));
             }
-            let after = self.look()?;
+            let after = self.stat()?;
             // The opened file is only known for certain if the same file was there before and after.
             if let (Some(before), Some(after)) = (before, after)
-                && Identity::of(&before) == Identity::of(&after)
-                && let Some(beside) = self.beside()
+                && FileId::of(&before) == FileId::of(&after)
+                && let Some(beside) = self.wal_files()
             {
-                return Ok(Handle { sqlite, identity: Identity::of(&after), beside, syncs: false });
+                return Ok(Handle {
+                    sqlite,
+                    file_id: FileId::of(&after),
+                    wal_files: beside,
+                    is_durable: false,
+                });
             }
         }
         Err(format!("{} was repeatedly replaced or deleted while being opened", self.path.display()).into())
@@ -195,29 +201,29 @@ impl File {
 
     /// Opens an additional connection to the file, which must exist.
     pub(crate) async fn connect(&self, busy_timeout: Duration) -> Result<SqliteConnection, sqlx::Error> {
-        options(&self.path).busy_timeout(busy_timeout).connect().await
+        connect_options(&self.path).busy_timeout(busy_timeout).connect().await
     }
 
     /// The current `-shm` file.
-    pub(crate) fn index(&self) -> Option<(PathBuf, Identity)> {
-        let [_, index] = self.beside()?;
+    pub(crate) fn shm_file(&self) -> Option<(PathBuf, FileId)> {
+        let [_, index] = self.wal_files()?;
         Some(index)
     }
 
     /// The `-wal` and `-shm` files. SQLite never deletes them while a connection is open.
-    fn beside(&self) -> Option<[(PathBuf, Identity); 2]> {
+    fn wal_files(&self) -> Option<[(PathBuf, FileId); 2]> {
         let file = resolve(&self.path).ok()?.into_os_string();
         let at = |suffix: &str| {
             let mut path = file.clone();
             path.push(suffix);
-            let file_id = Identity::of(&std::fs::metadata(&path).ok()?);
+            let file_id = FileId::of(&std::fs::metadata(&path).ok()?);
             Some((PathBuf::from(path), file_id))
         };
         Some([at("-wal")?, at("-shm")?])
     }
 
     /// Returns the file's metadata, or `None` if it is missing. Fails if the path is unusable for a database.
-    fn look(&self) -> Result<Option<Metadata>, String> {
+    fn stat(&self) -> Result<Option<Metadata>, String> {
         let path = self.path.display();
         let found = match std::fs::metadata(&self.path) {
             Ok(metadata) if metadata.is_dir() => {
@@ -247,7 +253,7 @@ impl File {
                 unwritable.display()
             ));
         }
-        match network(directory) {
+        match network_file_system(directory) {
             Some(kind) if !self.allow_network => Err(format!(
                 "{path} is on a network file system ({kind}), where two callers could hold the same lock; use a local \
                  file or a server-based store, or set `allow_network_file_system` to accept the risk"
@@ -258,32 +264,32 @@ impl File {
 
     /// Checks the application ID and schema version in the file's header, without locking, writing or creating any
     /// file.
-    async fn check_ours(&self) -> Result<(), Closed> {
-        let mut result = self.header().await;
-        for _ in 1..TRIES {
-            if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION) {
+    async fn check_header(&self) -> Result<(), OpenError> {
+        let mut result = self.read_header().await;
+        for _ in 1..MAX_ATTEMPTS {
+            if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION_ID) {
                 break;
             }
             // Another process may be creating it at this moment.
-            tokio::time::sleep(PAUSE).await;
-            result = self.header().await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
+            result = self.read_header().await;
         }
         let path = self.path.display();
         match result {
-            Ok((APPLICATION, VERSION)) => Ok(()),
-            Ok((APPLICATION, version)) => Err(Closed::Foreign(format!(
-                "{path} has schema version {version}, but this lockattr supports only {VERSION}; use the lockattr \
+            Ok((APPLICATION_ID, SCHEMA_VERSION)) => Ok(()),
+            Ok((APPLICATION_ID, version)) => Err(OpenError::NotLockDatabase(format!(
+                "{path} has schema version {version}, but this lockattr supports only {SCHEMA_VERSION}; use the lockattr \
                  version that created it, or a new file"
             ))),
-            Ok(_) => Err(Closed::Foreign(format!(
+            Ok(_) => Err(OpenError::NotLockDatabase(format!(
                 "{path} belongs to another application; use a dedicated file for locks, such as {path}.locks"
             ))),
-            Err(error) => Err(self.explain("read", &error)),
+            Err(error) => Err(self.open_error("read", &error)),
         }
     }
 
-    async fn header(&self) -> Result<(i64, i64), sqlx::Error> {
-        let mut sqlite = options(&self.path).read_only(true).immutable(true).connect().await?;
+    async fn read_header(&self) -> Result<(i64, i64), sqlx::Error> {
+        let mut sqlite = connect_options(&self.path).read_only(true).immutable(true).connect().await?;
         // If a checkpoint was interrupted, the header is newer than the rest of the file, whose pages are in the WAL
         // and are not read here. This pragma makes SQLite tolerate the mismatch; the connection stays read-only.
         sqlite.execute("pragma writable_schema = on").await?;
@@ -292,18 +298,18 @@ impl File {
         Ok((application, version))
     }
 
-    fn no_database(&self) -> String {
+    fn not_a_database_message(&self) -> String {
         format!("{} is not a SQLite database; use a dedicated file for locks", self.path.display())
     }
 
-    fn explain(&self, action: &str, error: &sqlx::Error) -> Closed {
+    fn open_error(&self, action: &str, error: &sqlx::Error) -> OpenError {
         let path = self.path.display();
         if error::is_busy(error) {
-            return Closed::Locked(format!(
+            return OpenError::Locked(format!(
                 "timed out waiting for another process to unlock {path}; retry, or increase `busy_timeout`"
             ));
         }
-        Closed::Unfit(match error::code(error) {
+        OpenError::Unusable(match error::code(error) {
             Some(READONLY) => {
                 format!(
                     "{path} is read-only ({error}); make the file, its `-wal` and `-shm` files, its directory and its \
@@ -313,16 +319,18 @@ impl File {
             Some(CANTOPEN) => {
                 format!("failed to open {path} ({error}); check the file and directory permissions")
             }
-            Some(NOTADB) => return Closed::Foreign(self.no_database()),
+            Some(NOTADB) => return OpenError::NotLockDatabase(self.not_a_database_message()),
             Some(ERROR) => {
-                return Closed::Foreign(format!("{path} has no valid lock table ({error}); use a new file"));
+                return OpenError::NotLockDatabase(format!(
+                    "{path} has no valid lock table ({error}); use a new file"
+                ));
             }
             _ => format!("failed to {action} {path}: {error}"),
         })
     }
 }
 
-fn options(path: &Path) -> SqliteConnectOptions {
+fn connect_options(path: &Path) -> SqliteConnectOptions {
     // SQLite resolves links only on Unix. On Windows, each link to the file would get a separate log.
     let resolved = if cfg!(windows) { resolve(path).ok() } else { None };
     SqliteConnectOptions::new()
@@ -339,26 +347,26 @@ pub(crate) async fn pragma(
 }
 
 /// Creates the table in an empty database, and sets up the connection.
-async fn prepare(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
+async fn initialize(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
     sqlite.execute("begin immediate").await?;
     let application = pragma(sqlite, "pragma application_id").await?;
     let tables = pragma(sqlite, "select count(*) from sqlite_schema").await?;
-    if application != APPLICATION && tables == 0 {
-        sqlite.execute(TABLE).await?;
+    if application != APPLICATION_ID && tables == 0 {
+        sqlite.execute(CREATE_TABLE).await?;
         sqlite.execute("pragma application_id = 1818976628").await?;
         sqlite.execute("pragma user_version = 1").await?;
     }
     // Read the table's first page and attempt a write, because `begin immediate` alone succeeds on a read-only file.
     sqlite.execute("delete from lockattr_lock where lock_key = x''").await?;
     sqlite.execute("commit").await?;
-    write_ahead(sqlite, busy_timeout).await?;
+    enable_wal(sqlite, busy_timeout).await?;
     // See `set_durable`.
     sqlite.execute("pragma synchronous = normal").await?;
     Ok(())
 }
 
 /// Enables the write-ahead log. SQLite's busy timeout does not apply to this pragma, so this function retries.
-async fn write_ahead(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
+async fn enable_wal(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
     let mut waited = Duration::ZERO;
     loop {
         let result =
@@ -373,8 +381,8 @@ async fn write_ahead(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> R
             Err(error) if waited >= busy_timeout => return Err(error),
             _ => {}
         }
-        tokio::time::sleep(PAUSE).await;
-        waited += PAUSE;
+        tokio::time::sleep(RETRY_BACKOFF).await;
+        waited += RETRY_BACKOFF;
     }
 }
 
@@ -383,8 +391,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_says_whose_it_is() {
-        assert_eq!(APPLICATION, 1_818_976_628);
-        assert_eq!(&u32::try_from(APPLICATION).unwrap_or_default().to_be_bytes(), b"lkat");
+    fn the_application_id_spells_lkat() {
+        assert_eq!(APPLICATION_ID, 1_818_976_628);
+        assert_eq!(&u32::try_from(APPLICATION_ID).unwrap_or_default().to_be_bytes(), b"lkat");
     }
 }

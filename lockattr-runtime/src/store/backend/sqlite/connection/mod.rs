@@ -17,8 +17,8 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use self::file::{File, Handle};
 use super::error;
-use super::records::{self, Here};
-use super::watch::{Refused, notifier};
+use super::records::{self, BootClock};
+use super::watch::{WatchedKeys, notifier};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher};
 use crate::store::rules::clock::{Clock, ClockReading};
@@ -29,17 +29,17 @@ use crate::store::support::listener::Listener;
 
 /// The minimum time that a request may wait for this process's earlier requests, which use the connection one at a
 /// time.
-const LEAST_QUEUE: Duration = Duration::from_secs(5);
+const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state shared by the clones of a store.
 pub(super) struct Connection {
     pub(super) file: File,
     pub(super) clock: Clock,
-    pub(super) boot: Box<str>,
-    pub(super) patience: Duration,
+    pub(super) boot_id: Box<str>,
+    pub(super) busy_timeout: Duration,
     pub(super) handle: Mutex<Option<Handle>>,
     pub(super) dispatcher: Dispatcher,
-    pub(super) refused: Refused,
+    pub(super) watched_keys: WatchedKeys,
     pub(super) listener: Listener,
 }
 
@@ -61,33 +61,33 @@ impl Drop for Connection {
 
 impl Connection {
     /// Runs `rule` on the records of `keys` in one transaction. If `durable`, the commit is synced to disk.
-    pub(super) async fn step<T, N: IntoIterator<Item = Event>>(
+    pub(super) async fn apply_rule<T, N: IntoIterator<Item = Event>>(
         &self,
         keys: &[Arc<str>],
         durable: bool,
         rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
-        let (mut slot, mut handle) = self.handle().await?;
-        handle.set_syncs(durable).await.map_err(error::nothing_done)?;
+        let (mut slot, mut handle) = self.take_handle().await?;
+        handle.set_durable(durable).await.map_err(error::no_effect)?;
         let rows = match records::begin(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
                 if error::is_busy(&error) {
                     *slot = Some(handle);
                 }
-                return Err(error::nothing_done(error));
+                return Err(error::no_effect(error));
             }
         };
-        let clock = self.here();
+        let clock = self.boot_clock();
         let known = rows.into_entries(&clock)?;
         let before: Vec<_> = keys.iter().map(|key| known.get(key).cloned().unwrap_or_default()).collect();
         let mut after = before.clone();
         // Cap the expiry and store it, even if the rule changes nothing else. A lease that was only capped in memory,
         // on every read, would never expire.
         for entry in &mut after {
-            entry.clamp_expiry(clock.at.now);
+            entry.clamp_expiry(clock.time.now);
         }
-        let result = rule(&mut after, clock.at).map(|(response, events)| {
+        let result = rule(&mut after, clock.time).map(|(response, events)| {
             (response, events.into_iter().any(|event| matches!(event, Event::Freed(_))))
         });
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
@@ -97,18 +97,18 @@ impl Connection {
         } else {
             records::save(&mut handle.sqlite, &changes, &clock).await?;
             if let Ok((_, true)) = result {
-                notifier::ring(handle.index());
+                notifier::notify_all(handle.shm_path());
             }
         }
-        self.put_back(&mut slot, handle)?;
+        self.return_handle(&mut slot, handle)?;
         result.map(|(response, _)| response)
     }
 
     /// Reads a record without taking the write lock.
     pub(super) async fn read(&self, key: &str) -> Result<Option<RecordData>, StoreError> {
-        let (mut slot, mut handle) = self.handle().await?;
-        let entries = records::look(&mut handle.sqlite, key).await?.into_entries(&self.here())?;
-        self.put_back(&mut slot, handle)?;
+        let (mut slot, mut handle) = self.take_handle().await?;
+        let entries = records::read(&mut handle.sqlite, key).await?.into_entries(&self.boot_clock())?;
+        self.return_handle(&mut slot, handle)?;
         Ok(entries.into_values().next())
     }
 
@@ -116,47 +116,49 @@ impl Connection {
     ///
     /// Never reopens the file: a store that only listens must not recreate a deleted database.
     pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
-        let mut slot = self.in_time(self.handle.lock()).await?;
-        let Some(mut handle) = slot.take_if(|handle| self.file.is_at_its_path(handle)) else {
+        let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
+        let Some(mut handle) = slot.take_if(|handle| self.file.is_current(handle)) else {
             return Err(StoreError::refused("the database connection is closed"));
         };
         let mut free = Vec::new();
         for (key, permit) in keys {
             let mut is_free = records::is_released(&mut handle.sqlite, &key).await?;
             if permit && !is_free {
-                let row = records::look(&mut handle.sqlite, &key).await?;
-                let clock = self.here();
+                let row = records::read(&mut handle.sqlite, &key).await?;
+                let clock = self.boot_clock();
                 let entries = row.into_entries(&clock)?;
-                is_free = entries.values().any(|entry| group::has_free_permit(entry, clock.at.now));
+                is_free = entries.values().any(|entry| group::has_free_permit(entry, clock.time.now));
             }
             if is_free {
                 free.push(key);
             }
         }
-        self.put_back(&mut slot, handle)?;
+        self.return_handle(&mut slot, handle)?;
         Ok(free)
     }
 
     /// Takes the connection out of its slot. A caller that does not put it back closes it.
-    pub(super) async fn handle(&self) -> Result<(MutexGuard<'_, Option<Handle>>, Handle), StoreError> {
-        let mut slot = self.in_time(self.handle.lock()).await?;
+    pub(super) async fn take_handle(&self) -> Result<(MutexGuard<'_, Option<Handle>>, Handle), StoreError> {
+        let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
         let handle = match slot.take() {
-            Some(handle) if self.file.is_at_its_path(&handle) => handle,
+            Some(handle) if self.file.is_current(&handle) => handle,
             old => {
                 if let Some(old) = old {
                     // Wait for the close. Until then, SQLite would share its state of the old WAL with a new
                     // connection.
                     old.sqlite.close().await.ok();
                 }
-                self.file.open(self.patience).await?
+                self.file.open(self.busy_timeout).await?
             }
         };
         Ok((slot, handle))
     }
 
     /// Waits for the earlier requests of this process, with a timeout.
-    async fn in_time<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
-        let lock = dispatch::wait_in_queue(tokio::time::timeout(self.patience.max(LEAST_QUEUE), lock)).await;
+    async fn with_queue_timeout<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
+        let lock =
+            dispatch::wait_in_queue(tokio::time::timeout(self.busy_timeout.max(MIN_QUEUE_TIMEOUT), lock))
+                .await;
         lock?.map_err(|_| {
             StoreError::refused(
                 "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \
@@ -167,16 +169,16 @@ impl Connection {
 
     /// Returns the connection to its slot. Fails if the file was replaced or deleted, because other processes cannot
     /// see what was written to it.
-    pub(super) fn put_back(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
-        if !self.file.is_at_its_path(&handle) {
+    pub(super) fn return_handle(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
+        if !self.file.is_current(&handle) {
             return Err(StoreError::unknown("the database file was replaced or deleted during the request"));
         }
         *slot = Some(handle);
         Ok(())
     }
 
-    pub(super) fn here(&self) -> Here<'_> {
-        Here { at: self.clock.read(), boot: &self.boot }
+    pub(super) fn boot_clock(&self) -> BootClock<'_> {
+        BootClock { time: self.clock.read(), boot_id: &self.boot_id }
     }
 }
 
@@ -189,7 +191,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn what_outlasts_its_holder_reaches_the_disk() {
+    async fn windows_and_minimum_holds_are_synced_to_disk() {
         let path = std::env::temp_dir().join(format!("lockattr-{}.db", Owner::random().as_uuid()));
         let store = SqliteStore::open(&path).await.expect("the directory may be written");
         let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
@@ -199,7 +201,7 @@ mod tests {
             if keep.is_some() {
                 store.release(lease, keep).await.expect("it answers");
             }
-            let (_slot, mut handle) = store.0.handle().await.expect("it is open");
+            let (_slot, mut handle) = store.0.take_handle().await.expect("it is open");
             assert_eq!(pragma(&mut handle.sqlite, "pragma synchronous").await.ok(), Some(expected));
         }
         drop(store);

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 /// Resolves links, and returns the path in the form that SQLite expects.
 pub(crate) fn resolve(path: &Path) -> std::io::Result<PathBuf> {
     /// Windows' `MAX_PATH`, less room for SQLite's suffixes. Longer paths need their prefix.
-    const MAX_PLAIN: usize = 248;
+    const MAX_UNPREFIXED_LEN: usize = 248;
     let path = std::fs::canonicalize(path)?;
     // Windows returns `\\?\C:\…`, which SQLite would lock like a network share.
     Ok(match path.to_str().and_then(|path| path.strip_prefix(r"\\?\")) {
-        Some(plain) if has_drive(plain) && plain.len() < MAX_PLAIN => plain.into(),
+        Some(plain) if has_drive(plain) && plain.len() < MAX_UNPREFIXED_LEN => plain.into(),
         _ => path,
     })
 }
@@ -36,8 +36,8 @@ pub(crate) fn is_writable(path: &Path) -> bool {
 
 /// Warns if the file is mounted without its directory, because containers then do not share the files next to it, such
 /// as SQLite's WAL.
-pub(crate) fn look_at_mount(file: &Path) {
-    if is_mounted(file) {
+pub(crate) fn warn_if_mount_point(file: &Path) {
+    if is_mount_point(file) {
         tracing::warn!(
             file = %file.display(),
             "the database file is mounted without its directory, so several containers could hold the same lock; mount the \
@@ -48,20 +48,20 @@ pub(crate) fn look_at_mount(file: &Path) {
 
 /// Whether exactly this path is a mount point. Linux reports this since version 5.8.
 #[cfg(target_os = "linux")]
-pub(crate) fn is_mounted(path: &Path) -> bool {
+pub(crate) fn is_mount_point(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
     statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
         .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn is_mounted(_: &Path) -> bool {
+pub(crate) fn is_mount_point(_: &Path) -> bool {
     false
 }
 
 /// Whether the system reports the information that [`network_file_system`] and [`is_mount_point`] need.
 #[cfg(target_os = "linux")]
-pub(crate) fn is_inspectable(path: &Path) -> bool {
+pub(crate) fn is_mount_inspectable(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statfs, statx};
     let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
     statfs(path).is_ok()
@@ -69,13 +69,13 @@ pub(crate) fn is_inspectable(path: &Path) -> bool {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn is_inspectable(_: &Path) -> bool {
+pub(crate) fn is_mount_inspectable(_: &Path) -> bool {
     false
 }
 
 /// The name of the network file system that `path` is on, if any.
 #[cfg(target_os = "linux")]
-pub(crate) fn network(path: &Path) -> Option<&'static str> {
+pub(crate) fn network_file_system(path: &Path) -> Option<&'static str> {
     let statistics = rustix::fs::statfs(path).ok()?;
     #[allow(
         clippy::cast_possible_truncation,
@@ -86,7 +86,7 @@ pub(crate) fn network(path: &Path) -> Option<&'static str> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn network(_: &Path) -> Option<&'static str> {
+pub(crate) fn network_file_system(_: &Path) -> Option<&'static str> {
     None
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_file_systems_are_told_from_local_ones() {
+    fn network_file_systems_are_distinguished_from_local_ones() {
         for (magic, name) in
             [(0x6969, "NFS"), (0x0102_1997, "9p"), (0x6573_5546, "FUSE"), (0xFF53_4D42, "CIFS")]
         {
@@ -134,16 +134,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mounted_by_itself_is_found() {
-        assert!(is_mounted(Path::new("/proc")));
+    fn mount_points_are_detected() {
+        assert!(is_mount_point(Path::new("/proc")));
         for other in ["/proc/version", "/proc/self", "/there/is/no/such/file"] {
-            assert!(!is_mounted(Path::new(other)));
+            assert!(!is_mount_point(Path::new(other)));
         }
     }
 
     #[test]
-    fn the_directory_of_this_test_is_local() {
-        assert_eq!(network(Path::new("/proc")), None);
-        assert!(is_inspectable(Path::new("/proc")) && !is_inspectable(Path::new("/there/is/no/such/file")));
+    fn proc_is_inspectable_and_not_a_network_file_system() {
+        assert_eq!(network_file_system(Path::new("/proc")), None);
+        assert!(
+            is_mount_inspectable(Path::new("/proc"))
+                && !is_mount_inspectable(Path::new("/there/is/no/such/file"))
+        );
     }
 }

@@ -20,62 +20,62 @@ use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
 /// The minimum time for which a key is watched after it was found held. Callers that still wait for it retry sooner.
-const FRESH: Duration = Duration::from_secs(3);
+const WATCH_TTL: Duration = Duration::from_secs(3);
 /// The minimum pause after a check that found no free key, so that unrelated releases do not keep this process busy.
-const PAUSE: Duration = Duration::from_millis(2);
+const MIN_CHECK_BACKOFF: Duration = Duration::from_millis(2);
 /// How often to check whether the file was replaced. The kernel reports a deletion just before the path disappears, and
 /// does not report a renamed directory.
-const LOOK: Duration = Duration::from_secs(1);
+const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether a deleted file has been recreated.
-const LOOK_FOR_FILE: Duration = Duration::from_millis(100);
+const MISSING_FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The keys that this process recently failed to acquire.
 #[derive(Debug, Default)]
-pub(super) struct Refused(Mutex<Lately>);
+pub(super) struct WatchedKeys(Mutex<KeyGenerations>);
 
 #[derive(Debug, Default)]
-struct Lately {
+struct KeyGenerations {
     /// The value is `true` if a free permit is enough for a waiter.
-    keys: HashMap<Arc<str>, bool>,
-    before: HashMap<Arc<str>, bool>,
-    since: Moment,
+    current: HashMap<Arc<str>, bool>,
+    previous: HashMap<Arc<str>, bool>,
+    rotated_at: Moment,
 }
 
-impl Refused {
-    pub(super) fn note(&self, lease: &Lease) {
+impl WatchedKeys {
+    pub(super) fn insert(&self, lease: &Lease) {
         let permit = matches!(lease.mode, Mode::Permits(_));
-        let mut generations = self.lately();
-        match generations.keys.get_mut(&lease.key) {
+        let mut generations = self.lock_and_rotate();
+        match generations.current.get_mut(&lease.key) {
             Some(known) => *known |= permit,
             None => {
-                generations.keys.insert(Arc::clone(&lease.key), permit);
+                generations.current.insert(Arc::clone(&lease.key), permit);
             }
         }
     }
 
-    fn forget(&self, key: &Arc<str>) {
-        let mut generations = self.lately();
-        generations.keys.remove(key);
-        generations.before.remove(key);
+    fn remove(&self, key: &Arc<str>) {
+        let mut generations = self.lock_and_rotate();
+        generations.current.remove(key);
+        generations.previous.remove(key);
     }
 
     fn all(&self) -> Vec<(Arc<str>, bool)> {
-        let generations = self.lately();
-        let mut all = generations.before.clone();
-        for (key, permit) in &generations.keys {
+        let generations = self.lock_and_rotate();
+        let mut all = generations.previous.clone();
+        for (key, permit) in &generations.current {
             *all.entry(Arc::clone(key)).or_default() |= permit;
         }
         all.into_iter().collect()
     }
 
-    fn lately(&self) -> MutexGuard<'_, Lately> {
+    fn lock_and_rotate(&self) -> MutexGuard<'_, KeyGenerations> {
         let mut generations = self.0.lock();
         let now = Moment::now();
-        let age = now.since(generations.since);
-        if age > FRESH {
-            let keys = std::mem::take(&mut generations.keys);
-            generations.before = if age > FRESH * 2 { HashMap::new() } else { keys };
-            generations.since = now;
+        let age = now.since(generations.rotated_at);
+        if age > WATCH_TTL {
+            let keys = std::mem::take(&mut generations.current);
+            generations.previous = if age > WATCH_TTL * 2 { HashMap::new() } else { keys };
+            generations.rotated_at = now;
         }
         generations
     }
@@ -84,19 +84,19 @@ impl Refused {
 /// Sends wakeups until an error occurs, and returns that error.
 pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
     let mut notifier = loop {
-        match connection.file.index() {
+        match connection.file.shm_file() {
             Some(index) => break Notifier::new(index),
-            None => sleep(LOOK_FOR_FILE).await,
+            None => sleep(MISSING_FILE_POLL_INTERVAL).await,
         }
     };
     // Keys may have been released before the notifier was created.
     wakeups.notify_lagged();
     loop {
-        let is_notified = timeout(LOOK, notifier.rung()).await.is_ok();
-        if !notifier.is_at_its_path() {
+        let is_notified = timeout(PATH_CHECK_INTERVAL, notifier.notified()).await.is_ok();
+        if !notifier.is_current() {
             return StoreError::refused("the database file was replaced or deleted");
         }
-        let watched = connection.refused.all();
+        let watched = connection.watched_keys.all();
         if !is_notified || watched.is_empty() {
             continue;
         }
@@ -106,10 +106,10 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
             Err(error) => return error,
         };
         if free.is_empty() {
-            sleep(PAUSE.max(began.elapsed() * 4)).await;
+            sleep(MIN_CHECK_BACKOFF.max(began.elapsed() * 4)).await;
         }
         for key in free {
-            connection.refused.forget(&key);
+            connection.watched_keys.remove(&key);
             wakeups.notify_freed(&key);
         }
     }
@@ -123,21 +123,21 @@ mod tests {
     use crate::lease::Owner;
 
     #[test]
-    fn what_was_refused_long_ago_is_forgotten() {
-        let watched = Refused::default();
-        let lease = |key: &str| Lease::new(key, Owner::random(), FRESH);
+    fn watched_keys_expire() {
+        let watched = WatchedKeys::default();
+        let lease = |key: &str| Lease::new(key, Owner::random(), WATCH_TTL);
         let age = |by: Duration| {
             let mut generations = watched.0.lock();
-            generations.since = generations.since - by;
+            generations.rotated_at = generations.rotated_at - by;
         };
-        watched.note(&lease("k"));
-        age(FRESH);
-        watched.note(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
-        watched.note(&lease("other"));
+        watched.insert(&lease("k"));
+        age(WATCH_TTL);
+        watched.insert(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
+        watched.insert(&lease("other"));
         assert_eq!(watched.all().len(), 2);
-        age(FRESH);
+        age(WATCH_TTL);
         assert_eq!(watched.all(), [(Arc::from("other"), true)]);
-        age(FRESH * 3);
+        age(WATCH_TTL * 3);
         assert!(watched.all().is_empty());
     }
 }

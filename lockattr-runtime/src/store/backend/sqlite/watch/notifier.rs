@@ -10,14 +10,14 @@ use std::time::{Duration, SystemTime};
 #[cfg(target_os = "linux")]
 use tokio::net::unix::pipe::Receiver;
 
-use crate::store::backend::sqlite::connection::file::Identity;
+use crate::store::backend::sqlite::connection::file::FileId;
 
 /// How often to poll the file's modification time if inotify is unavailable.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Notifies all waiters by touching the file.
 #[cfg(unix)]
-pub(crate) fn ring(file: &Path) {
+pub(crate) fn notify_all(file: &Path) {
     use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     // Set both times, because only the file's owner may set a single one. If this fails, waiters fall back to polling.
@@ -25,88 +25,88 @@ pub(crate) fn ring(file: &Path) {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn ring(_: &Path) {}
+pub(crate) fn notify_all(_: &Path) {}
 
 /// Receives every notification that is sent after its creation.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     file: PathBuf,
-    identity: Identity,
-    touched: Option<SystemTime>,
+    file_id: FileId,
+    last_modified: Option<SystemTime>,
     #[cfg(target_os = "linux")]
-    kernel: Option<Kernel>,
+    inotify: Option<Inotify>,
 }
 
 #[cfg(target_os = "linux")]
 #[derive(Debug)]
-struct Kernel {
-    inotify: Receiver,
-    watch: i32,
+struct Inotify {
+    receiver: Receiver,
+    watch_descriptor: i32,
 }
 
 impl Notifier {
-    pub(crate) fn new((file, file_id): (PathBuf, Identity)) -> Self {
+    pub(crate) fn new((file, file_id): (PathBuf, FileId)) -> Self {
         Self {
-            touched: touched(&file),
+            last_modified: modified_time(&file),
             #[cfg(target_os = "linux")]
-            kernel: Kernel::new(&file),
-            identity: file_id,
+            inotify: Inotify::new(&file),
+            file_id,
             file,
         }
     }
 
     /// Waits for a notification. Usually also returns when the file is deleted.
-    pub(crate) async fn rung(&mut self) {
+    pub(crate) async fn notified(&mut self) {
         #[cfg(target_os = "linux")]
-        if let Some(kernel) = &self.kernel {
-            return kernel.heard().await;
+        if let Some(kernel) = &self.inotify {
+            return kernel.wait_for_events().await;
         }
-        self.looked().await;
+        self.poll_until_modified().await;
     }
 
-    async fn looked(&mut self) {
+    async fn poll_until_modified(&mut self) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            let touched = touched(&self.file);
-            if touched != self.touched {
-                self.touched = touched;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let touched = modified_time(&self.file);
+            if touched != self.last_modified {
+                self.last_modified = touched;
                 return;
             }
         }
     }
 
     /// Whether the path still leads to the watched file.
-    pub(crate) fn is_at_its_path(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         #[cfg(target_os = "linux")]
-        if let Some(kernel) = &self.kernel {
-            return kernel.hears(&self.file);
+        if let Some(kernel) = &self.inotify {
+            return kernel.is_watching(&self.file);
         }
-        std::fs::metadata(&self.file).is_ok_and(|metadata| Identity::of(&metadata) == self.identity)
+        std::fs::metadata(&self.file).is_ok_and(|metadata| FileId::of(&metadata) == self.file_id)
     }
 }
 
-fn touched(file: &Path) -> Option<SystemTime> {
+fn modified_time(file: &Path) -> Option<SystemTime> {
     std::fs::metadata(file).and_then(|metadata| metadata.modified()).ok()
 }
 
 #[cfg(target_os = "linux")]
-impl Kernel {
+impl Inotify {
     /// `None` if the user has too many inotify instances (`fs.inotify.max_user_instances`), or the kernel has no
     /// inotify.
     fn new(file: &Path) -> Option<Self> {
         use rustix::fs::inotify::{CreateFlags, init};
         let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok()?;
-        let watch = watch(&inotify, file)?;
+        let watch = add_watch(&inotify, file)?;
         // It is read like a pipe.
-        Some(Self { inotify: Receiver::from_owned_fd_unchecked(inotify).ok()?, watch })
+        Some(Self { receiver: Receiver::from_owned_fd_unchecked(inotify).ok()?, watch_descriptor: watch })
     }
 
     /// Waits for inotify events, and drains all pending ones as a single notification.
-    async fn heard(&self) {
+    async fn wait_for_events(&self) {
         let mut buffer = [0_u8; 1024];
         let mut is_notified = false;
-        while !is_notified && self.inotify.readable().await.is_ok() {
-            while self.inotify.try_read(&mut buffer).is_ok() {
+        while !is_notified && self.receiver.readable().await.is_ok() {
+            while self.receiver.try_read(&mut buffer).is_ok() {
                 is_notified = true;
             }
         }
@@ -114,13 +114,13 @@ impl Kernel {
 
     /// Compares watch descriptors, which are unique per file and never reused. A new file may reuse a deleted one's
     /// inode number.
-    fn hears(&self, file: &Path) -> bool {
-        watch(&self.inotify, file) == Some(self.watch)
+    fn is_watching(&self, file: &Path) -> bool {
+        add_watch(&self.receiver, file) == Some(self.watch_descriptor)
     }
 }
 
 #[cfg(target_os = "linux")]
-fn watch(inotify: impl std::os::fd::AsFd, file: &Path) -> Option<i32> {
+fn add_watch(inotify: impl std::os::fd::AsFd, file: &Path) -> Option<i32> {
     rustix::fs::inotify::add_watch(inotify, file, rustix::fs::inotify::WatchFlags::ATTRIB).ok()
 }
 
@@ -130,25 +130,27 @@ mod tests {
 
     /// Tests both mechanisms: `notifier` uses inotify, and `other` polls the modification time.
     #[tokio::test]
-    async fn a_ring_is_heard_once_and_a_deleted_file_is_noticed() {
+    async fn notifications_coalesce_and_a_deleted_file_is_detected() {
         let path = std::env::temp_dir().join(format!("lockattr-bell-{}", std::process::id()));
         std::fs::write(&path, "").unwrap();
-        let file_id = || Identity::of(&std::fs::metadata(&path).unwrap());
+        let file_id = || FileId::of(&std::fs::metadata(&path).unwrap());
         let (mut notifier, mut other) =
             (Notifier::new((path.clone(), file_id())), Notifier::new((path.clone(), file_id())));
         for _ in 0..3 {
             // A file's time advances in steps of a few milliseconds.
-            tokio::time::sleep(LOOK).await;
-            ring(&path);
-            ring(&path);
-            notifier.rung().await;
-            other.looked().await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            notify_all(&path);
+            notify_all(&path);
+            notifier.notified().await;
+            other.poll_until_modified().await;
         }
-        let again = tokio::time::timeout(LOOK * 5, async { tokio::join!(notifier.rung(), other.looked()) });
-        assert!(again.await.is_err() && notifier.is_at_its_path());
+        let again = tokio::time::timeout(POLL_INTERVAL * 5, async {
+            tokio::join!(notifier.notified(), other.poll_until_modified())
+        });
+        assert!(again.await.is_err() && notifier.is_current());
         std::fs::remove_file(&path).unwrap();
-        notifier.rung().await;
-        other.looked().await;
-        assert!(!notifier.is_at_its_path());
+        notifier.notified().await;
+        other.poll_until_modified().await;
+        assert!(!notifier.is_current());
     }
 }
