@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::steps::Steps;
+use super::operation_log::OperationLog;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
@@ -14,19 +14,19 @@ use crate::store::{Store, StoreError};
 
 /// A type-erased store.
 #[derive(Clone)]
-pub struct AnyStore(Arc<dyn ErasedStore>, Steps);
+pub struct AnyStore(Arc<dyn ErasedStore>, OperationLog);
 
 impl AnyStore {
-    pub(super) fn new(store: impl Store, steps: Steps) -> Self {
-        steps.of(store.name());
+    pub(super) fn new(store: impl Store, steps: OperationLog) -> Self {
+        steps.set_store_name(store.name());
         Self(erase(store), steps)
     }
 }
 
 /// Formats the minimum hold of a release for the operation log.
-struct Keep(Option<Duration>);
+struct MinHoldArg(Option<Duration>);
 
-impl fmt::Debug for Keep {
+impl fmt::Debug for MinHoldArg {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(keep) => write!(f, "and keep it for {keep:?}"),
@@ -48,31 +48,31 @@ impl Store for AnyStore {
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let response = self.0.acquire(lease).await;
-        self.1.add("acquire", std::slice::from_ref(lease), &(), &response);
+        self.1.record("acquire", std::slice::from_ref(lease), &(), &response);
         response
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
         let response = self.0.join(lease, waiting).await;
-        self.1.add("join", std::slice::from_ref(lease), &(), &response);
+        self.1.record("join", std::slice::from_ref(lease), &(), &response);
         response
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let response = self.0.renew(lease).await;
-        self.1.add("renew", std::slice::from_ref(lease), &(), &response);
+        self.1.record("renew", std::slice::from_ref(lease), &(), &response);
         response
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let response = self.0.release(lease, keep).await;
-        self.1.add("release", std::slice::from_ref(lease), &Keep(keep), &response);
+        self.1.record("release", std::slice::from_ref(lease), &MinHoldArg(keep), &response);
         response
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         let response = self.0.acquire_many(leases).await;
-        self.1.add("acquire all of", leases, &(), &response);
+        self.1.record("acquire all of", leases, &(), &response);
         response
     }
 
@@ -82,37 +82,37 @@ impl Store for AnyStore {
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
         let response = self.0.release_many(leases, keep).await;
-        self.1.add("release all of", leases, &Keep(keep), &response);
+        self.1.record("release all of", leases, &MinHoldArg(keep), &response);
         response
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let response = self.0.inspect(key).await;
-        self.1.add("inspect", &[], &key, &response);
+        self.1.record("inspect", &[], &key, &response);
         response
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let response = self.0.list(prefix, after, limit).await;
-        self.1.add("list", &[], &(prefix, after, limit), &response);
+        self.1.record("list", &[], &(prefix, after, limit), &response);
         response
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let response = self.0.force_release(key, token).await;
-        self.1.add("force the release of", &[], &(key, token), &response);
+        self.1.record("force the release of", &[], &(key, token), &response);
         response
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         let response = self.0.reopen(key, token).await;
-        self.1.add("reopen the window of", &[], &(key, token), &response);
+        self.1.record("reopen the window of", &[], &(key, token), &response);
         response
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let response = self.0.collect(retention, limit).await;
-        self.1.add("collect", &[], &(retention, limit), &response);
+        self.1.record("collect", &[], &(retention, limit), &response);
         response
     }
 }

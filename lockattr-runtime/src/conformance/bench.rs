@@ -8,26 +8,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::any::AnyStore;
-use super::steps::Steps;
+use super::operation_log::OperationLog;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, Owner, RecordState};
 use crate::rt::future::BoxFuture;
 use crate::store::{Feature, Store};
 use crate::time::Moment;
 
 /// How long a case waits for something that must happen, beyond the time that it is expected to take.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-pub(super) const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-type Open<S> = Arc<dyn Fn(String) -> BoxFuture<'static, S> + Send + Sync>;
+type OpenFn<S> = Arc<dyn Fn(String) -> BoxFuture<'static, S> + Send + Sync>;
 /// A type-erased case.
-type Case = for<'a> fn(&'a Bench<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
+type CaseFn = for<'a> fn(&'a Bench<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 /// The fixture for a conformance test.
 pub struct Bench<S> {
     pub(super) store: Arc<S>,
     pub(super) test: &'static str,
     pub(super) prefix: String,
-    open: Open<S>,
+    open: OpenFn<S>,
     storage: &'static str,
 }
 
@@ -44,12 +44,12 @@ pub fn run<S, W>(
     open: impl Fn(String) -> W + Send + Sync + 'static,
     storage: &'static str,
     test: &'static str,
-    case: Case,
+    case: CaseFn,
 ) where
     S: Store,
     W: Future<Output = S> + Send + 'static,
 {
-    run_any(
+    run_erased(
         Arc::new(move |storage, steps| {
             let opened = open(storage);
             Box::pin(async { AnyStore::new(opened.await, steps) })
@@ -61,11 +61,11 @@ pub fn run<S, W>(
 }
 
 /// The part of `run` that is compiled once, and not for every store.
-fn run_any(
-    open: Arc<dyn Fn(String, Steps) -> BoxFuture<'static, AnyStore> + Send + Sync>,
+fn run_erased(
+    open: Arc<dyn Fn(String, OperationLog) -> BoxFuture<'static, AnyStore> + Send + Sync>,
     storage: &'static str,
     test: &'static str,
-    case: Case,
+    case: CaseFn,
 ) {
     assert!(
         storage.len() <= 60,
@@ -73,9 +73,9 @@ fn run_any(
     );
     let run = Owner::random().as_uuid().simple().to_string();
     let prefix = super::child::prefix().unwrap_or_else(|| format!("conformance:{}:", &run[..12]));
-    let steps = Steps::new(&prefix);
+    let steps = OperationLog::new(&prefix);
     let log = steps.clone();
-    let open: Open<AnyStore> = Arc::new(move |storage| open(storage, log.clone()));
+    let open: OpenFn<AnyStore> = Arc::new(move |storage| open(storage, log.clone()));
     let case = AssertUnwindSafe(|| {
         block_on(async {
             let store = Arc::new(open(storage.to_owned()).await);
@@ -85,7 +85,7 @@ fn run_any(
     match catch_unwind(case) {
         Ok(()) => {}
         Err(panic) if steps.is_empty() => resume_unwind(panic),
-        Err(panic) => panic!("{}", steps.failure(test, &*panic)),
+        Err(panic) => panic!("{}", steps.failure_message(test, &*panic)),
     }
 }
 
@@ -102,7 +102,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 impl<S: Store> Bench<S> {
     /// Opens another handle on the same storage.
-    pub(super) fn another(&self) -> impl Future<Output = S> + Send + use<S> {
+    pub(super) fn new_handle(&self) -> impl Future<Output = S> + Send + use<S> {
         (self.open)(self.storage.to_owned())
     }
 
@@ -119,7 +119,7 @@ impl<S: Store> Bench<S> {
     }
 
     /// A lease that expires soon, but not before a slow machine can inspect it.
-    pub(super) fn brief(&self, name: &str) -> Lease {
+    pub(super) fn short_lease(&self, name: &str) -> Lease {
         let ttl = Duration::from_secs(1).max(self.store.ttl_range().min);
         Lease { ttl, ..self.lease(name) }
     }
@@ -131,7 +131,7 @@ pub(super) fn rival(lease: &Lease) -> Lease {
 }
 
 /// Acquires a key, and panics unless it is granted.
-pub(super) async fn take<S: Store>(store: &S, lease: &Lease) -> FencingToken {
+pub(super) async fn must_acquire<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
         other => panic!("expected {} to be granted, got {other:?}", lease.key),
@@ -139,7 +139,7 @@ pub(super) async fn take<S: Store>(store: &S, lease: &Lease) -> FencingToken {
 }
 
 /// Asserts that an attempt finds the key held. Returns the remaining time that the store reports.
-pub(super) async fn refuse<S: Store>(store: &S, lease: &Lease) -> Duration {
+pub(super) async fn assert_busy<S: Store>(store: &S, lease: &Lease) -> Duration {
     match store.acquire(lease).await {
         Ok(Acquired::Taken { remaining, .. }) => remaining,
         other => panic!("expected {} to be held, got {other:?}", lease.key),
@@ -164,32 +164,32 @@ pub(super) async fn take_over<S: Store>(store: &S, lease: &Lease) -> FencingToke
 }
 
 /// Retries under contention, even after errors, until a lease like `like` is granted. Returns that lease.
-pub(super) async fn persist<S: Store>(store: &S, like: &Lease) -> (Lease, FencingToken) {
-    const MOST_FAILURES: u32 = 100;
-    let (mut lease, mut failures, deadline) = (rival(like), 0, Moment::now() + PATIENCE * 2);
+pub(super) async fn acquire_with_retries<S: Store>(store: &S, like: &Lease) -> (Lease, FencingToken) {
+    const MAX_FAILURES: u32 = 100;
+    let (mut lease, mut failures, deadline) = (rival(like), 0, Moment::now() + WAIT_TIMEOUT * 2);
     loop {
         let response = store.acquire(&lease).await;
         if let Ok(Acquired::Granted { token, .. }) = response {
             return (lease, token);
         }
         failures = if response.is_err() { failures + 1 } else { 0 };
-        assert!(failures < MOST_FAILURES, "{failures} consecutive failures; the last was {response:?}");
+        assert!(failures < MAX_FAILURES, "{failures} consecutive failures; the last was {response:?}");
         assert!(
             Moment::now() < deadline,
             "not acquired within {:?}; the last response was {response:?}",
-            PATIENCE * 2
+            WAIT_TIMEOUT * 2
         );
         // Like the locker, retry after a failure, and replace an owner that may have received a partial grant.
         if !store.supports(Feature::OneStep) {
             store.release(&lease, None).await.ok();
             lease = rival(like);
         }
-        tokio::time::sleep(PAUSE / 10).await;
+        tokio::time::sleep(POLL_INTERVAL / 10).await;
     }
 }
 
 /// Waits until the key is no longer held. Uses `inspect`, because a request with the owner might revive the lease.
-pub(super) async fn until_free<S: Store>(store: &S, key: &str) {
+pub(super) async fn wait_until_free<S: Store>(store: &S, key: &str) {
     eventually("the lease to expire", async || (!is_held(store, key).await).then_some(())).await;
 }
 
@@ -203,12 +203,12 @@ pub(super) async fn state<S: Store>(store: &S, key: &str) -> Option<RecordState>
 
 /// Calls `check` until it returns `Some`.
 pub(super) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Moment::now() + PATIENCE;
+    let deadline = Moment::now() + WAIT_TIMEOUT;
     loop {
         if let Some(seen) = check().await {
             return seen;
         }
-        assert!(Moment::now() < deadline, "timed out after {PATIENCE:?} waiting for {what}");
-        tokio::time::sleep(PAUSE).await;
+        assert!(Moment::now() < deadline, "timed out after {WAIT_TIMEOUT:?} waiting for {what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -5,12 +5,12 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
-use super::bench::{Bench, eventually, is_held, rival, take};
+use super::bench::{Bench, eventually, is_held, must_acquire, rival};
 use crate::lease::{Lease, Owner, RecordState};
 use crate::store::Store;
 
 /// Polls `work` at most `times` times, and then drops it.
-pub(super) async fn polled<T>(work: impl Future<Output = T>, times: usize) -> Option<T> {
+pub(super) async fn poll_at_most<T>(work: impl Future<Output = T>, times: usize) -> Option<T> {
     let mut work = pin!(work);
     let mut left = times;
     poll_fn(|cx| {
@@ -28,7 +28,7 @@ pub(super) async fn polled<T>(work: impl Future<Output = T>, times: usize) -> Op
 }
 
 /// Runs `work` with a limit of 0, 1, 2 … polls, until it completes.
-pub(super) async fn at_every_poll<T>(mut work: impl AsyncFnMut(usize) -> Option<T>) {
+pub(super) async fn for_each_poll_limit<T>(mut work: impl AsyncFnMut(usize) -> Option<T>) {
     for polls in 0..100_000 {
         if work(polls).await.is_some() {
             assert!(polls > 0);
@@ -40,15 +40,15 @@ pub(super) async fn at_every_poll<T>(mut work: impl AsyncFnMut(usize) -> Option<
 
 pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    at_every_poll(async |polls| {
+    for_each_poll_limit(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
-        let ended = polled(store.acquire(&lease), polls).await.map(|response| response.unwrap());
+        let ended = poll_at_most(store.acquire(&lease), polls).await.map(|response| response.unwrap());
         eventually("all keys to be released", async || {
             store.release(&lease, None).await.unwrap();
             (!is_held(store, &lease.key).await).then_some(())
         })
         .await;
-        take(store, &rival(&lease)).await;
+        must_acquire(store, &rival(&lease)).await;
         ended
     })
     .await;
@@ -56,10 +56,10 @@ pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(be
 
 pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    at_every_poll(async |polls| {
+    for_each_poll_limit(async |polls| {
         let owner = Owner::random();
         let leases = ["a", "b", "c"].map(|name| Lease { owner, ..bench.lease(&format!("{name}{polls}")) });
-        let ended = polled(store.acquire_many(&leases), polls).await.map(|response| response.unwrap());
+        let ended = poll_at_most(store.acquire_many(&leases), polls).await.map(|response| response.unwrap());
         for lease in &leases {
             eventually("all keys to be released", async || {
                 store.release_many(&leases, None).await.unwrap();
@@ -68,7 +68,7 @@ pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: S
             .await;
         }
         for lease in &leases {
-            take(store, &rival(lease)).await;
+            must_acquire(store, &rival(lease)).await;
         }
         ended
     })
@@ -77,14 +77,14 @@ pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: S
 
 pub(super) async fn a_release_dropped_anywhere_can_be_repeated<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    at_every_poll(async |polls| {
+    for_each_poll_limit(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
-        take(store, &lease).await;
-        let ended = polled(store.release(&lease, None), polls).await.map(|response| response.unwrap());
+        must_acquire(store, &lease).await;
+        let ended = poll_at_most(store.release(&lease, None), polls).await.map(|response| response.unwrap());
         store.release(&lease, None).await.unwrap();
         let record = store.inspect(&lease.key).await.unwrap();
         assert!(record.is_none_or(|record| record.state == RecordState::Free));
-        take(store, &rival(&lease)).await;
+        must_acquire(store, &rival(&lease)).await;
         ended
     })
     .await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::bench::{Bench, is_held, refuse, rival, take};
+use super::bench::{Bench, assert_busy, is_held, must_acquire, rival};
 use crate::lease::{FencingToken, Holder, Lease, RecordState, Released, Renewed};
 use crate::store::{Feature, Store};
 
@@ -25,8 +25,8 @@ pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(bench:
 }
 
 async fn use_once<S: Store>(store: &S, lease: &Lease) -> FencingToken {
-    let (token, other) = (take(store, lease).await, rival(lease));
-    refuse(store, &other).await;
+    let (token, other) = (must_acquire(store, lease).await, rival(lease));
+    assert_busy(store, &other).await;
     assert_eq!(store.renew(&other).await.unwrap(), Renewed::Lost);
     assert_ne!(store.release(&other, None).await.unwrap(), Released::Released);
     assert!(matches!(store.renew(lease).await.unwrap(), Renewed::Renewed { .. }));

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::task::JoinSet;
 
-use super::bench::{Bench, PAUSE, persist, take};
+use super::bench::{Bench, POLL_INTERVAL, acquire_with_retries, must_acquire};
 use super::child;
 use crate::lease::Lease;
 use crate::store::Store;
@@ -17,17 +17,17 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
     let (inside, tokens) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     let mut tasks = JoinSet::new();
     for _ in 0..TASKS {
-        let (store, lease) = (bench.another().await, bench.lease("contended"));
+        let (store, lease) = (bench.new_handle().await, bench.lease("contended"));
         let (inside, tokens) = (Arc::clone(&inside), Arc::clone(&tokens));
         tasks.spawn(async move {
             for _ in 0..GRANTS {
-                let (lease, token) = persist(&store, &lease).await;
+                let (lease, token) = acquire_with_retries(&store, &lease).await;
                 assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two tasks held the lock at once");
                 tokens.lock().unwrap().push(token);
-                tokio::time::sleep(PAUSE / 20).await;
+                tokio::time::sleep(POLL_INTERVAL / 20).await;
                 inside.fetch_sub(1, Ordering::SeqCst);
                 store.release(&lease, None).await.unwrap();
-                tokio::time::sleep(PAUSE / 10).await;
+                tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         });
     }
@@ -40,14 +40,14 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
 /// Many waiters contend for the keys of a crashed holder.
 pub(super) async fn an_expired_lease_has_one_successor<S: Store>(bench: &Bench<S>) {
     const KEYS: usize = 6;
-    let keys: Vec<_> = (0..KEYS).map(|number| bench.brief(&format!("left{number}"))).collect();
+    let keys: Vec<_> = (0..KEYS).map(|number| bench.short_lease(&format!("left{number}"))).collect();
     for lease in &keys {
-        take(&*bench.store, lease).await;
+        must_acquire(&*bench.store, lease).await;
     }
     let inside: Arc<[AtomicUsize; KEYS]> = Arc::default();
     let mut tasks = JoinSet::new();
     for _ in 0..TASKS / 2 {
-        let store = Arc::new(bench.another().await);
+        let store = Arc::new(bench.new_handle().await);
         for (number, lease) in keys.iter().enumerate() {
             let (store, lease, inside) = (
                 Arc::clone(&store),
@@ -55,13 +55,13 @@ pub(super) async fn an_expired_lease_has_one_successor<S: Store>(bench: &Bench<S
                 Arc::clone(&inside),
             );
             tasks.spawn(async move {
-                let (lease, _) = persist(&*store, &lease).await;
+                let (lease, _) = acquire_with_retries(&*store, &lease).await;
                 assert_eq!(
                     inside[number].fetch_add(1, Ordering::SeqCst),
                     0,
                     "two tasks held the lock at once"
                 );
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 inside[number].fetch_sub(1, Ordering::SeqCst);
                 store.release(&lease, None).await.unwrap();
             });
@@ -74,6 +74,6 @@ pub(super) async fn four_processes_never_overlap_and_survive_kills<S: Store>(ben
     if child::prefix().is_some() {
         child::contend(bench).await;
     } else {
-        child::watch_over(bench).await;
+        child::supervise(bench).await;
     }
 }

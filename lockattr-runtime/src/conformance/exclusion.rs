@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::bench::{Bench, eventually, is_held, refuse, rival, take};
+use super::bench::{Bench, assert_busy, eventually, is_held, must_acquire, rival};
 use crate::lease::{Acquired, Lease, Mode};
 use crate::store::{Feature, Store};
 
@@ -23,7 +23,7 @@ pub(super) async fn a_free_key_is_granted<S: Store>(bench: &Bench<S>) {
 
 pub(super) async fn a_held_key_is_refused_and_names_its_holder<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("held");
-    take(&*bench.store, &lease).await;
+    must_acquire(&*bench.store, &lease).await;
     match bench.store.acquire(&rival(&lease)).await.unwrap() {
         Acquired::Taken { remaining, holder, .. } => {
             assert!(remaining <= lease.ttl, "{remaining:?}");
@@ -38,25 +38,25 @@ pub(super) async fn a_held_key_is_refused_and_names_its_holder<S: Store>(bench: 
 
 pub(super) async fn a_live_lease_is_not_taken_over_by_an_equal_request<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("equal");
-    take(&*bench.store, &lease).await;
+    must_acquire(&*bench.store, &lease).await;
     for _ in 0..20 {
-        refuse(&*bench.store, &rival(&lease)).await;
+        assert_busy(&*bench.store, &rival(&lease)).await;
     }
     assert!(is_held(&*bench.store, &lease.key).await);
 }
 
 pub(super) async fn another_handle_sees_the_lease<S: Store>(bench: &Bench<S>) {
-    let (here, there) = (&*bench.store, bench.another().await);
+    let (here, there) = (&*bench.store, bench.new_handle().await);
     let lease = bench.lease("shared");
-    take(here, &lease).await;
-    refuse(&there, &rival(&lease)).await;
+    must_acquire(here, &lease).await;
+    assert_busy(&there, &rival(&lease)).await;
     there.release(&lease, None).await.unwrap();
-    take(here, &rival(&lease)).await;
+    must_acquire(here, &rival(&lease)).await;
 }
 
 pub(super) async fn different_keys_do_not_exclude_each_other<S: Store>(bench: &Bench<S>) {
     for name in ["a", "b", "aa", "a:b", "a/b"] {
-        take(&*bench.store, &bench.lease(name)).await;
+        must_acquire(&*bench.store, &bench.lease(name)).await;
     }
 }
 
@@ -65,8 +65,8 @@ pub(super) async fn of_many_first_requests_one_is_granted<S: Store>(bench: &Benc
         let lease = bench.lease(&format!("first{round}"));
         let mut requests = JoinSet::new();
         for _ in 0..8 {
-            let (store, lease) = (bench.another().await, rival(&lease));
-            requests.spawn(async move { persistent(&store, &lease).await });
+            let (store, lease) = (bench.new_handle().await, rival(&lease));
+            requests.spawn(async move { acquire_retrying_errors(&store, &lease).await });
         }
         let responses = requests.join_all().await;
         let grants = responses.iter().filter(|response| matches!(response, Acquired::Granted { .. })).count();
@@ -79,7 +79,7 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
         let lease = bench.lease(&format!("first{round}"));
         let mut requests = JoinSet::new();
         for _ in 0..8 {
-            let (store, lease) = (bench.another().await, rival(&lease));
+            let (store, lease) = (bench.new_handle().await, rival(&lease));
             requests.spawn(async move {
                 let response = store.acquire(&lease).await;
                 if response.is_err() {
@@ -103,11 +103,11 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
 }
 
 /// Retries if the store fails, as the locker does: a conflict is an error, never a grant.
-async fn persistent<S: Store>(store: &S, lease: &Lease) -> Acquired {
+async fn acquire_retrying_errors<S: Store>(store: &S, lease: &Lease) -> Acquired {
     for _ in 0..20 {
         match store.acquire(lease).await {
             Ok(response) => return response,
-            Err(_) => tokio::time::sleep(super::bench::PAUSE).await,
+            Err(_) => tokio::time::sleep(super::bench::POLL_INTERVAL).await,
         }
     }
     panic!("the store failed twenty times on {}", lease.key);

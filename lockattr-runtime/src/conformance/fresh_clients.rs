@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use super::bench::{Bench, eventually, rival, take};
+use super::bench::{Bench, eventually, must_acquire, rival};
 use crate::lease::{Acquired, Lease, Mode, Renewed};
 use crate::store::Store;
 use crate::time::Moment;
@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Tries once from a new client, with a new owner. Returns the lease if it was granted.
 async fn try_acquire<S: Store>(bench: &Bench<S>, like: &Lease) -> Option<Lease> {
     let lease = rival(like);
-    match bench.another().await.acquire(&lease).await.unwrap() {
+    match bench.new_handle().await.acquire(&lease).await.unwrap() {
         Acquired::Granted { .. } => Some(lease),
         Acquired::Taken { .. } => None,
         other => panic!("expected {} to be granted or held, got {other:?}", lease.key),
@@ -23,7 +23,7 @@ async fn try_acquire<S: Store>(bench: &Bench<S>, like: &Lease) -> Option<Lease> 
 }
 
 async fn release<S: Store>(bench: &Bench<S>, lease: &Lease, keep: Option<Duration>) {
-    bench.another().await.release(lease, keep).await.unwrap();
+    bench.new_handle().await.release(lease, keep).await.unwrap();
 }
 
 /// Repeats `run` until it succeeds, which must not be earlier than `min_wait` after `start`.
@@ -38,27 +38,27 @@ async fn succeeds_after(start: Moment, min_wait: Duration, mut run: impl AsyncFn
 }
 
 pub(super) async fn a_crashed_lease_and_its_lock_delay_end<S: Store>(bench: &Bench<S>) {
-    let (crashed, start) = (bench.brief("k"), Moment::now());
-    take(&bench.another().await, &crashed).await;
+    let (crashed, start) = (bench.short_lease("k"), Moment::now());
+    must_acquire(&bench.new_handle().await, &crashed).await;
     let next = Lease { lock_delay: Duration::from_millis(500), ..bench.lease("k") };
     succeeds_after(start, crashed.ttl + next.lock_delay, async || try_acquire(bench, &next).await).await;
 }
 
 pub(super) async fn a_crashed_permit_returns_while_another_is_renewed<S: Store>(bench: &Bench<S>) {
-    let (crashed, start) = (Lease { mode: TWO_PERMITS, ..bench.brief("k") }, Moment::now());
-    take(&bench.another().await, &crashed).await;
+    let (crashed, start) = (Lease { mode: TWO_PERMITS, ..bench.short_lease("k") }, Moment::now());
+    must_acquire(&bench.new_handle().await, &crashed).await;
     let job = Lease { mode: TWO_PERMITS, ..bench.lease("k") };
     let running = try_acquire(bench, &job).await.expect("one permit should be free");
     succeeds_after(start, crashed.ttl, async || {
-        assert!(matches!(bench.another().await.renew(&running).await.unwrap(), Renewed::Renewed { .. }));
+        assert!(matches!(bench.new_handle().await.renew(&running).await.unwrap(), Renewed::Renewed { .. }));
         try_acquire(bench, &job).await
     })
     .await;
 }
 
 pub(super) async fn a_crashed_reader_expires_while_others_come_and_go<S: Store>(bench: &Bench<S>) {
-    let (crashed, start) = (Lease { mode: Mode::Shared, ..bench.brief("k") }, Moment::now());
-    take(&bench.another().await, &crashed).await;
+    let (crashed, start) = (Lease { mode: Mode::Shared, ..bench.short_lease("k") }, Moment::now());
+    must_acquire(&bench.new_handle().await, &crashed).await;
     let job = Lease { mode: Mode::Shared, ..bench.lease("k") };
     succeeds_after(start, crashed.ttl, async || {
         let reader = try_acquire(bench, &job).await.expect("readers should share the key");
@@ -69,11 +69,11 @@ pub(super) async fn a_crashed_reader_expires_while_others_come_and_go<S: Store>(
 }
 
 pub(super) async fn a_minimum_hold_ends_while_other_permits_are_in_use<S: Store>(bench: &Bench<S>) {
-    let (job, keep) = (Lease { mode: TWO_PERMITS, ..bench.lease("k") }, bench.brief("k").ttl);
+    let (job, keep) = (Lease { mode: TWO_PERMITS, ..bench.lease("k") }, bench.short_lease("k").ttl);
     let start = Moment::now();
     let finished = try_acquire(bench, &job).await.expect("both permits should be free");
     release(bench, &finished, Some(keep)).await;
     let running = try_acquire(bench, &job).await.expect("one permit should be free");
     succeeds_after(start, keep, async || try_acquire(bench, &job).await).await;
-    assert!(matches!(bench.another().await.renew(&running).await.unwrap(), Renewed::Renewed { .. }));
+    assert!(matches!(bench.new_handle().await.renew(&running).await.unwrap(), Renewed::Renewed { .. }));
 }

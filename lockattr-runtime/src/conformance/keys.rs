@@ -1,6 +1,6 @@
 //! Keys are compared byte for byte, without collation, patterns, quoting or trimming.
 
-use super::bench::{Bench, take};
+use super::bench::{Bench, must_acquire};
 use crate::lease::RecordState;
 use crate::store::Store;
 
@@ -14,7 +14,7 @@ const NAMES: [&str; 30] = [
 pub(super) async fn keys_are_their_exact_bytes<S: Store>(bench: &Bench<S>) {
     let mut tokens = Vec::new();
     for name in NAMES {
-        tokens.push(take(&*bench.store, &bench.lease(name)).await);
+        tokens.push(must_acquire(&*bench.store, &bench.lease(name)).await);
     }
     for (name, token) in NAMES.iter().zip(tokens) {
         let key = bench.key(name);
@@ -30,15 +30,15 @@ pub(super) async fn a_key_of_383_bytes_is_kept_whole<S: Store>(bench: &Bench<S>)
     let (one, other) = (format!("{}🔒", "x".repeat(fill)), format!("{}🔓", "x".repeat(fill)));
     let lease = bench.lease(&one);
     assert_eq!(lease.key.len(), 383);
-    take(&*bench.store, &lease).await;
-    take(&*bench.store, &bench.lease(&other)).await;
+    must_acquire(&*bench.store, &lease).await;
+    must_acquire(&*bench.store, &bench.lease(&other)).await;
     assert_eq!(bench.store.inspect(&lease.key).await.unwrap().map(|record| record.key), Some(lease.key));
 }
 
 pub(super) async fn list_takes_a_prefix_literally<S: Store>(bench: &Bench<S>) {
     for name in NAMES {
-        take(&*bench.store, &bench.lease(&format!("{name}1"))).await;
-        take(&*bench.store, &bench.lease(&format!("other{name}2"))).await;
+        must_acquire(&*bench.store, &bench.lease(&format!("{name}1"))).await;
+        must_acquire(&*bench.store, &bench.lease(&format!("other{name}2"))).await;
     }
     for name in NAMES {
         let prefix = bench.key(name);
@@ -60,11 +60,11 @@ pub(super) async fn list_pages_in_the_order_of_bytes<S: Store>(bench: &Bench<S>)
     for number in 0..25_u32 {
         // Upper and lower case and lengths are mixed: only their bytes decide the order.
         let name = if number % 2 == 0 { format!("a{number}") } else { format!("B{number}") };
-        take(store, &bench.lease(&name)).await;
+        must_acquire(store, &bench.lease(&name)).await;
         wanted.push(bench.key(&name));
     }
     let freed = bench.lease("a_freed");
-    take(store, &freed).await;
+    must_acquire(store, &freed).await;
     store.release(&freed, None).await.unwrap();
     wanted.sort();
 

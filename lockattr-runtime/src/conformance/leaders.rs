@@ -4,7 +4,7 @@ use std::future::pending;
 
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::bench::{Bench, PATIENCE};
+use super::bench::{Bench, WAIT_TIMEOUT};
 use super::locker::locker;
 use crate::store::Store;
 
@@ -24,8 +24,8 @@ pub(super) async fn a_successor_leads_after_a_shutdown<S: Store>(bench: &Bench<S
     assert_eq!(follower.leader("k").await.unwrap().unwrap().label, first.to_string());
     assert!(elected.is_empty(), "two candidates lead");
 
-    assert!(candidates[first].shutdown(PATIENCE).await.is_empty());
-    let (second, next_token) = tokio::time::timeout(PATIENCE, elected.recv()).await.unwrap().unwrap();
+    assert!(candidates[first].shutdown(WAIT_TIMEOUT).await.is_empty());
+    let (second, next_token) = tokio::time::timeout(WAIT_TIMEOUT, elected.recv()).await.unwrap().unwrap();
     assert!(second != first && next_token > token);
-    assert!(follower.shutdown(PATIENCE).await.is_empty());
+    assert!(follower.shutdown(WAIT_TIMEOUT).await.is_empty());
 }

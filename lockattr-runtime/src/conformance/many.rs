@@ -1,21 +1,21 @@
 //! Several keys are acquired all together or not at all.
 
-use super::bench::{Bench, is_held, refuse, rival, take};
+use super::bench::{Bench, assert_busy, is_held, must_acquire, rival};
 use crate::lease::{AcquiredMany, FencingToken, Lease, Owner};
 use crate::store::Store;
 
 /// One owner's leases of several keys.
-fn group<S: Store>(bench: &Bench<S>, names: &[&str]) -> Vec<Lease> {
+fn leases_for<S: Store>(bench: &Bench<S>, names: &[&str]) -> Vec<Lease> {
     let owner = Owner::random();
     names.iter().map(|name| Lease { owner, ..bench.lease(name) }).collect()
 }
 
-fn regroup(leases: &[Lease]) -> Vec<Lease> {
+fn with_new_owner(leases: &[Lease]) -> Vec<Lease> {
     let owner = Owner::random();
     leases.iter().map(|lease| Lease { owner, ..lease.clone() }).collect()
 }
 
-async fn take_all<S: Store>(store: &S, leases: &[Lease]) -> Vec<FencingToken> {
+async fn must_acquire_all<S: Store>(store: &S, leases: &[Lease]) -> Vec<FencingToken> {
     match store.acquire_many(leases).await {
         Ok(AcquiredMany::Granted { tokens, remaining }) => {
             assert!(leases.iter().all(|lease| remaining <= lease.ttl));
@@ -28,13 +28,13 @@ async fn take_all<S: Store>(store: &S, leases: &[Lease]) -> Vec<FencingToken> {
 
 pub(super) async fn all_are_granted_with_their_tokens<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let leases = group(bench, &["a", "b", "c"]);
-    let tokens = take_all(store, &leases).await;
+    let leases = leases_for(bench, &["a", "b", "c"]);
+    let tokens = must_acquire_all(store, &leases).await;
     for (lease, token) in leases.iter().zip(tokens) {
         assert_eq!(store.inspect(&lease.key).await.unwrap().map(|record| record.token), Some(token));
-        refuse(store, &rival(lease)).await;
+        assert_busy(store, &rival(lease)).await;
         assert_eq!(
-            take(store, lease).await,
+            must_acquire(store, lease).await,
             token,
             "requesting one of the keys again should return its token"
         );
@@ -45,8 +45,8 @@ pub(super) async fn one_that_is_taken_leaves_none_held<S: Store>(bench: &Bench<S
     let store = &*bench.store;
     for (position, name) in ["a", "b", "c"].into_iter().enumerate() {
         let blocker = bench.lease(name);
-        take(store, &blocker).await;
-        let leases = group(bench, &["a", "b", "c"]);
+        must_acquire(store, &blocker).await;
+        let leases = leases_for(bench, &["a", "b", "c"]);
         match store.acquire_many(&leases).await.unwrap() {
             AcquiredMany::Taken { index, remaining, holder } => {
                 assert_eq!(index, position);
@@ -60,14 +60,14 @@ pub(super) async fn one_that_is_taken_leaves_none_held<S: Store>(bench: &Bench<S
         }
         store.release(&blocker, None).await.unwrap();
     }
-    take_all(store, &group(bench, &["a", "b", "c"])).await;
+    must_acquire_all(store, &leases_for(bench, &["a", "b", "c"])).await;
 }
 
 pub(super) async fn one_that_is_spent_leaves_none_held<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     for position in 0..3 {
-        let leases = group(bench, &["a", "b", "c"]);
-        let tokens = take_all(store, &leases).await;
+        let leases = leases_for(bench, &["a", "b", "c"]);
+        let tokens = must_acquire_all(store, &leases).await;
         store.force_release(&leases[position].key, tokens[position]).await.unwrap();
         match store.acquire_many(&leases).await.unwrap() {
             AcquiredMany::Spent { index } => assert_eq!(index, position),
@@ -80,20 +80,20 @@ pub(super) async fn one_that_is_spent_leaves_none_held<S: Store>(bench: &Bench<S
 }
 
 pub(super) async fn a_repeat_gives_the_same_tokens<S: Store>(bench: &Bench<S>) {
-    let leases = group(bench, &["a", "b"]);
-    let tokens = take_all(&*bench.store, &leases).await;
-    assert_eq!(take_all(&*bench.store, &leases).await, tokens);
+    let leases = leases_for(bench, &["a", "b"]);
+    let tokens = must_acquire_all(&*bench.store, &leases).await;
+    assert_eq!(must_acquire_all(&*bench.store, &leases).await, tokens);
 }
 
 pub(super) async fn all_are_released_and_once_more_without_harm<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let leases = group(bench, &["a", "b", "c"]);
-    take_all(store, &leases).await;
+    let leases = leases_for(bench, &["a", "b", "c"]);
+    must_acquire_all(store, &leases).await;
     // A key that was released before must not keep the others from being released.
     store.release(&leases[1], None).await.unwrap();
     assert_eq!(store.release_many(&leases, None).await.unwrap().len(), 3);
-    let next = regroup(&leases);
-    take_all(store, &next).await;
+    let next = with_new_owner(&leases);
+    must_acquire_all(store, &next).await;
     store.release_many(&leases, None).await.unwrap();
     for lease in &next {
         assert!(is_held(store, &lease.key).await);
@@ -101,18 +101,18 @@ pub(super) async fn all_are_released_and_once_more_without_harm<S: Store>(bench:
 }
 
 pub(super) async fn a_refusal_is_never_seen_by_others<S: Store>(bench: &Bench<S>) {
-    let (store, prober) = (&*bench.store, bench.another().await);
-    take(store, &bench.lease("taken")).await;
+    let (store, prober) = (&*bench.store, bench.new_handle().await);
+    must_acquire(store, &bench.lease("taken")).await;
     let rejected = async {
         for _ in 0..50 {
-            let leases = group(bench, &["free", "taken"]);
+            let leases = leases_for(bench, &["free", "taken"]);
             assert!(matches!(store.acquire_many(&leases).await.unwrap(), AcquiredMany::Taken { .. }));
         }
     };
     let probing = async {
         for _ in 0..50 {
             let lease = bench.lease("free");
-            take(&prober, &lease).await;
+            must_acquire(&prober, &lease).await;
             prober.release(&lease, None).await.unwrap();
         }
     };
@@ -120,9 +120,9 @@ pub(super) async fn a_refusal_is_never_seen_by_others<S: Store>(bench: &Bench<S>
 }
 
 pub(super) async fn opposite_orders_never_share<S: Store>(bench: &Bench<S>) {
-    let (here, there) = (&*bench.store, bench.another().await);
+    let (here, there) = (&*bench.store, bench.new_handle().await);
     for _ in 0..50 {
-        let (ours, theirs) = (group(bench, &["a", "b"]), group(bench, &["b", "a"]));
+        let (ours, theirs) = (leases_for(bench, &["a", "b"]), leases_for(bench, &["b", "a"]));
         let (one, other) = tokio::join!(here.acquire_many(&ours), there.acquire_many(&theirs));
         let won =
             [one.unwrap(), other.unwrap()].map(|response| matches!(response, AcquiredMany::Granted { .. }));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, eventually, refuse, rival, state, take, take_over, until_free};
+use super::bench::{Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free};
 use crate::lease::{Acquired, Forced, Lease, RecordState, Released, Renewed};
 use crate::store::Store;
 use crate::time::Moment;
@@ -10,9 +10,9 @@ use crate::time::Moment;
 pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
-    let keep = bench.brief("").ttl;
+    let keep = bench.short_lease("").ttl;
     let sent = Moment::now();
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     assert_eq!(store.release(&lease, Some(keep)).await.unwrap(), Released::Released);
     let next = take_over(store, &rival(&lease)).await;
     let waited = Moment::now().since(sent);
@@ -23,7 +23,7 @@ pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(b
 pub(super) async fn a_kept_key_has_no_owner<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     store.release(&lease, Some(lease.ttl)).await.unwrap();
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
     assert_eq!(store.acquire(&lease).await.unwrap(), Acquired::Spent);
@@ -44,64 +44,64 @@ pub(super) async fn a_kept_key_has_no_owner<S: Store>(bench: &Bench<S>) {
 pub(super) async fn a_kept_key_needs_no_lock_delay<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
-    take(store, &lease).await;
-    store.release(&lease, Some(bench.brief("").ttl)).await.unwrap();
+    must_acquire(store, &lease).await;
+    store.release(&lease, Some(bench.short_lease("").ttl)).await.unwrap();
     take_over(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await;
 }
 
 pub(super) async fn keep_counts_from_the_grant<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
-    let keep = bench.brief("").ttl;
-    take(store, &lease).await;
+    let keep = bench.short_lease("").ttl;
+    must_acquire(store, &lease).await;
     let granted = Moment::now();
     eventually("the minimum hold to end", async || (Moment::now().since(granted) > keep).then_some(())).await;
     store.release(&lease, Some(keep)).await.unwrap();
-    take(store, &rival(&lease)).await;
+    must_acquire(store, &rival(&lease)).await;
 }
 
 pub(super) async fn a_second_release_changes_no_keep<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let (kept, freed) = (bench.lease("kept"), bench.lease("freed"));
-    take(store, &kept).await;
+    must_acquire(store, &kept).await;
     store.release(&kept, Some(kept.ttl)).await.unwrap();
     assert_eq!(store.release(&kept, None).await.unwrap(), Released::AlreadyReleased);
-    refuse(store, &rival(&kept)).await;
+    assert_busy(store, &rival(&kept)).await;
 
-    take(store, &freed).await;
+    must_acquire(store, &freed).await;
     store.release(&freed, None).await.unwrap();
     assert_eq!(store.release(&freed, Some(freed.ttl)).await.unwrap(), Released::AlreadyReleased);
-    take(store, &rival(&freed)).await;
+    must_acquire(store, &rival(&freed)).await;
 }
 
 pub(super) async fn a_kept_key_can_be_forced<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     store.release(&lease, Some(lease.ttl)).await.unwrap();
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
     assert_ne!(store.acquire(&lease).await.unwrap(), Acquired::Granted { token, remaining: lease.ttl });
-    assert!(take(store, &rival(&lease)).await > token);
+    assert!(must_acquire(store, &rival(&lease)).await > token);
 }
 
 pub(super) async fn a_lost_lease_is_not_kept<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let lease = bench.brief("lost");
-    take(store, &lease).await;
-    until_free(store, &lease.key).await;
+    let lease = bench.short_lease("lost");
+    must_acquire(store, &lease).await;
+    wait_until_free(store, &lease.key).await;
     let response = store.release(&lease, Some(Duration::from_secs(600))).await.unwrap();
     assert_eq!(response, Released::Released);
     assert!(matches!(state(store, &lease.key).await, None | Some(RecordState::Free)));
-    take(store, &rival(&lease)).await;
+    must_acquire(store, &rival(&lease)).await;
 }
 
 /// Dropping the handle simulates the end of its process, including any session that the store keeps for it.
 pub(super) async fn a_minimum_hold_outlasts_its_process<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("kept");
-    let other = bench.another().await;
-    take(&other, &lease).await;
+    let other = bench.new_handle().await;
+    must_acquire(&other, &lease).await;
     assert_eq!(other.release(&lease, Some(lease.ttl)).await.unwrap(), Released::Released);
     drop(other);
-    tokio::time::sleep(bench.brief("").ttl * 2).await;
-    refuse(&*bench.store, &rival(&lease)).await;
+    tokio::time::sleep(bench.short_lease("").ttl * 2).await;
+    assert_busy(&*bench.store, &rival(&lease)).await;
 }

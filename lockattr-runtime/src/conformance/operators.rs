@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, eventually, is_held, rival, state, take, until_free};
+use super::bench::{Bench, eventually, is_held, must_acquire, rival, state, wait_until_free};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, RecordState, Released, Renewed};
 use crate::store::Store;
 
@@ -10,7 +10,7 @@ pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("seen");
     assert_eq!(store.inspect(&lease.key).await.unwrap(), None);
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     eventually("the record's age to increase", async || {
         let record = store.inspect(&lease.key).await.unwrap().expect("the key should be held");
         assert_eq!((&record.key, record.token), (&lease.key, token));
@@ -26,12 +26,12 @@ pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
 
 pub(super) async fn list_shows_what_is_not_free<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let (held, freed, expired) = (bench.lease("held"), bench.lease("freed"), bench.brief("expired"));
-    let token = take(store, &held).await;
-    take(store, &freed).await;
-    take(store, &expired).await;
+    let (held, freed, expired) = (bench.lease("held"), bench.lease("freed"), bench.short_lease("expired"));
+    let token = must_acquire(store, &held).await;
+    must_acquire(store, &freed).await;
+    must_acquire(store, &expired).await;
     store.release(&freed, None).await.unwrap();
-    until_free(store, &expired.key).await;
+    wait_until_free(store, &expired.key).await;
     let listed = store.list(&bench.prefix, None, 10).await.unwrap();
     assert_eq!(listed.len(), 1, "{listed:?}");
     assert_eq!((&listed[0].key, listed[0].token), (&held.key, token));
@@ -46,7 +46,7 @@ pub(super) async fn list_shows_what_is_not_free<S: Store>(bench: &Bench<S>) {
 pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("stuck");
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     for wrong in [token.get() - 1, token.get() + 1, 0] {
         let response = store.force_release(&lease.key, FencingToken::new(wrong)).await.unwrap();
         assert_eq!(response, Forced::Changed);
@@ -56,7 +56,7 @@ pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
     let forced = store.inspect(&lease.key).await.unwrap();
     assert!(forced.as_ref().is_none_or(|record| record.token > token), "{forced:?}");
-    let next = take(store, &rival(&lease)).await;
+    let next = must_acquire(store, &rival(&lease)).await;
     assert!(next > token && forced.is_none_or(|record| next > record.token));
     // A token that was observed earlier must not end the next holder's lease.
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
@@ -66,26 +66,30 @@ pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {
 pub(super) async fn a_forced_attempt_is_over_for_good<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("forced");
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     store.force_release(&lease.key, token).await.unwrap();
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
     assert_eq!(store.acquire(&lease).await.unwrap(), Acquired::Spent);
     assert_ne!(store.release(&lease, None).await.unwrap(), Released::Released);
     assert!(!is_held(store, &lease.key).await);
-    assert!(take(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token);
+    assert!(
+        must_acquire(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token
+    );
     assert_ne!(store.release(&lease, None).await.unwrap(), Released::Released);
     assert!(is_held(store, &lease.key).await);
 }
 
 pub(super) async fn an_expired_lease_can_be_forced<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let lease = bench.brief("expired");
-    let token = take(store, &lease).await;
-    until_free(store, &lease.key).await;
+    let lease = bench.short_lease("expired");
+    let token = must_acquire(store, &lease).await;
+    wait_until_free(store, &lease.key).await;
     // The expired lease still blocks requests that have a lock delay.
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
-    assert!(take(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token);
+    assert!(
+        must_acquire(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token
+    );
 }
 
 pub(super) async fn force_of_an_unknown_key_creates_nothing<S: Store>(bench: &Bench<S>) {

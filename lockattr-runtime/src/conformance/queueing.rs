@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, PATIENCE, eventually, is_held, refuse, rival, take, until_free};
+use super::bench::{
+    Bench, WAIT_TIMEOUT, assert_busy, eventually, is_held, must_acquire, rival, wait_until_free,
+};
 use crate::lease::{Acquired, Lease, Released, Renewed, Turn, Waiting};
 use crate::store::{Store, Wake, Watch};
 use crate::time::Moment;
 
-const LONG: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_secs(600);
 
 /// Joins the queue, retrying until the store is ready to deliver grants.
-async fn wait_in_line<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Waiting {
-    let waiting = Waiting::new(watch.number(), Moment::now(), LONG);
+async fn join_queue<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Waiting {
+    let waiting = Waiting::new(watch.number(), Moment::now(), LONG_TTL);
     eventually("the owner to be queued", async || match store.join(lease, waiting).await.unwrap() {
         Acquired::Taken { queued, .. } => queued.then_some(()),
         other => panic!("expected {} to be held, got {other:?}", lease.key),
@@ -20,7 +22,7 @@ async fn wait_in_line<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Wait
     waiting
 }
 
-async fn turn(watch: &mut Watch) -> Turn {
+async fn next_queue_grant(watch: &mut Watch) -> Turn {
     let turn = async {
         loop {
             match watch.next().await {
@@ -30,24 +32,24 @@ async fn turn(watch: &mut Watch) -> Turn {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, turn).await.expect("the queue should grant the key")
+    tokio::time::timeout(WAIT_TIMEOUT, turn).await.expect("the queue should grant the key")
 }
 
 pub(super) async fn a_release_grants_the_key_to_the_first_waiter<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let (mut watch, mut others) = (store.watch().unwrap(), other.watch().unwrap());
     let holder = bench.lease("in order");
-    let first_token = take(store, &holder).await;
+    let first_token = must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
-    let asked = wait_in_line(&other, &one, &others).await.asked;
-    wait_in_line(store, &two, &watch).await;
+    let asked = join_queue(&other, &one, &others).await.asked;
+    join_queue(store, &two, &watch).await;
     assert_eq!(store.release(&holder, None).await.unwrap(), Released::Released);
-    let first = turn(&mut others).await;
+    let first = next_queue_grant(&mut others).await;
     assert_eq!((first.owner, &first.key, first.asked), (one.owner, &one.key, asked));
     assert!(first.others_wait && first.token > first_token);
     assert!(is_held(store, &holder.key).await);
     assert_eq!(other.release(&one, None).await.unwrap(), Released::Released);
-    let second = turn(&mut watch).await;
+    let second = next_queue_grant(&mut watch).await;
     assert!(second.owner == two.owner && !second.others_wait && second.token > first.token);
     assert_eq!(store.release(&two, None).await.unwrap(), Released::Released);
     assert!(!is_held(store, &holder.key).await);
@@ -57,16 +59,16 @@ pub(super) async fn an_owner_has_one_place_and_keeps_it<S: Store>(bench: &Bench<
     let store = &*bench.store;
     let mut watch = store.watch().unwrap();
     let holder = bench.lease("one place");
-    take(store, &holder).await;
+    must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
-    wait_in_line(store, &one, &watch).await;
-    wait_in_line(store, &two, &watch).await;
-    let asked = wait_in_line(store, &one, &watch).await.asked;
+    join_queue(store, &one, &watch).await;
+    join_queue(store, &two, &watch).await;
+    let asked = join_queue(store, &one, &watch).await.asked;
     store.release(&holder, None).await.unwrap();
-    let first = turn(&mut watch).await;
+    let first = next_queue_grant(&mut watch).await;
     assert_eq!((first.owner, first.asked), (one.owner, asked));
     store.release(&one, None).await.unwrap();
-    assert_eq!(turn(&mut watch).await.owner, two.owner);
+    assert_eq!(next_queue_grant(&mut watch).await.owner, two.owner);
     store.release(&two, None).await.unwrap();
     assert!(!is_held(store, &holder.key).await);
 }
@@ -75,10 +77,10 @@ pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(bench: &Bench
     let store = &*bench.store;
     let mut watch = store.watch().unwrap();
     let holder = bench.lease("given up");
-    take(store, &holder).await;
+    must_acquire(store, &holder).await;
     let (one, two, three) = (rival(&holder), rival(&holder), rival(&holder));
     for lease in [&one, &two, &three] {
-        wait_in_line(store, lease, &watch).await;
+        join_queue(store, lease, &watch).await;
     }
     assert_eq!(store.release(&one, None).await.unwrap(), Released::Released);
     assert_eq!(store.release(&one, None).await.unwrap(), Released::NotHeld);
@@ -86,31 +88,31 @@ pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(bench: &Bench
     let response = store.join(&two, gives_up).await.unwrap();
     assert!(matches!(response, Acquired::Taken { queued: false, .. }), "{response:?}");
     store.release(&holder, None).await.unwrap();
-    assert_eq!(turn(&mut watch).await.owner, three.owner);
+    assert_eq!(next_queue_grant(&mut watch).await.owner, three.owner);
 }
 
 pub(super) async fn a_waiter_out_of_reach_is_passed_over<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let (mut watch, others) = (store.watch().unwrap(), other.watch().unwrap());
     let holder = bench.lease("gone");
-    take(store, &holder).await;
+    must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
-    wait_in_line(&other, &one, &others).await;
-    wait_in_line(store, &two, &watch).await;
+    join_queue(&other, &one, &others).await;
+    join_queue(store, &two, &watch).await;
     drop((others, other));
     // The store may need some time to notice that the waiter is gone.
     tokio::time::sleep(Duration::from_secs(2)).await;
     store.release(&holder, None).await.unwrap();
-    assert_eq!(turn(&mut watch).await.owner, two.owner);
+    assert_eq!(next_queue_grant(&mut watch).await.owner, two.owner);
 }
 
 pub(super) async fn a_place_runs_out<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let watch = store.watch().unwrap();
     let holder = bench.lease("run out");
-    take(store, &holder).await;
+    must_acquire(store, &holder).await;
     let one = rival(&holder);
-    wait_in_line(store, &one, &watch).await;
+    join_queue(store, &one, &watch).await;
     store.join(&one, Waiting::new(watch.number(), Moment::now(), Duration::from_millis(50))).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
     store.release(&holder, None).await.unwrap();
@@ -121,21 +123,21 @@ pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(bench: &Bench<S>)
     let store = &*bench.store;
     let mut watch = store.watch().unwrap();
     let holder = bench.lease("like any other");
-    take(store, &holder).await;
-    let mut next = rival(&bench.brief("like any other"));
+    must_acquire(store, &holder).await;
+    let mut next = rival(&bench.short_lease("like any other"));
     next.tokens = 5;
-    wait_in_line(store, &next, &watch).await;
+    join_queue(store, &next, &watch).await;
     store.release(&holder, None).await.unwrap();
-    let turn = turn(&mut watch).await;
+    let turn = next_queue_grant(&mut watch).await;
     let again = store.acquire(&next).await.unwrap();
     assert!(matches!(again, Acquired::Granted { token, .. } if token == turn.token), "{again:?}");
     assert!(matches!(store.renew(&next).await.unwrap(), Renewed::Renewed { .. }));
     let record = store.inspect(&next.key).await.unwrap().unwrap();
     assert_eq!(record.token.get(), turn.token.get() + 4);
-    refuse(store, &rival(&holder)).await;
+    assert_busy(store, &rival(&holder)).await;
     // A late duplicate of the earlier holder's request is not granted, and the new holder's lease expires normally.
     assert_eq!(store.acquire(&holder).await.unwrap(), Acquired::Spent);
-    until_free(store, &next.key).await;
+    wait_until_free(store, &next.key).await;
     assert_eq!(store.acquire(&next).await.unwrap(), Acquired::Spent);
 }
 
@@ -143,22 +145,22 @@ pub(super) async fn a_kept_key_goes_to_nobody<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let watch = store.watch().unwrap();
     let holder = bench.lease("kept");
-    take(store, &holder).await;
+    must_acquire(store, &holder).await;
     let next = rival(&holder);
-    wait_in_line(store, &next, &watch).await;
-    store.release(&holder, Some(LONG)).await.unwrap();
+    join_queue(store, &next, &watch).await;
+    store.release(&holder, Some(LONG_TTL)).await.unwrap();
     assert!(!is_held(store, &holder.key).await);
-    refuse(store, &rival(&holder)).await;
+    assert_busy(store, &rival(&holder)).await;
 }
 
 pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let watch = store.watch().unwrap();
     let holder = bench.lease("several");
-    take(store, &holder).await;
-    wait_in_line(store, &rival(&holder), &watch).await;
+    must_acquire(store, &holder).await;
+    join_queue(store, &rival(&holder), &watch).await;
     let several = [rival(&holder), rival(&bench.lease("several, and another"))]
-        .map(|lease| Lease { waits: LONG, ..lease });
+        .map(|lease| Lease { waits: LONG_TTL, ..lease });
     store.acquire_many(&several).await.unwrap();
     store.release(&holder, None).await.unwrap();
     let response = store.acquire_many(&several).await.unwrap();
@@ -166,23 +168,23 @@ pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(bench: &
 }
 
 pub(super) async fn a_holder_hears_that_others_wait<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let mut watch = store.watch().unwrap();
     // This must also work for a waiter with another watch on the same handle.
     for (name, from) in [("wanted", &other), ("wanted here", store)] {
         let others = from.watch().unwrap();
         // A holder that hands off its lease requests a block of tokens, through `join`.
         let mut holder = bench.lease(name);
-        take(store, &holder).await;
+        must_acquire(store, &holder).await;
         let next = Lease { tokens: 9, ..rival(&holder) };
-        wait_in_line(store, &next, &watch).await;
+        join_queue(store, &next, &watch).await;
         store.release(&holder, None).await.unwrap();
-        turn(&mut watch).await;
+        next_queue_grant(&mut watch).await;
         holder = rival(&holder);
-        wait_in_line(from, &holder, &others).await;
+        join_queue(from, &holder, &others).await;
         let wanted =
             async { while !matches!(watch.next().await, Some(Wake::Wanted(key)) if key == holder.key) {} };
-        tokio::time::timeout(PATIENCE, wanted).await.expect("the watch should report the waiter");
+        tokio::time::timeout(WAIT_TIMEOUT, wanted).await.expect("the watch should report the waiter");
     }
 }
 
@@ -190,11 +192,11 @@ pub(super) async fn a_waiter_without_a_watch_has_no_place<S: Store>(bench: &Benc
     let store = &*bench.store;
     let _watch = store.watch().unwrap();
     let holder = bench.lease("not told");
-    take(store, &holder).await;
-    let response = store.join(&rival(&holder), Waiting::new(0, Moment::now(), LONG)).await.unwrap();
+    must_acquire(store, &holder).await;
+    let response = store.join(&rival(&holder), Waiting::new(0, Moment::now(), LONG_TTL)).await.unwrap();
     assert!(matches!(response, Acquired::Taken { queued: false, .. }), "{response:?}");
     store.release(&holder, None).await.unwrap();
-    take(store, &rival(&holder)).await;
+    must_acquire(store, &rival(&holder)).await;
 }
 
 pub(super) async fn a_turn_that_nobody_hears_of_goes_back<S: Store>(bench: &Bench<S>) {
@@ -204,13 +206,13 @@ pub(super) async fn a_turn_that_nobody_hears_of_goes_back<S: Store>(bench: &Benc
     for notified_first in [false, true] {
         let mut watch = Some(store.watch().unwrap());
         let holder = bench.lease(if notified_first { "told and gone" } else { "gone" });
-        take(store, &holder).await;
-        wait_in_line(store, &rival(&holder), watch.as_ref().unwrap()).await;
+        must_acquire(store, &holder).await;
+        join_queue(store, &rival(&holder), watch.as_ref().unwrap()).await;
         if !notified_first {
             watch = None;
         }
         store.release(&holder, None).await.unwrap();
         drop(watch);
-        until_free(store, &holder.key).await;
+        wait_until_free(store, &holder.key).await;
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::bench::{Bench, eventually, is_held, refuse, rival, state, take};
+use super::bench::{Bench, assert_busy, eventually, is_held, must_acquire, rival, state};
 use crate::lease::{Lease, RecordState, Renewed};
 use crate::store::Store;
 
@@ -16,21 +16,21 @@ const TASKS: usize = 8;
 pub(super) async fn collect_spares_what_is_in_use<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let (held, fresh) = (bench.lease("held"), bench.lease("fresh"));
-    let token = take(store, &held).await;
-    let last = take(store, &fresh).await;
+    let token = must_acquire(store, &held).await;
+    let last = must_acquire(store, &fresh).await;
     store.release(&fresh, None).await.unwrap();
     store.collect(DAY, 100_000).await.unwrap();
     let record = store.inspect(&fresh.key).await.unwrap();
     assert_eq!(record.map(|record| record.token), Some(last), "a recently used record was deleted");
     store.collect(Duration::ZERO, 100_000).await.unwrap();
-    assert_eq!(take(store, &held).await, token, "the key should be held");
+    assert_eq!(must_acquire(store, &held).await, token, "the key should be held");
     assert!(is_held(store, &held.key).await);
 }
 
 pub(super) async fn collect_spares_what_is_kept<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
-    take(store, &lease).await;
+    must_acquire(store, &lease).await;
     store.release(&lease, Some(lease.ttl)).await.unwrap();
     store.collect(Duration::ZERO, 100_000).await.unwrap();
     assert!(matches!(state(store, &lease.key).await, Some(RecordState::Kept { .. })));
@@ -41,7 +41,7 @@ pub(super) async fn collect_removes_thousands_of_keys_in_bounded_steps<S: Store>
     // Removes records of earlier runs.
     while store.collect(Duration::ZERO, 5_000).await.unwrap() > 0 {}
     let held = bench.lease("held");
-    let token = take(store, &held).await;
+    let token = must_acquire(store, &held).await;
 
     let mut tasks = JoinSet::new();
     for task in 0..TASKS {
@@ -50,7 +50,7 @@ pub(super) async fn collect_removes_thousands_of_keys_in_bounded_steps<S: Store>
             (task..KEYS).step_by(TASKS).map(|n| bench.lease(&format!("order:{n}"))).collect();
         tasks.spawn(async move {
             for lease in leases {
-                take(&*store, &lease).await;
+                must_acquire(&*store, &lease).await;
                 store.release(&lease, None).await.unwrap();
             }
         });
@@ -72,21 +72,21 @@ pub(super) async fn collect_removes_thousands_of_keys_in_bounded_steps<S: Store>
     for n in (0..KEYS).step_by(97) {
         assert_eq!(store.inspect(&bench.key(&format!("order:{n}"))).await.unwrap(), None);
     }
-    assert_eq!(take(store, &held).await, token);
-    take(store, &Lease { key: bench.key("order:7"), ..rival(&held) }).await;
+    assert_eq!(must_acquire(store, &held).await, token);
+    must_acquire(store, &Lease { key: bench.key("order:7"), ..rival(&held) }).await;
 }
 
 /// A key may be acquired between the check that finds its record unused and the deletion.
 pub(super) async fn collect_removes_nothing_that_was_just_taken<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     for _ in 0..20 {
         let first = bench.lease("taken");
-        take(store, &first).await;
+        must_acquire(store, &first).await;
         store.release(&first, None).await.unwrap();
         let next = rival(&first);
-        let (collected, _) = tokio::join!(other.collect(Duration::ZERO, 1000), take(store, &next));
+        let (collected, _) = tokio::join!(other.collect(Duration::ZERO, 1000), must_acquire(store, &next));
         collected.unwrap();
-        refuse(&other, &rival(&first)).await;
+        assert_busy(&other, &rival(&first)).await;
         assert!(matches!(store.renew(&next).await.unwrap(), Renewed::Renewed { .. }));
         store.release(&next, None).await.unwrap();
     }
@@ -95,10 +95,10 @@ pub(super) async fn collect_removes_nothing_that_was_just_taken<S: Store>(bench:
 /// A handle may cache the record that it last wrote. A recreated record must never match that after some writes, so a
 /// key-value store must not reuse the versions of a deleted key.
 pub(super) async fn earlier_holders_of_collected_keys_are_refused<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     for renewals in 0..4 {
         let lease = bench.lease(&format!("collected{renewals}"));
-        take(store, &lease).await;
+        must_acquire(store, &lease).await;
         store.release(&lease, None).await.unwrap();
         eventually("the record to be collected", async || {
             other.collect(Duration::ZERO, 1000).await.unwrap();
@@ -106,19 +106,19 @@ pub(super) async fn earlier_holders_of_collected_keys_are_refused<S: Store>(benc
         })
         .await;
         let next = rival(&lease);
-        take(&other, &next).await;
+        must_acquire(&other, &next).await;
         for _ in 0..renewals {
             assert!(matches!(other.renew(&next).await.unwrap(), Renewed::Renewed { .. }));
         }
-        refuse(store, &rival(&lease)).await;
+        assert_busy(store, &rival(&lease)).await;
     }
 }
 
 /// Some servers create a missing record on a conditional update, whatever version it names.
 pub(super) async fn a_renewal_does_not_recreate_a_collected_key<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let lease = bench.lease("deleted");
-    let token = take(store, &lease).await;
+    let token = must_acquire(store, &lease).await;
     eventually("the record to be collected", async || {
         other.force_release(&lease.key, token).await.unwrap();
         other.collect(Duration::ZERO, 1000).await.unwrap();

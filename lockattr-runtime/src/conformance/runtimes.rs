@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use super::bench::{Bench, PAUSE, block_on, persist, rival, take};
+use super::bench::{Bench, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, rival};
 use crate::lease::{Released, Renewed};
 use crate::store::Store;
 
@@ -20,7 +20,7 @@ impl Wake for Unpark {
     }
 }
 
-fn parked<T>(work: impl Future<Output = T>) -> T {
+fn block_on_without_tokio<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     loop {
@@ -36,8 +36,8 @@ pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(bench
     thread::scope(|scope| {
         let ended = scope.spawn(|| {
             let store = block_on(async {
-                let store = bench.another().await;
-                take(&store, &lease).await;
+                let store = bench.new_handle().await;
+                must_acquire(&store, &lease).await;
                 store
             });
             assert!(matches!(block_on(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
@@ -45,20 +45,20 @@ pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(bench
         });
         ended.join().expect("a handle should outlive its runtime");
     });
-    take(&*bench.store, &rival(&lease)).await;
+    must_acquire(&*bench.store, &rival(&lease)).await;
 }
 
 pub(super) async fn verbs_run_under_any_executor<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("plain");
     thread::scope(|scope| {
         let ended = scope.spawn(|| {
-            let store = block_on(bench.another());
-            parked(take(&store, &lease));
-            assert!(matches!(parked(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
-            assert!(parked(store.inspect(&lease.key)).unwrap().is_some());
-            assert_eq!(parked(store.list(&bench.prefix, None, 10)).unwrap().len(), 1);
-            parked(store.audit()).unwrap();
-            assert_eq!(parked(store.release(&lease, None)).unwrap(), Released::Released);
+            let store = block_on(bench.new_handle());
+            block_on_without_tokio(must_acquire(&store, &lease));
+            assert!(matches!(block_on_without_tokio(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
+            assert!(block_on_without_tokio(store.inspect(&lease.key)).unwrap().is_some());
+            assert_eq!(block_on_without_tokio(store.list(&bench.prefix, None, 10)).unwrap().len(), 1);
+            block_on_without_tokio(store.audit()).unwrap();
+            assert_eq!(block_on_without_tokio(store.release(&lease, None)).unwrap(), Released::Released);
         });
         ended.join().expect("the store should work without a runtime");
     });
@@ -72,13 +72,13 @@ pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(
         let (inside, tokens) = (Arc::clone(&inside), Arc::clone(&tokens));
         let contend = async move {
             for _ in 0..GRANTS {
-                let (lease, token) = persist(&*store, &lease).await;
+                let (lease, token) = acquire_with_retries(&*store, &lease).await;
                 assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two threads held the lock at once");
                 tokens.lock().unwrap().push(token);
                 tokio::task::yield_now().await;
                 inside.fetch_sub(1, Ordering::SeqCst);
                 store.release(&lease, None).await.unwrap();
-                tokio::time::sleep(PAUSE / 10).await;
+                tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         };
         // Keep this runtime running meanwhile, since a driver's connection may live on it.

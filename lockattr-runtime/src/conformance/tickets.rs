@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, PATIENCE};
+use super::bench::{Bench, WAIT_TIMEOUT};
 use super::locker::locker;
 use crate::store::Store;
 use crate::time::Moment;
@@ -13,7 +13,7 @@ async fn issue<S: Store>(bench: &Bench<S>, options: impl FnOnce(LockBuilder) -> 
     let issuer = locker(bench).await;
     let guard = options(issuer.lock("k").expires(bench.lease("k").ttl)).acquire().await.unwrap();
     let ticket = guard.detach().await.unwrap();
-    assert!(issuer.shutdown(PATIENCE).await.is_empty());
+    assert!(issuer.shutdown(WAIT_TIMEOUT).await.is_empty());
     ticket.expose_secret().parse().unwrap()
 }
 
@@ -28,14 +28,14 @@ pub(super) async fn other_clients_renew_and_release_a_ticket<S: Store>(bench: &B
 
 pub(super) async fn a_ticket_lasts_its_time_and_spares_the_next_holder<S: Store>(bench: &Bench<S>) {
     let (client, rival) = (locker(bench).await, locker(bench).await);
-    let ttl = bench.brief("k").ttl.max(Duration::from_secs(2));
+    let ttl = bench.short_lease("k").ttl.max(Duration::from_secs(2));
     let ticket = issue(bench, |request| request.expires(ttl)).await;
     tokio::time::sleep(ttl / 10).await;
     let renewed = Moment::now();
     client.renew(&ticket).await.unwrap();
     drop(client);
 
-    let next = rival.lock("k").wait(PATIENCE).acquire().await.unwrap();
+    let next = rival.lock("k").wait(WAIT_TIMEOUT).acquire().await.unwrap();
     let lasted = Moment::now().since(renewed);
     assert!(lasted >= ttl * 49 / 50, "acquired after {lasted:?} of {ttl:?}");
     assert!(rival.renew(&ticket).await.unwrap_err().is_lost());

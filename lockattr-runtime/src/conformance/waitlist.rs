@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, PATIENCE, eventually, rival, take};
+use super::bench::{Bench, WAIT_TIMEOUT, eventually, must_acquire, rival};
 use crate::Locker;
 use crate::lease::Lease;
 use crate::store::contract::waitlist::WaiterId;
@@ -13,7 +13,7 @@ async fn join(store: &impl Store, held: &Lease) {
     store.waitlist(&rival(held), WaitlistRequest::new(WaiterId(1), Duration::MAX)).await.unwrap();
 }
 
-async fn until_places(store: &impl Store, held: &Lease, count: u32) {
+async fn wait_for_entries(store: &impl Store, held: &Lease, count: u32) {
     eventually(&format!("{count} places"), async || {
         let status =
             store.waitlist(&rival(held), WaitlistRequest::new(WaiterId(0), Duration::ZERO)).await.unwrap();
@@ -24,48 +24,48 @@ async fn until_places(store: &impl Store, held: &Lease, count: u32) {
 
 pub(super) async fn lockers_are_served_in_arrival_order<S: Store>(bench: &Bench<S>) {
     let (store, held) = (&*bench.store, bench.lease("k"));
-    let mut last = take(store, &held).await;
+    let mut last = must_acquire(store, &held).await;
     let mut waiters = Vec::new();
     for count in 1..=5 {
-        let locker = Locker::new(bench.another().await).prefix(&bench.prefix).unwrap();
+        let locker = Locker::new(bench.new_handle().await).prefix(&bench.prefix).unwrap();
         waiters.push(tokio::spawn(async move {
-            locker.lock("k").wait(PATIENCE).acquire().await.unwrap().token()
+            locker.lock("k").wait(WAIT_TIMEOUT).acquire().await.unwrap().token()
         }));
-        until_places(store, &held, count).await;
+        wait_for_entries(store, &held, count).await;
     }
     waiters.remove(1).abort();
-    until_places(store, &held, 4).await;
+    wait_for_entries(store, &held, 4).await;
     store.release(&held, None).await.unwrap();
     for waiter in waiters {
         let token = waiter.await.unwrap();
         assert!(token > last, "a later waiter was served first");
         last = token;
     }
-    until_places(store, &held, 0).await;
+    wait_for_entries(store, &held, 0).await;
 }
 
 pub(super) async fn a_dead_waiter_is_evicted<S: Store>(bench: &Bench<S>) {
     let (store, held) = (&*bench.store, bench.lease("k"));
-    take(store, &held).await;
+    must_acquire(store, &held).await;
     join(store, &held).await;
-    let locker = Locker::new(bench.another().await).prefix(&bench.prefix).unwrap();
-    let waiter = tokio::spawn(locker.lock("k").wait(PATIENCE).acquire());
-    until_places(store, &held, 2).await;
+    let locker = Locker::new(bench.new_handle().await).prefix(&bench.prefix).unwrap();
+    let waiter = tokio::spawn(locker.lock("k").wait(WAIT_TIMEOUT).acquire());
+    wait_for_entries(store, &held, 2).await;
     store.release(&held, None).await.unwrap();
-    until_places(store, &held, 0).await;
+    wait_for_entries(store, &held, 0).await;
     drop(waiter.await.unwrap().unwrap());
 }
 
 pub(super) async fn a_waitlist_is_not_listed_and_is_collected<S: Store>(bench: &Bench<S>) {
     let (store, held) = (&*bench.store, bench.lease(&"k".repeat(383 - bench.prefix.len())));
-    take(store, &held).await;
+    must_acquire(store, &held).await;
     let listed = async || store.list("", None, 1_000).await.unwrap().len();
     let before = listed().await;
     join(store, &held).await;
-    until_places(store, &held, 1).await;
+    wait_for_entries(store, &held, 1).await;
     assert!(listed().await <= before, "the waitlist is listed");
     // Lets a clock that counts milliseconds advance.
     tokio::time::sleep(Duration::from_millis(2)).await;
     store.collect(Duration::ZERO, 100_000).await.unwrap();
-    until_places(store, &held, 0).await;
+    wait_for_entries(store, &held, 0).await;
 }

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::bench::{Bench, PATIENCE, refuse, rival, take, take_over, until_free};
+use super::bench::{Bench, WAIT_TIMEOUT, assert_busy, must_acquire, rival, take_over, wait_until_free};
 use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Reopened};
 use crate::store::Store;
 use crate::{LockError, Locker};
 
 /// A window length such that the current window began a while ago and does not end during a case.
-fn wide() -> Duration {
+fn long_window() -> Duration {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     let hours = (1..=24).find(|hours| (600..hours * 3600 - 600).contains(&(wall % (hours * 3600))));
     Duration::from_secs(3600 * hours.expect("no window ends far enough in the future"))
@@ -16,49 +16,50 @@ fn wide() -> Duration {
 
 pub(super) async fn a_window_has_one_grant_even_after_release<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let lease = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
-    take(store, &lease).await;
+    let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
+    must_acquire(store, &lease).await;
     store.release(&lease, None).await.unwrap();
     for _ in 0..3 {
-        let remaining = refuse(store, &rival(&lease)).await;
-        assert!(remaining <= wide() && remaining > Duration::from_secs(60), "{remaining:?}");
+        let remaining = assert_busy(store, &rival(&lease)).await;
+        assert!(remaining <= long_window() && remaining > Duration::from_secs(60), "{remaining:?}");
     }
     let other = Lease { key: bench.key("other"), ..rival(&lease) };
-    take(store, &other).await;
+    must_acquire(store, &other).await;
 }
 
 pub(super) async fn a_crash_uses_up_its_window<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let lease = Lease { once_per: Some(wide()), ..bench.brief("nightly") };
-    take(store, &lease).await;
-    until_free(store, &lease.key).await;
-    refuse(store, &rival(&lease)).await;
+    let lease = Lease { once_per: Some(long_window()), ..bench.short_lease("nightly") };
+    must_acquire(store, &lease).await;
+    wait_until_free(store, &lease.key).await;
+    assert_busy(store, &rival(&lease)).await;
 }
 
 pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     if !store.supports_rerun_failed() {
-        let request = Locker::new(bench.another().await).lock("nightly").once_per(wide()).rerun_failed(true);
+        let request =
+            Locker::new(bench.new_handle().await).lock("nightly").once_per(long_window()).rerun_failed(true);
         let error = request.acquire().await.unwrap_err();
         assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
         return;
     }
     let provisional = |like: &Lease| Lease { owner: Owner::random().into_provisional(), ..like.clone() };
-    let [plain, job, broken] =
-        ["plain", "job", "broken"].map(|name| Lease { once_per: Some(wide()), ..bench.brief(name) });
-    take(store, &plain).await;
-    take(store, &provisional(&job)).await;
-    let token = take(store, &provisional(&broken)).await;
+    let [plain, job, broken] = ["plain", "job", "broken"]
+        .map(|name| Lease { once_per: Some(long_window()), ..bench.short_lease(name) });
+    must_acquire(store, &plain).await;
+    must_acquire(store, &provisional(&job)).await;
+    let token = must_acquire(store, &provisional(&broken)).await;
     assert_eq!(store.force_release(&broken.key, token).await.unwrap(), Forced::Released);
-    until_free(store, &plain.key).await;
-    until_free(store, &job.key).await;
+    wait_until_free(store, &plain.key).await;
+    wait_until_free(store, &job.key).await;
     for request in [provisional(&plain), provisional(&broken), rival(&job)] {
-        refuse(store, &request).await;
+        assert_busy(store, &request).await;
     }
     let standby = provisional(&job);
-    take_over(&bench.another().await, &standby).await;
+    take_over(&bench.new_handle().await, &standby).await;
     store.release(&standby, None).await.unwrap();
-    refuse(store, &provisional(&job)).await;
+    assert_busy(store, &provisional(&job)).await;
 }
 
 pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>) {
@@ -77,7 +78,8 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let store = &*bench.store;
     if !store.offsets_windows() {
-        let request = Locker::new(bench.another().await).lock("nightly").once_per(DAY).window_offset(DAY / 2);
+        let request =
+            Locker::new(bench.new_handle().await).lock("nightly").once_per(DAY).window_offset(DAY / 2);
         let error = request.acquire().await.unwrap_err();
         assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
         return;
@@ -86,10 +88,13 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
     let of_day = |wall: Duration| Duration::new(wall.as_secs() % DAY.as_secs(), wall.subsec_nanos());
     let daily = |edge| Lease { once_per: Some(DAY), window_offset: of_day(edge), ..bench.lease("nightly") };
     let first = daily(wall + DAY / 2);
-    take(store, &first).await;
+    must_acquire(store, &first).await;
     store.release(&first, None).await.unwrap();
-    let left = refuse(store, &daily(wall + DAY / 2)).await;
-    assert!(left.abs_diff(DAY / 2) < PATIENCE, "expected half a day to remain in the window, got {left:?}");
+    let left = assert_busy(store, &daily(wall + DAY / 2)).await;
+    assert!(
+        left.abs_diff(DAY / 2) < WAIT_TIMEOUT,
+        "expected half a day to remain in the window, got {left:?}"
+    );
     // The next window begins in a second by the store's clock, long before the first request's window ends.
     let edge = (wall + DAY / 2).saturating_sub(left) + Duration::from_secs(1);
     take_over(store, &daily(edge)).await;
@@ -97,29 +102,29 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
 
 pub(super) async fn a_request_without_a_window_does_not_care<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let lease = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
-    take(store, &lease).await;
+    let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
+    must_acquire(store, &lease).await;
     store.release(&lease, None).await.unwrap();
     let by_hand = Lease { once_per: None, ..rival(&lease) };
-    take(store, &by_hand).await;
+    must_acquire(store, &by_hand).await;
     store.release(&by_hand, None).await.unwrap();
-    refuse(store, &rival(&lease)).await;
+    assert_busy(store, &rival(&lease)).await;
 }
 
 pub(super) async fn collect_does_not_forget_a_window<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let lease = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
-    take(store, &lease).await;
+    let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
+    must_acquire(store, &lease).await;
     store.release(&lease, None).await.unwrap();
     store.collect(Duration::ZERO, 1000).await.unwrap();
-    refuse(store, &rival(&lease)).await;
+    assert_busy(store, &rival(&lease)).await;
 }
 
 /// Whether the store supports reopening windows. If not, checks that a locker reports `Unsupported`.
-async fn reopens<S: Store>(bench: &Bench<S>) -> bool {
+async fn supports_reopen<S: Store>(bench: &Bench<S>) -> bool {
     let response = bench.store.reopen(&bench.key("never"), FencingToken::new(0)).await.unwrap();
     if response == Reopened::Unsupported {
-        let error = Locker::new(bench.another().await).reopen("never").await.unwrap_err();
+        let error = Locker::new(bench.new_handle().await).reopen("never").await.unwrap_err();
         assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
         return false;
     }
@@ -128,73 +133,73 @@ async fn reopens<S: Store>(bench: &Bench<S>) -> bool {
 }
 
 pub(super) async fn an_unused_grant_leaves_its_window_open<S: Store>(bench: &Bench<S>) {
-    if !reopens(bench).await {
+    if !supports_reopen(bench).await {
         return;
     }
     let store = &*bench.store;
-    let live = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
-    let first = take(store, &live).await;
+    let live = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
+    let first = must_acquire(store, &live).await;
     assert_eq!(store.release(&live.to_unused(), None).await.unwrap(), Released::Released);
 
-    let expired = Lease { once_per: live.once_per, ..bench.brief("nightly") };
-    assert!(take(&bench.another().await, &expired).await > first);
-    until_free(store, &expired.key).await;
+    let expired = Lease { once_per: live.once_per, ..bench.short_lease("nightly") };
+    assert!(must_acquire(&bench.new_handle().await, &expired).await > first);
+    wait_until_free(store, &expired.key).await;
     assert_eq!(store.release(&expired.to_unused(), None).await.unwrap(), Released::Released);
-    take(&bench.another().await, &rival(&live)).await;
+    must_acquire(&bench.new_handle().await, &rival(&live)).await;
 }
 
 pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>(bench: &Bench<S>) {
-    if !reopens(bench).await {
+    if !supports_reopen(bench).await {
         return;
     }
     let store = &*bench.store;
-    let ran = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
+    let ran = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     let rejected = rival(&ran).to_unused();
-    take(store, &ran).await;
+    must_acquire(store, &ran).await;
     assert_eq!(store.release(&rejected, None).await.unwrap(), Released::NotHeld);
     store.release(&ran, None).await.unwrap();
     for late in [rejected, ran.to_unused()] {
         store.release(&late, None).await.unwrap();
-        refuse(store, &rival(&ran)).await;
+        assert_busy(store, &rival(&ran)).await;
     }
     let shorter = Lease { once_per: Some(Duration::from_secs(1)), ..rival(&ran) };
     take_over(store, &shorter).await;
     store.release(&shorter.to_unused(), None).await.unwrap();
-    refuse(store, &rival(&ran)).await;
+    assert_busy(store, &rival(&ran)).await;
 }
 
 pub(super) async fn a_refused_key_leaves_the_windows_of_the_others_open<S: Store>(bench: &Bench<S>) {
-    if !reopens(bench).await {
+    if !supports_reopen(bench).await {
         return;
     }
     let store = &*bench.store;
-    let first = Lease { once_per: Some(wide()), ..bench.lease("a") };
+    let first = Lease { once_per: Some(long_window()), ..bench.lease("a") };
     let second = Lease { key: bench.key("b"), ..first.clone() };
-    take(store, &rival(&second)).await;
+    must_acquire(store, &rival(&second)).await;
     let response = store.acquire_many(&[first.clone(), second]).await.unwrap();
     assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
-    take(store, &rival(&first)).await;
+    must_acquire(store, &rival(&first)).await;
 }
 
 pub(super) async fn an_operator_reopens_a_window_for_one_more_grant<S: Store>(bench: &Bench<S>) {
-    if !reopens(bench).await {
+    if !supports_reopen(bench).await {
         return;
     }
     let store = &*bench.store;
-    let lease = Lease { once_per: Some(wide()), ..bench.lease("nightly") };
+    let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     let reopen = async |token| store.reopen(&lease.key, token).await.unwrap();
-    let first = take(store, &lease).await;
+    let first = must_acquire(store, &lease).await;
     assert_eq!(reopen(first).await, Reopened::Taken, "a held key's window must not be reopened");
     store.release(&lease, None).await.unwrap();
-    refuse(store, &rival(&lease)).await;
+    assert_busy(store, &rival(&lease)).await;
     assert_eq!(reopen(first).await, Reopened::Reopened);
     assert_eq!(reopen(first).await, Reopened::NotUsed);
 
-    let crashed = Lease { once_per: lease.once_per, ..bench.brief("nightly") };
-    let second = take(&bench.another().await, &crashed).await;
-    until_free(store, &lease.key).await;
+    let crashed = Lease { once_per: lease.once_per, ..bench.short_lease("nightly") };
+    let second = must_acquire(&bench.new_handle().await, &crashed).await;
+    wait_until_free(store, &lease.key).await;
     assert_eq!(reopen(first).await, Reopened::Taken, "a delayed duplicate must not reopen the window");
-    refuse(store, &rival(&lease)).await;
+    assert_busy(store, &rival(&lease)).await;
     assert_eq!(reopen(second).await, Reopened::Reopened);
-    assert!(take(&bench.another().await, &rival(&lease)).await > second);
+    assert!(must_acquire(&bench.new_handle().await, &rival(&lease)).await > second);
 }

@@ -53,10 +53,10 @@ struct State {
     /// The runtime's time and this machine's time when the latter's rate or offset last changed.
     anchor: (Instant, Moment),
     /// How much faster this clock runs than the runtime's, in parts per million.
-    drift: i64,
+    drift_ppm: i64,
     paused: bool,
-    stopped: Vec<Waker>,
-    chance: u64,
+    paused_tasks: Vec<Waker>,
+    rng_state: u64,
 }
 
 impl SimMachine {
@@ -71,10 +71,10 @@ impl SimMachine {
         Self(Arc::new(Machine {
             state: Mutex::new(State {
                 anchor: (Instant::now(), start),
-                drift: 0,
+                drift_ppm: 0,
                 paused: false,
-                stopped: Vec::new(),
-                chance: seed ^ random::INCREMENT,
+                paused_tasks: Vec::new(),
+                rng_state: seed ^ random::INCREMENT,
             }),
             jumped: Notify::new(),
         }))
@@ -100,7 +100,7 @@ impl SimMachine {
     pub fn drift(&self, ppm: i64) {
         let mut state = self.state();
         state.anchor = (Instant::now(), state.now());
-        state.drift = ppm;
+        state.drift_ppm = ppm;
     }
 
     /// Pauses all tasks on this machine until [`resume`](Self::resume). The clock keeps running.
@@ -113,7 +113,7 @@ impl SimMachine {
         let stopped = {
             let mut state = self.state();
             state.paused = false;
-            std::mem::take(&mut state.stopped)
+            std::mem::take(&mut state.paused_tasks)
         };
         stopped.into_iter().for_each(Waker::wake);
     }
@@ -126,7 +126,7 @@ impl SimMachine {
     /// Returns the machine's next random number (splitmix64).
     #[must_use]
     pub fn chance(&self) -> u64 {
-        random::next(&mut self.state().chance)
+        random::next(&mut self.state().rng_state)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -137,7 +137,7 @@ impl SimMachine {
 impl State {
     fn now(&self) -> Moment {
         let elapsed = u64::try_from(self.anchor.0.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let extra = i128::from(elapsed) * i128::from(self.drift) / 1_000_000;
+        let extra = i128::from(elapsed) * i128::from(self.drift_ppm) / 1_000_000;
         let local = u64::try_from(i128::from(elapsed) + extra).unwrap_or_default();
         self.anchor.1 + Duration::from_nanos(local)
     }
@@ -161,7 +161,7 @@ impl<F: Future> Future for OnMachine<F> {
         {
             let mut state = self.machine.state();
             if state.paused {
-                state.stopped.push(cx.waker().clone());
+                state.paused_tasks.push(cx.waker().clone());
                 return Poll::Pending;
             }
         }

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::bench::{Bench, PATIENCE, PAUSE, eventually, persist, refuse, rival, state, take};
+use super::bench::{
+    Bench, POLL_INTERVAL, WAIT_TIMEOUT, acquire_with_retries, assert_busy, eventually, must_acquire, rival,
+    state,
+};
 use crate::lease::{Acquired, Forced, Holder, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::Store;
 use crate::time::Moment;
@@ -32,54 +35,54 @@ fn reader(lease: &Lease) -> Lease {
     Lease { mode: Mode::Shared, ..rival(lease) }
 }
 
-fn waiting(lease: &Lease) -> Lease {
+fn waiting_writer(lease: &Lease) -> Lease {
     Lease { waits: A_FEW_SECONDS, ..rival(lease) }
 }
 
 pub(super) async fn readers_are_in_together_and_a_writer_alone<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let writer = bench.lease("k");
     let readers = [reader(&writer), reader(&writer), reader(&writer)];
-    let mut tokens = vec![take(store, &readers[0]).await, take(&other, &readers[1]).await];
-    tokens.push(take(store, &readers[2]).await);
+    let mut tokens = vec![must_acquire(store, &readers[0]).await, must_acquire(&other, &readers[1]).await];
+    tokens.push(must_acquire(store, &readers[2]).await);
     for reader in &readers {
-        refuse(store, &rival(&writer)).await;
+        assert_busy(store, &rival(&writer)).await;
         assert_eq!(store.release(reader, None).await.unwrap(), Released::Released);
     }
-    tokens.push(take(store, &writer).await);
-    refuse(store, &reader(&writer)).await;
+    tokens.push(must_acquire(store, &writer).await);
+    assert_busy(store, &reader(&writer)).await;
     store.release(&writer, None).await.unwrap();
-    tokens.push(take(store, &reader(&writer)).await);
+    tokens.push(must_acquire(store, &reader(&writer)).await);
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
 
 pub(super) async fn a_waiting_writer_gets_its_turn<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let first = reader(&bench.lease("k"));
-    take(store, &first).await;
+    must_acquire(store, &first).await;
     // A request that does not wait leaves no trace.
-    refuse(store, &rival(&bench.lease("k"))).await;
+    assert_busy(store, &rival(&bench.lease("k"))).await;
     let second = reader(&first);
-    take(store, &second).await;
-    let writer = waiting(&bench.lease("k"));
-    refuse(store, &writer).await;
-    refuse(store, &reader(&first)).await;
+    must_acquire(store, &second).await;
+    let writer = waiting_writer(&bench.lease("k"));
+    assert_busy(store, &writer).await;
+    assert_busy(store, &reader(&first)).await;
     for inside in [&first, &second] {
         assert!(matches!(store.renew(inside).await.unwrap(), Renewed::Renewed { .. }));
         assert!(matches!(store.acquire(inside).await.unwrap(), Acquired::Granted { .. }));
         store.release(inside, None).await.unwrap();
     }
-    refuse(store, &reader(&first)).await;
-    take(store, &writer).await;
+    assert_busy(store, &reader(&first)).await;
+    must_acquire(store, &writer).await;
     store.release(&writer, None).await.unwrap();
-    take(store, &reader(&first)).await;
+    must_acquire(store, &reader(&first)).await;
 }
 
 pub(super) async fn a_writer_that_gave_up_keeps_nobody_out_for_long<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let inside = reader(&bench.lease("k"));
-    take(store, &inside).await;
-    refuse(store, &waiting(&bench.lease("k"))).await;
+    must_acquire(store, &inside).await;
+    assert_busy(store, &waiting_writer(&bench.lease("k"))).await;
     let requested_at = Moment::now();
     let next = reader(&inside);
     eventually("readers to be admitted", async || {
@@ -93,18 +96,18 @@ pub(super) async fn a_writer_that_gave_up_keeps_nobody_out_for_long<S: Store>(be
 pub(super) async fn a_writer_that_waits_briefly_keeps_others_out_as_briefly<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let inside = reader(&bench.lease("k"));
-    take(store, &inside).await;
-    refuse(store, &Lease { waits: Duration::from_millis(1), ..bench.lease("k") }).await;
-    tokio::time::sleep(PAUSE).await;
-    take(store, &reader(&inside)).await;
+    must_acquire(store, &inside).await;
+    assert_busy(store, &Lease { waits: Duration::from_millis(1), ..bench.lease("k") }).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
+    must_acquire(store, &reader(&inside)).await;
 }
 
 pub(super) async fn each_reader_has_a_lease_of_its_own<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let crashed = Lease { mode: Mode::Shared, ..bench.brief("k") };
+    let crashed = Lease { mode: Mode::Shared, ..bench.short_lease("k") };
     let staying = reader(&bench.lease("k"));
-    let token = take(store, &crashed).await;
-    take(store, &staying).await;
+    let token = must_acquire(store, &crashed).await;
+    must_acquire(store, &staying).await;
     eventually("one of two leases to expire", async || {
         let Some(RecordState::Shared { holders, .. }) = state(store, &crashed.key).await else {
             panic!("another reader should still hold the key")
@@ -114,29 +117,29 @@ pub(super) async fn each_reader_has_a_lease_of_its_own<S: Store>(bench: &Bench<S
     .await;
     assert_eq!(store.renew(&crashed).await.unwrap(), Renewed::Lost);
     assert_eq!(store.acquire(&crashed).await.unwrap(), Acquired::Spent);
-    refuse(store, &rival(&bench.lease("k"))).await;
+    assert_busy(store, &rival(&bench.lease("k"))).await;
     store.release(&staying, None).await.unwrap();
     assert_eq!(store.acquire(&crashed).await.unwrap(), Acquired::Spent);
-    assert!(take(store, &bench.lease("k")).await > token);
+    assert!(must_acquire(store, &bench.lease("k")).await > token);
 }
 
 /// The store may keep one liveness marker for all readers, written by the last one to join.
 pub(super) async fn a_reader_stays_in_when_the_process_of_another_ends<S: Store>(bench: &Bench<S>) {
-    let (store, other) = (&*bench.store, bench.another().await);
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let staying = reader(&bench.lease("k"));
-    take(store, &staying).await;
-    take(&other, &reader(&staying)).await;
+    must_acquire(store, &staying).await;
+    must_acquire(&other, &reader(&staying)).await;
     drop(other);
-    tokio::time::sleep(bench.brief("k").ttl).await;
-    refuse(store, &bench.lease("k")).await;
+    tokio::time::sleep(bench.short_lease("k").ttl).await;
+    assert_busy(store, &bench.lease("k")).await;
 }
 
 pub(super) async fn what_a_reader_asks_may_come_twice_and_late<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let (one, other) = (reader(&bench.lease("k")), reader(&bench.lease("k")));
-    let token = take(store, &one).await;
-    take(store, &other).await;
-    assert_eq!(take(store, &one).await, token);
+    let token = must_acquire(store, &one).await;
+    must_acquire(store, &other).await;
+    assert_eq!(must_acquire(store, &one).await, token);
     assert_eq!(store.release(&reader(&one), None).await.unwrap(), Released::NotHeld);
     assert_eq!(store.release(&one, None).await.unwrap(), Released::Released);
     assert_eq!(store.release(&one, None).await.unwrap(), Released::AlreadyReleased);
@@ -145,20 +148,20 @@ pub(super) async fn what_a_reader_asks_may_come_twice_and_late<S: Store>(bench: 
     store.release(&other, None).await.unwrap();
     assert_eq!(store.acquire(&one).await.unwrap(), Acquired::Spent);
     assert_eq!(store.release(&other, None).await.unwrap(), Released::AlreadyReleased);
-    take(store, &bench.lease("k")).await;
+    must_acquire(store, &bench.lease("k")).await;
 }
 
 pub(super) async fn a_renewal_keeps_a_reader_and_shortens_nothing<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let long = reader(&bench.lease("k"));
-    take(store, &long).await;
-    let short = Lease { ttl: bench.brief("k").ttl, ..long.clone() };
+    must_acquire(store, &long).await;
+    let short = Lease { ttl: bench.short_lease("k").ttl, ..long.clone() };
     let Renewed::Renewed { remaining } = store.renew(&short).await.unwrap() else {
         panic!("the reader should still hold the key")
     };
     assert!(remaining > short.ttl, "{remaining:?}");
-    let brief = reader(&bench.brief("k"));
-    take(store, &brief).await;
+    let brief = reader(&bench.short_lease("k"));
+    must_acquire(store, &brief).await;
     let started = Moment::now();
     eventually("two TTLs to elapse", async || {
         assert!(matches!(store.renew(&brief).await.unwrap(), Renewed::Renewed { .. }));
@@ -170,8 +173,8 @@ pub(super) async fn a_renewal_keeps_a_reader_and_shortens_nothing<S: Store>(benc
 pub(super) async fn force_ends_all_shares<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let readers = [reader(&bench.lease("k")), reader(&bench.lease("k"))];
-    let earlier = take(store, &readers[0]).await;
-    let token = take(store, &readers[1]).await;
+    let earlier = must_acquire(store, &readers[0]).await;
+    let token = must_acquire(store, &readers[1]).await;
     assert_eq!(store.force_release(&readers[0].key, earlier).await.unwrap(), Forced::Changed);
     assert_eq!(store.force_release(&readers[0].key, token).await.unwrap(), Forced::Released);
     for reader in &readers {
@@ -180,16 +183,16 @@ pub(super) async fn force_ends_all_shares<S: Store>(bench: &Bench<S>) {
         assert_ne!(store.release(reader, None).await.unwrap(), Released::Released);
     }
     let next = reader(&readers[0]);
-    assert!(take(store, &next).await > token);
+    assert!(must_acquire(store, &next).await > token);
     assert_eq!(store.acquire(&readers[0]).await.unwrap(), Acquired::Spent);
-    refuse(store, &bench.lease("k")).await;
+    assert_busy(store, &bench.lease("k")).await;
 }
 
 pub(super) async fn a_lock_delay_counts_for_readers_that_crashed<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let (crashed, other) = (reader(&bench.brief("k")), reader(&bench.lease("k")));
-    take(store, &crashed).await;
-    take(store, &other).await;
+    let (crashed, other) = (reader(&bench.short_lease("k")), reader(&bench.lease("k")));
+    must_acquire(store, &crashed).await;
+    must_acquire(store, &other).await;
     let delayed = Lease { lock_delay: Duration::from_secs(600), ..bench.lease("k") };
     eventually("one of two leases to expire", async || {
         let one = matches!(state(store, &crashed.key).await, Some(RecordState::Shared { holders, .. }) if holders.len() == 1);
@@ -197,8 +200,8 @@ pub(super) async fn a_lock_delay_counts_for_readers_that_crashed<S: Store>(bench
     })
     .await;
     store.release(&other, None).await.unwrap();
-    assert!(refuse(store, &delayed).await > crashed.ttl);
-    take(store, &reader(&delayed)).await;
+    assert!(assert_busy(store, &delayed).await > crashed.ttl);
+    must_acquire(store, &reader(&delayed)).await;
 }
 
 pub(super) async fn inspect_and_errors_name_the_holders<S: Store>(bench: &Bench<S>) {
@@ -209,7 +212,7 @@ pub(super) async fn inspect_and_errors_name_the_holders<S: Store>(bench: &Bench<
     };
     let leases = [named("one: {id}\nof two"), named("two")];
     for lease in &leases {
-        take(store, lease).await;
+        must_acquire(store, lease).await;
     }
     let listed = store.list(&bench.prefix, None, 10).await.unwrap();
     let seen = [state(store, &leases[0].key).await.unwrap(), listed[0].state.clone()];
@@ -232,7 +235,7 @@ pub(super) async fn many_requests_at_once_are_all_let_in<S: Store>(bench: &Bench
     let mut tasks = JoinSet::new();
     for _ in 0..100 {
         let (store, lease) = (Arc::clone(&bench.store), reader(&first));
-        tasks.spawn(async move { take(&*store, &lease).await });
+        tasks.spawn(async move { must_acquire(&*store, &lease).await });
     }
     assert_eq!(tasks.join_all().await.len(), 100);
 }
@@ -243,28 +246,30 @@ async fn contend<S: Store>(bench: &Bench<S>, leases: &[(Lease, u32)]) {
     let used = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
     for (lease, part) in leases.iter().cloned() {
-        let (store, used) = (bench.another().await, Arc::clone(&used));
+        let (store, used) = (bench.new_handle().await, Arc::clone(&used));
         tasks.spawn(async move {
             for _ in 0..GRANTS {
-                let (lease, _) = persist(&store, &lease).await;
+                let (lease, _) = acquire_with_retries(&store, &lease).await;
                 let before = used.fetch_add(part, Ordering::SeqCst);
                 assert!(
                     before + part <= 100,
                     "too many holders: {before}% of the capacity was in use when {part}% more was granted"
                 );
-                tokio::time::sleep(PAUSE / 20).await;
+                tokio::time::sleep(POLL_INTERVAL / 20).await;
                 used.fetch_sub(part, Ordering::SeqCst);
                 while store.release(&lease, None).await.is_err() {
-                    tokio::time::sleep(PAUSE / 10).await;
+                    tokio::time::sleep(POLL_INTERVAL / 10).await;
                 }
             }
         });
     }
-    tokio::time::timeout(PATIENCE * 2, tasks.join_all()).await.expect("every task should acquire the lock");
+    tokio::time::timeout(WAIT_TIMEOUT * 2, tasks.join_all())
+        .await
+        .expect("every task should acquire the lock");
 }
 
 pub(super) async fn readers_and_writers_never_overlap<S: Store>(bench: &Bench<S>) {
-    let writer = waiting(&bench.lease("k"));
+    let writer = waiting_writer(&bench.lease("k"));
     let reader = (reader(&writer), 10);
     contend(
         bench,

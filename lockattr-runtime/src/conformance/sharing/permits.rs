@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use super::{contend, reader};
-use crate::conformance::bench::{Bench, refuse, rival, state, take, take_over};
+use crate::conformance::bench::{Bench, assert_busy, must_acquire, rival, state, take_over};
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::Store;
 
@@ -16,31 +16,31 @@ pub(in crate::conformance) async fn as_many_are_in_as_there_are_permits<S: Store
     let first = permits(&bench.lease("k"), 3);
     let inside = [first.clone(), rival(&first), rival(&first)];
     for lease in &inside {
-        take(store, lease).await;
+        must_acquire(store, lease).await;
     }
     let next = rival(&first);
-    refuse(store, &next).await;
-    refuse(store, &bench.lease("k")).await;
+    assert_busy(store, &next).await;
+    assert_busy(store, &bench.lease("k")).await;
     store.release(&inside[1], None).await.unwrap();
-    take(store, &next).await;
-    refuse(store, &rival(&first)).await;
+    must_acquire(store, &next).await;
+    assert_busy(store, &rival(&first)).await;
 }
 
 pub(in crate::conformance) async fn a_place_is_free_when_its_lease_has_expired<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let staying = permits(&bench.lease("k"), 2);
-    take(store, &staying).await;
-    take(store, &permits(&bench.brief("k"), 2)).await;
+    must_acquire(store, &staying).await;
+    must_acquire(store, &permits(&bench.short_lease("k"), 2)).await;
     take_over(store, &rival(&staying)).await;
-    refuse(store, &rival(&staying)).await;
+    assert_busy(store, &rival(&staying)).await;
     assert!(matches!(store.renew(&staying).await.unwrap(), Renewed::Renewed { .. }));
 }
 
 pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let first = permits(&bench.lease("k"), 1);
-    take(store, &first).await;
-    let keep = bench.brief("k").ttl;
+    must_acquire(store, &first).await;
+    let keep = bench.short_lease("k").ttl;
     assert_eq!(store.release(&first, Some(keep)).await.unwrap(), Released::Released);
     let response = store.acquire(&rival(&first)).await.unwrap();
     let Acquired::Taken { remaining, holder, .. } = response else {
@@ -55,14 +55,14 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
 pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let three = permits(&bench.lease("k"), 3);
-    take(store, &three).await;
+    must_acquire(store, &three).await;
     for other in [permits(&three, 4), reader(&three)] {
         let response = store.acquire(&other).await.unwrap();
         let Acquired::OtherMode { mode, .. } = response else { panic!("{response:?}") };
         assert_eq!(mode, three.mode);
     }
     store.release(&three, None).await.unwrap();
-    take(store, &permits(&three, 4)).await;
+    must_acquire(store, &permits(&three, 4)).await;
 }
 
 pub(in crate::conformance) async fn permits_are_never_exceeded<S: Store>(bench: &Bench<S>) {

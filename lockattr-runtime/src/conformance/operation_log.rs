@@ -10,36 +10,36 @@ use crate::rt::sync::Mutex;
 use crate::store::StoreError;
 
 /// A failure message shows this many of the most recent operations.
-const MOST: usize = 20;
+const MAX_ENTRIES: usize = 20;
 
 /// The operations of one case, on all of its handles.
 #[derive(Clone, Debug)]
-pub(super) struct Steps(Arc<Mutex<State>>);
+pub(super) struct OperationLog(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     store: &'static str,
     /// The common prefix of the case's keys.
     prefix: String,
-    steps: VecDeque<Step>,
+    entries: VecDeque<LogEntry>,
     /// Owners are never printed, so each gets a number instead.
     owners: HashMap<Owner, usize>,
 }
 
 #[derive(Debug)]
-struct Step {
-    asked: String,
-    answer: String,
+struct LogEntry {
+    request: String,
+    response: String,
     /// How often the request was sent in a row. Only the last response is kept.
-    times: usize,
+    repeats: usize,
 }
 
-impl Steps {
+impl OperationLog {
     pub(super) fn new(prefix: &str) -> Self {
         Self(Arc::new(Mutex::new(State {
             store: "",
             prefix: prefix.to_owned(),
-            steps: VecDeque::new(),
+            entries: VecDeque::new(),
             owners: HashMap::new(),
         })))
     }
@@ -48,12 +48,12 @@ impl Steps {
         self.0.lock()
     }
 
-    pub(super) fn of(&self, store: &'static str) {
+    pub(super) fn set_store_name(&self, store: &'static str) {
         self.state().store = store;
     }
 
     /// Records one operation, with its leases, other arguments and response.
-    pub(super) fn add<T: Debug>(
+    pub(super) fn record<T: Debug>(
         &self,
         operation: &str,
         leases: &[Lease],
@@ -67,7 +67,8 @@ impl Steps {
             let owner = *state.owners.entry(lease.owner).or_insert(next);
             let key = lease.key.strip_prefix(&state.prefix).unwrap_or(&lease.key);
             // Writing to a string cannot fail.
-            let _ = write!(request, " {key:?} by owner {owner} for {:?}{}", lease.ttl, rest(lease));
+            let _ =
+                write!(request, " {key:?} by owner {owner} for {:?}{}", lease.ttl, describe_options(lease));
         }
         let arguments = format!("{arguments:?}").replace(&state.prefix, "");
         if arguments != "()" {
@@ -75,25 +76,25 @@ impl Steps {
         }
         let response = match response {
             Ok(response) => format!("{response:?}").replace(&state.prefix, ""),
-            Err(error) => format!("{error}: {}", why(error)),
+            Err(error) => format!("{error}: {}", source_message(error)),
         };
-        if let Some(last) = state.steps.back_mut().filter(|last| last.asked == request) {
-            (last.answer, last.times) = (response, last.times + 1);
+        if let Some(last) = state.entries.back_mut().filter(|last| last.request == request) {
+            (last.response, last.repeats) = (response, last.repeats + 1);
             return;
         }
-        if state.steps.len() == MOST {
-            state.steps.pop_front();
+        if state.entries.len() == MAX_ENTRIES {
+            state.entries.pop_front();
         }
-        state.steps.push_back(Step { asked: request, answer: response, times: 1 });
+        state.entries.push_back(LogEntry { request, response, repeats: 1 });
     }
 
     /// Whether no request has been made yet, for example because the server is missing.
     pub(super) fn is_empty(&self) -> bool {
-        self.state().steps.is_empty()
+        self.state().entries.is_empty()
     }
 
     /// The failure message for the case `test`, which ended with `panic`.
-    pub(super) fn failure(&self, test: &str, panic: &(dyn Any + Send)) -> String {
+    pub(super) fn failure_message(&self, test: &str, panic: &(dyn Any + Send)) -> String {
         let state = self.state();
         let rule = test.rsplit("::").next().unwrap_or(test).replace('_', " ");
         let found = panic.downcast_ref::<String>().map(String::as_str);
@@ -101,7 +102,7 @@ impl Steps {
             found.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
         let mut failure =
             format!("store `{}` violates a rule: {rule}\n{found}\nPreceding operations:", state.store);
-        for Step { asked: request, answer: response, times } in &state.steps {
+        for LogEntry { request, response, repeats: times } in &state.entries {
             let times = if *times > 1 { format!(" ({times} times)") } else { String::new() };
             let _ = write!(failure, "\n- {request}{times} → {response}");
         }
@@ -110,7 +111,7 @@ impl Steps {
 }
 
 /// Describes the options of a request that differ from the defaults.
-fn rest(lease: &Lease) -> String {
+fn describe_options(lease: &Lease) -> String {
     let mut text = String::new();
     let mut add = |is_set: bool, what: String| {
         if is_set {
@@ -128,6 +129,6 @@ fn rest(lease: &Lease) -> String {
     text
 }
 
-fn why(error: &StoreError) -> String {
+fn source_message(error: &StoreError) -> String {
     std::error::Error::source(error).map(ToString::to_string).unwrap_or_default()
 }
