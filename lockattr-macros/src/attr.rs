@@ -12,7 +12,7 @@ use crate::diag::Errors;
 use crate::suggest;
 
 /// An argument as it was written.
-pub(crate) struct Given {
+pub(crate) struct Arg {
     pub(crate) name: Ident,
     pub(crate) value: Value,
 }
@@ -23,20 +23,20 @@ pub(crate) enum Value {
     /// `key = expr`.
     Expr(Expr),
     /// An invalid value, which has already been reported.
-    Wrong,
+    Invalid,
 }
 
 macro_rules! arguments {
     ($($field:ident = $name:literal: $takes:expr,)*) => {
         /// The arguments that the user wrote.
         #[derive(Default)]
-        pub(crate) struct Args { $(pub(crate) $field: Option<Given>,)* }
+        pub(crate) struct Args { $(pub(crate) $field: Option<Arg>,)* }
 
         /// Each argument's name, and a description of the values it accepts.
         pub(crate) const ARGUMENTS: &[(&str, &str)] = &[$(($name, $takes)),*];
 
         impl Args {
-            fn slot(&mut self, name: &str) -> Option<&mut Option<Given>> {
+            fn slot(&mut self, name: &str) -> Option<&mut Option<Arg>> {
                 match name {
                     $($name => Some(&mut self.$field),)*
                     _ => None,
@@ -46,38 +46,38 @@ macro_rules! arguments {
     };
 }
 
-const DURATION: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
-const NAME: &str = "a variable name such as `lock`";
-const FLAG: &str = "`true` or `false`";
-const FLAGS: [&str; 3] = ["renew", "reentrant", "rerun_failed"];
+const EXPECTED_DURATION: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
+const EXPECTED_NAME: &str = "a variable name such as `lock`";
+const EXPECTED_BOOL: &str = "`true` or `false`";
+const FLAG_ARGUMENTS: [&str; 3] = ["renew", "reentrant", "rerun_failed"];
 
 arguments! {
     key = "key": "a template such as `\"account:{id}\"`, or an expression",
     keys = "keys": "a list such as `[\"account:{from}\", \"account:{to}\"]`, or an iterable expression",
-    expires = "expires": DURATION,
+    expires = "expires": EXPECTED_DURATION,
     wait = "wait": "seconds such as `5`, a string such as `\"500ms\"` or `\"forever\"`, or an expression",
-    renew = "renew": FLAG,
+    renew = "renew": EXPECTED_BOOL,
     on_busy = "on_busy": "`error`, `skip` or `value(<expr>)`",
     on_lost = "on_lost": "`cancel` or `continue`",
     on_error = "on_error": "`return`, `panic`, `map(<function>)` or `handle(<function>)`",
     release = "release": "`awaited` or `detached`",
-    min_hold = "min_hold": DURATION,
-    max_hold = "max_hold": DURATION,
+    min_hold = "min_hold": EXPECTED_DURATION,
+    max_hold = "max_hold": EXPECTED_DURATION,
     once_per = "once_per": "a duration such as `\"1d\"`, a cron schedule such as `\"30 2 * * *\"`, or an expression",
     time_zone = "time_zone": "a name such as `\"Europe/Helsinki\"`, or an expression",
-    window_offset = "window_offset": DURATION,
-    rerun_failed = "rerun_failed": FLAG,
+    window_offset = "window_offset": EXPECTED_DURATION,
+    rerun_failed = "rerun_failed": EXPECTED_BOOL,
     mode = "mode": "`read` or `write`",
     permits = "permits": "an integer such as `5`, or an expression",
-    reentrant = "reentrant": FLAG,
-    lease = "lease": NAME,
-    held = "held": NAME,
+    reentrant = "reentrant": EXPECTED_BOOL,
+    lease = "lease": EXPECTED_NAME,
+    held = "held": EXPECTED_NAME,
     locker = "locker": "a `Locker` expression such as `self.locks`",
     krate = "crate": "a path to lockattr, such as `my_facade::lockattr`",
 }
 
 /// Describes the values that the argument `name` accepts, for error messages.
-pub(crate) fn takes(name: &str) -> &'static str {
+pub(crate) fn expected_values(name: &str) -> &'static str {
     ARGUMENTS.iter().find(|(known, _)| *known == name).map_or("a value", |(_, expected)| expected)
 }
 
@@ -87,9 +87,9 @@ impl Args {
         let mut args = Self::default();
         let parser = |input: ParseStream<'_>| {
             while !input.is_empty() {
-                if let Err(error) = args.argument(input, errors) {
+                if let Err(error) = args.parse_argument(input, errors) {
                     errors.push(error);
-                    skip(input)?;
+                    skip_to_next_argument(input)?;
                 }
                 // A missing comma has already been reported.
                 input.parse::<Option<Token![,]>>()?;
@@ -102,7 +102,7 @@ impl Args {
         args
     }
 
-    fn argument(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
+    fn parse_argument(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
         if !input.peek(Ident::peek_any) {
             return Err(input.error("expected an option such as `key = \"account:{id}\"`"));
         }
@@ -110,16 +110,16 @@ impl Args {
         let text = name.unraw().to_string();
         match self.slot(&text) {
             None => {
-                errors.on(&name, suggest::unknown(&text));
+                errors.push_spanned(&name, suggest::unknown_option(&text));
                 // Parse the value only to skip it.
-                value(&name, &text, input, &mut Errors::default());
+                parse_value(&name, &text, input, &mut Errors::default());
             }
             Some(slot) => {
-                let value = value(&name, &text, input, errors);
+                let value = parse_value(&name, &text, input, errors);
                 if slot.is_some() {
-                    errors.on(&name, format!("duplicate option `{text}`; remove one"));
+                    errors.push_spanned(&name, format!("duplicate option `{text}`; remove one"));
                 } else {
-                    *slot = Some(Given { name, value });
+                    *slot = Some(Arg { name, value });
                 }
             }
         }
@@ -139,25 +139,25 @@ fn in_parentheses(tokens: TokenStream) -> MetaList {
     MetaList { path: Ident::new("distributed_lock", Span::call_site()).into(), delimiter, tokens }
 }
 
-fn value(name: &Ident, text: &str, input: ParseStream<'_>, errors: &mut Errors) -> Value {
-    if ends(input) && FLAGS.contains(&text) {
+fn parse_value(name: &Ident, text: &str, input: ParseStream<'_>, errors: &mut Errors) -> Value {
+    if at_argument_end(input) && FLAG_ARGUMENTS.contains(&text) {
         return Value::Flag;
     }
-    match expression(name, text, input) {
-        Ok(expr) if ends(input) => return Value::Expr(expr),
+    match parse_assigned_expr(name, text, input) {
+        Ok(expr) if at_argument_end(input) => return Value::Expr(expr),
         Ok(_) => errors.push(input.error(format!("expected `,` after the value of `{text}`"))),
         Err(error) => errors.push(error),
     }
     // Skip the rest of the invalid value.
-    let _ = skip(input);
-    Value::Wrong
+    let _ = skip_to_next_argument(input);
+    Value::Invalid
 }
 
-fn expression(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<Expr> {
-    if ends(input) || input.peek(token::Paren) {
+fn parse_assigned_expr(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<Expr> {
+    if at_argument_end(input) || input.peek(token::Paren) {
         return Err(syn::Error::new_spanned(
             name,
-            format!("missing `= <value>` after `{text}`; expected {}", takes(text)),
+            format!("missing `= <value>` after `{text}`; expected {}", expected_values(text)),
         ));
     }
     if !input.peek(Token![=]) || input.peek(Token![==]) {
@@ -165,16 +165,16 @@ fn expression(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<E
     }
     let equals: Token![=] = input.parse()?;
     // An unfinished argument on the line above another one has no comma yet.
-    if ends(input) || starts_argument(input) {
+    if at_argument_end(input) || starts_argument(input) {
         return Err(syn::Error::new_spanned(
             equals,
-            format!("missing value for `{text}`; expected {}", takes(text)),
+            format!("missing value for `{text}`; expected {}", expected_values(text)),
         ));
     }
     input.parse()
 }
 
-fn ends(input: ParseStream<'_>) -> bool {
+fn at_argument_end(input: ParseStream<'_>) -> bool {
     input.is_empty() || input.peek(Token![,])
 }
 
@@ -183,8 +183,8 @@ fn starts_argument(input: ParseStream<'_>) -> bool {
 }
 
 /// Skips to the end of the input, the next comma, or the next argument.
-fn skip(input: ParseStream<'_>) -> syn::Result<()> {
-    while !ends(input) && !starts_argument(input) {
+fn skip_to_next_argument(input: ParseStream<'_>) -> syn::Result<()> {
+    while !at_argument_end(input) && !starts_argument(input) {
         input.parse::<TokenTree>()?;
     }
     Ok(())

@@ -11,12 +11,12 @@ pub(crate) struct Errors(Option<syn::Error>);
 
 impl Errors {
     /// Adds an error that spans `tokens`.
-    pub(crate) fn on(&mut self, tokens: impl ToTokens, message: impl std::fmt::Display) {
+    pub(crate) fn push_spanned(&mut self, tokens: impl ToTokens, message: impl std::fmt::Display) {
         self.push(syn::Error::new_spanned(tokens, message));
     }
 
     /// Adds an error at `span`.
-    pub(crate) fn at(&mut self, span: Span, message: impl std::fmt::Display) {
+    pub(crate) fn push_at(&mut self, span: Span, message: impl std::fmt::Display) {
         self.push(syn::Error::new(span, message));
     }
 
@@ -34,18 +34,18 @@ impl Errors {
 }
 
 /// The entry of `known` that the user probably meant by `given`.
-pub(crate) fn nearest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn closest_match<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = 1 + given.chars().count() / 4;
     known
         .into_iter()
-        .map(|name| (distance(given, name), name))
+        .map(|name| (edit_distance(given, name), name))
         .filter(|(distance, _)| *distance <= allowed)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, name)| name)
 }
 
 /// The Levenshtein distance: the number of insertions, deletions and substitutions that turn `a` into `b`.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (i, x) in a.chars().enumerate() {
         let mut corner = row[0];
@@ -65,8 +65,8 @@ mod tests {
 
     #[test]
     fn finds_the_nearest_name() {
-        assert_eq!(nearest("expire", ["key", "expires", "wait"]), Some("expires"));
-        assert_eq!(nearest("wiat", ["key", "expires", "wait"]), Some("wait"));
-        assert_eq!(nearest("colour", ["key", "expires", "wait"]), None);
+        assert_eq!(closest_match("expire", ["key", "expires", "wait"]), Some("expires"));
+        assert_eq!(closest_match("wiat", ["key", "expires", "wait"]), Some("wait"));
+        assert_eq!(closest_match("colour", ["key", "expires", "wait"]), None);
     }
 }

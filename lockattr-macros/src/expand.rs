@@ -14,35 +14,35 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{FnArg, ReturnType, Signature};
 
-use crate::item::{Form, Item, braced};
+use crate::item::{FnKind, Item, braced};
 use crate::output;
 use crate::params::{self, lints_of_argument};
-use crate::plan::{Key, OnBusy, OnError, Plan, Rendered, Setting};
-use crate::value::Amount;
+use crate::plan::{Key, OnBusy, OnError, Plan, ResolvedTemplate, Setting};
+use crate::value::OptionValue;
 
 /// Generates the locked function.
 pub(crate) fn expand(plan: &Plan) -> TokenStream {
     let Item { attrs, vis, sig, body, .. } = &plan.item;
     let output = declared_output(plan);
-    let block = match &plan.item.form {
-        Form::Async | Form::Blocking => locked(plan, &output, &owning_body(plan, &output)),
-        Form::Boxed { pin, future, .. } => {
-            let future = params::with_uses(future.clone(), &plan.used);
+    let block = match &plan.item.kind {
+        FnKind::Async | FnKind::Blocking => locked_block(plan, &output, &owning_body(plan, &output)),
+        FnKind::Boxed { pin, future, .. } => {
+            let future = params::mark_arguments_used(future.clone(), &plan.used_arguments);
             let span = Span::mixed_site();
-            let block = braced(locked(plan, &output, &future), body);
+            let block = braced(locked_block(plan, &output, &future), body);
             quote_spanned!(span=> #pin(async move #block))
         }
     };
     let block = braced(block, body);
-    let sig = signature(sig, &plan.item.form);
+    let sig = outer_signature(sig, &plan.item.kind);
     quote!(#(#attrs)* #vis #sig #block)
 }
 
 /// The return type, with `_` for parts that cannot be written in an expression.
 fn declared_output(plan: &Plan) -> TokenStream {
-    match (&plan.item.form, &plan.item.sig.output) {
-        (Form::Boxed { output, .. }, _) => output.clone(),
-        (_, ReturnType::Type(_, ty)) => output::without_impl(ty.to_token_stream()),
+    match (&plan.item.kind, &plan.item.sig.output) {
+        (FnKind::Boxed { output, .. }, _) => output.clone(),
+        (_, ReturnType::Type(_, ty)) => output::replace_impl_with_infer(ty.to_token_stream()),
         (_, ReturnType::Default) => {
             let span = plan.item.sig.ident.span();
             quote_spanned!(span=> ())
@@ -51,9 +51,9 @@ fn declared_output(plan: &Plan) -> TokenStream {
 }
 
 /// The signature, without the parts that move into the body.
-fn signature(sig: &Signature, form: &Form) -> Signature {
+fn outer_signature(sig: &Signature, form: &FnKind) -> Signature {
     let mut sig = sig.clone();
-    if matches!(form, Form::Async | Form::Blocking) {
+    if matches!(form, FnKind::Async | FnKind::Blocking) {
         for argument in &mut sig.inputs {
             if let FnArg::Typed(argument) = argument {
                 if let syn::Pat::Ident(ident) = &mut *argument.pat
@@ -69,16 +69,16 @@ fn signature(sig: &Signature, form: &Form) -> Signature {
 }
 
 /// The statements from the keys to the return; `body` is the future or closure to run under the lock.
-fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream {
+fn locked_block(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private(plan);
+    let private = private_path(plan);
     let never = plan.never_returns();
-    let failed = (!never).then(|| failed(plan, output));
-    let keys = plan.keys.iter().map(|key| self::key(plan, key));
-    let locker = locker(plan);
-    let settings = plan.settings.iter().map(|setting| self::setting(plan, setting));
+    let failed = (!never).then(|| error_handler(plan, output));
+    let keys = plan.keys.iter().map(|key| key_statement(plan, key));
+    let locker = locker_expr(plan);
+    let settings = plan.settings.iter().map(|setting| setting_statement(plan, setting));
     let name = plan.item.sig.ident.to_string();
-    let busy = busy(plan, output);
+    let busy = busy_match_arm(plan, output);
     let fail = if never {
         // This is not a `return`, which would be unreachable.
         quote_spanned!(span=> #private::panicked(__lockattr_error))
@@ -91,13 +91,13 @@ fn locked(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream 
         __lockattr_keys,
         __lockattr_options,
     };
-    let (enter, run) = match plan.item.form {
-        Form::Blocking => {
+    let (enter, run) = match plan.item.kind {
+        FnKind::Blocking => {
             (quote_spanned!(span=> #private::enter_blocking(#request)), run_blocking(plan, body))
         }
         _ => (quote_spanned!(span=> #private::enter(#request).await), run_async(plan, body, &fail)),
     };
-    let mutable = (!matches!(plan.item.form, Form::Blocking)).then(|| quote_spanned!(span=> mut));
+    let mutable = (!matches!(plan.item.kind, FnKind::Blocking)).then(|| quote_spanned!(span=> mut));
     quote_spanned! {span=>
         #failed
         let mut __lockattr_keys = #private::Keys::new();
@@ -119,22 +119,22 @@ fn reruns_failed(plan: &Plan) -> bool {
 }
 
 /// The statement that binds `held = name`.
-fn lease(plan: &Plan) -> Option<TokenStream> {
-    let (private, held_name) = (private(plan), plan.lease.as_ref()?);
+fn held_binding(plan: &Plan) -> Option<TokenStream> {
+    let (private, held_name) = (private_path(plan), plan.held_name.as_ref()?);
     Some(quote_spanned!(Span::mixed_site()=> let #held_name = #private::held(&__lockattr_guard);))
 }
 
 /// The statements that poll the body, release the lock and return.
 fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let (private, bind_held) = (private(plan), lease(plan));
+    let (private, bind_held) = (private_path(plan), held_binding(plan));
     let release = if plan.detached {
         quote_spanned!(span=> #private::detach(__lockattr_guard);)
     } else {
         quote_spanned!(span=> #private::release(__lockattr_guard).await;)
     };
     let report = reruns_failed(plan).then(
-        || quote_spanned!(at(&plan.item.sig.output)=> #private::report(&__lockattr_guard, &__lockattr_out);),
+        || quote_spanned!(span_at(&plan.item.sig.output)=> #private::report(&__lockattr_guard, &__lockattr_out);),
     );
     // A locked function may return a future, which clippy would report as a forgotten await.
     let allow = (!plan.needs_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
@@ -165,12 +165,12 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
 /// The statements that call the body, release the lock and return.
 fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let (private, bind_held, detached) = (private(plan), lease(plan), plan.detached);
+    let (private, bind_held, detached) = (private_path(plan), held_binding(plan), plan.detached);
     let function = if reruns_failed(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
     let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));
     let check = match &plan.item.sig.output {
         ReturnType::Type(_, ty) if !plan.never_returns() => {
-            quote_spanned!(at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
+            quote_spanned!(span_at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
         }
         _ => return quote!(#bind_held #run),
     };
@@ -183,18 +183,18 @@ fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
 }
 
 /// The statement that defines the handler for lock errors.
-fn failed(plan: &Plan, output: &TokenStream) -> TokenStream {
+fn error_handler(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private(plan);
+    let private = private_path(plan);
     match &plan.on_error {
         OnError::Panic => quote_spanned!(span=> let __lockattr_failed = #private::panicked::<_>;),
         OnError::Return => quote_spanned!(span=> let __lockattr_failed = #private::failed::<#output>;),
         OnError::Handle(function) => {
-            let handler = quote_spanned!(at(function)=> #private::handler);
+            let handler = quote_spanned!(span_at(function)=> #private::handler);
             quote_spanned!(span=> let __lockattr_failed = #handler::<#output>(#function);)
         }
         OnError::Map(function) => {
-            let mapped = quote_spanned!(at(function)=> #private::mapped);
+            let mapped = quote_spanned!(span_at(function)=> #private::mapped);
             quote_spanned! {span=>
                 let (__lockattr_map, __lockattr_hold) = #mapped::<#output, _>(#function);
                 let __lockattr_failed = move |__lockattr_error| __lockattr_hold(__lockattr_map(__lockattr_error));
@@ -203,9 +203,9 @@ fn failed(plan: &Plan, output: &TokenStream) -> TokenStream {
     }
 }
 
-fn busy(plan: &Plan, output: &TokenStream) -> TokenStream {
+fn busy_match_arm(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private(plan);
+    let private = private_path(plan);
     let value = match &plan.on_busy {
         OnBusy::Error => return TokenStream::new(),
         OnBusy::Skip => quote_spanned!(span=> #private::skipped::<#output>()),
@@ -220,7 +220,8 @@ fn busy(plan: &Plan, output: &TokenStream) -> TokenStream {
 fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
-    let rebound = plan.item.bindings.iter().map(|binding| params::rebound(binding, &plan.used));
+    let rebound =
+        plan.item.bindings.iter().map(|binding| params::rebind_statement(binding, &plan.used_arguments));
     // Make the declared type the first one that the compiler sees in the block, so that coercions, inference and error
     // locations are the same as without the attribute.
     let declared = (!plan.never_returns()).then(|| {
@@ -230,8 +231,8 @@ fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
             }
         }
     });
-    let body = output::quiet_braces(&plan.item.body);
-    let head = if let Form::Blocking = plan.item.form {
+    let body = output::suppress_unused_braces(&plan.item.body);
+    let head = if let FnKind::Blocking = plan.item.kind {
         quote_spanned!(span=> move ||)
     } else {
         quote_spanned!(span=> async move)
@@ -248,8 +249,8 @@ fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
 
 /// The item to emit after an error. It is unchanged, except that the `held` variable is declared, since the body may
 /// use it.
-pub(crate) fn with_held(plan: &Plan) -> TokenStream {
-    let Plan { item: Item { attrs, vis, sig, body, .. }, krate, lease: held_name, .. } = plan;
+pub(crate) fn fallback_item(plan: &Plan) -> TokenStream {
+    let Plan { item: Item { attrs, vis, sig, body, .. }, krate, held_name, .. } = plan;
     let held = held_name.iter().map(|held_name| {
         quote_spanned! {Span::mixed_site()=>
             let #held_name = ::core::option::Option::unwrap(::core::option::Option::None::<#krate::Held>);
@@ -261,17 +262,17 @@ pub(crate) fn with_held(plan: &Plan) -> TokenStream {
     quote!(#(#attrs)* #vis #sig #body)
 }
 
-fn key(plan: &Plan, key: &Key) -> TokenStream {
-    let private = private(plan);
+fn key_statement(plan: &Plan, key: &Key) -> TokenStream {
+    let private = private_path(plan);
     let receiver = plan.item.receiver.iter().map(|_| "self".to_owned());
     let names = plan.item.bindings.iter().map(|binding| binding.ident.unraw().to_string());
     // Already interpolated text may still look like a placeholder, as a web framework's route does.
-    let names = receiver.chain(names).filter(|_| !is_filled_in(key));
+    let names = receiver.chain(names).filter(|_| !is_interpolated(key));
     match key {
         Key::Template { literal, rendered, .. } => {
             let template = literal.value();
-            let Rendered { separators, texts, values } = rendered;
-            let values = values.iter().map(|given| value(&private, given));
+            let ResolvedTemplate { separators, texts, values } = rendered;
+            let values = values.iter().map(|given| format_placeholder(&private, given));
             quote_spanned! {Span::mixed_site()=>
                 #private::template(&mut __lockattr_keys, #template, #separators, &[#(#texts),*], &[#(#values),*]);
             }
@@ -279,14 +280,14 @@ fn key(plan: &Plan, key: &Key) -> TokenStream {
         Key::Expr { expr, source } => {
             let borrowed = borrowed(expr);
             let span = Span::mixed_site();
-            let function = quote_spanned!(at(expr)=> #private::expression);
+            let function = quote_spanned!(span_at(expr)=> #private::expression);
             quote_spanned!(span=> #function(&mut __lockattr_keys, #source, #borrowed, &[#(#names),*]);)
         }
         Key::Each { expr, source, is_place } => {
             let (function, list) = if *is_place {
-                (quote_spanned!(at(expr)=> #private::each_of), borrowed(expr))
+                (quote_spanned!(span_at(expr)=> #private::each_of), borrowed(expr))
             } else {
-                (quote_spanned!(at(expr)=> #private::each), expr.to_token_stream())
+                (quote_spanned!(span_at(expr)=> #private::each), expr.to_token_stream())
             };
             quote_spanned! {Span::mixed_site()=>
                 #function(&mut __lockattr_keys, #source, #list, &[#(#names),*]);
@@ -296,51 +297,51 @@ fn key(plan: &Plan, key: &Key) -> TokenStream {
 }
 
 /// Whether a macro has already interpolated the key's placeholders.
-fn is_filled_in(key: &Key) -> bool {
+fn is_interpolated(key: &Key) -> bool {
     let (Key::Expr { expr, .. } | Key::Each { expr, .. }) = key else { return true };
     let text = expr.to_token_stream().to_string().replace(' ', "");
     ["format!", "key!"].iter().any(|filled| text.contains(filled))
 }
 
 /// The formatted value of a placeholder.
-pub(crate) fn value(private: &TokenStream, (spec, expr): &(String, TokenStream)) -> TokenStream {
+pub(crate) fn format_placeholder(private: &TokenStream, (spec, expr): &(String, TokenStream)) -> TokenStream {
     let span = Span::mixed_site();
     let format = if spec.is_empty() { "{}".to_owned() } else { format!("{{:{spec}}}") };
     if spec.ends_with(['x', 'X', 'o', 'b', 'e', 'E']) {
         return quote_spanned!(span=> ::core::format_args!(#format, #expr));
     }
     // Wrap the value in a function whose trait bound gives a helpful error if it cannot be displayed.
-    let shown = quote_spanned!(at(expr)=> #private::shown(&#expr));
+    let shown = quote_spanned!(span_at(expr)=> #private::shown(&#expr));
     quote_spanned!(span=> ::core::format_args!(#format, #shown))
 }
 
-fn locker(plan: &Plan) -> TokenStream {
-    let private = private(plan);
+fn locker_expr(plan: &Plan) -> TokenStream {
+    let private = private_path(plan);
     match &plan.locker {
         None => quote_spanned!(Span::mixed_site()=> #private::installed()),
         Some(expr) => {
             let borrowed = borrowed(expr);
-            quote_spanned!(at(expr)=> #private::locker(#borrowed))
+            quote_spanned!(span_at(expr)=> #private::locker(#borrowed))
         }
     }
 }
 
-fn setting(plan: &Plan, Setting { name, amount }: &Setting) -> TokenStream {
+fn setting_statement(plan: &Plan, Setting { name, value: amount }: &Setting) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private(plan);
+    let private = private_path(plan);
     let function = syn::Ident::new(name, span);
     match amount {
         None => quote_spanned!(span=> #private::#function(&mut __lockattr_options);),
-        Some(Amount::Time(duration)) => {
+        Some(OptionValue::Duration(duration)) => {
             let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
             quote_spanned! {span=>
                 #private::#function(&mut __lockattr_options, &::core::time::Duration::from_millis(#millis));
             }
         }
-        Some(Amount::Number(number)) => {
+        Some(OptionValue::Number(number)) => {
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, &#number);)
         }
-        Some(Amount::Given(expr)) => {
+        Some(OptionValue::Expr(expr)) => {
             let borrowed = borrowed(expr);
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, #borrowed);)
         }
@@ -349,27 +350,27 @@ fn setting(plan: &Plan, Setting { name, amount }: &Setting) -> TokenStream {
 
 /// `&expr`, with spans that make type errors point at the expression.
 fn borrowed(expr: &syn::Expr) -> TokenStream {
-    let and = quote_spanned!(at(expr)=> &);
+    let and = quote_spanned!(span_at(expr)=> &);
     if matches!(
-        crate::value::peeled(expr),
+        crate::value::unwrap_groups(expr),
         syn::Expr::Range(_)
             | syn::Expr::Binary(_)
             | syn::Expr::Cast(_)
             | syn::Expr::Assign(_)
             | syn::Expr::Closure(_)
     ) {
-        let inner = quote_spanned!(at(expr)=> (#expr));
+        let inner = quote_spanned!(span_at(expr)=> (#expr));
         return quote!(#and #inner);
     }
     quote!(#and #expr)
 }
 
 /// A span with macro hygiene, whose errors point at `tokens`.
-fn at(tokens: &impl ToTokens) -> Span {
+fn span_at(tokens: &impl ToTokens) -> Span {
     Span::mixed_site().located_at(tokens.span())
 }
 
-fn private(plan: &Plan) -> TokenStream {
+fn private_path(plan: &Plan) -> TokenStream {
     let krate = &plan.krate;
     quote_spanned!(Span::mixed_site()=> #krate::__private)
 }

@@ -16,14 +16,14 @@ pub(crate) struct Item {
     pub(crate) vis: Visibility,
     pub(crate) sig: Signature,
     pub(crate) body: Group,
-    pub(crate) form: Form,
+    pub(crate) kind: FnKind,
     /// The `self` of a method.
     pub(crate) receiver: Option<Ident>,
     pub(crate) bindings: Vec<Binding>,
 }
 
 /// How the function runs its body.
-pub(crate) enum Form {
+pub(crate) enum FnKind {
     /// A plain `fn`.
     Blocking,
     /// `async fn`.
@@ -46,7 +46,7 @@ pub(crate) struct Binding {
     /// The `mut` in front of it.
     pub(crate) mutability: Option<Token![mut]>,
     /// Whether the argument's pattern is only this name.
-    pub(crate) whole: bool,
+    pub(crate) is_whole_pattern: bool,
     /// The attributes of its argument.
     pub(crate) attrs: Vec<Attribute>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Binding {
 impl Item {
     /// Parses the item. Reports an error and returns `None` if it cannot be locked.
     pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Option<Self> {
-        match Self::parser.parse2(peeled(tokens)) {
+        match Self::parser.parse2(unwrap_invisible_group(tokens)) {
             Ok(item) => Some(item),
             Err(error) => {
                 errors.push(error);
@@ -76,13 +76,13 @@ impl Item {
                 "`#[distributed_lock]` requires a function body; move it to the method in the `impl` block",
             ));
         }
-        let body = body(input.parse()?)?;
-        let (inner, body) = hoisted(body)?;
+        let body = body_group(input.parse()?)?;
+        let (inner, body) = hoist_inner_attributes(body)?;
         attrs.extend(inner);
-        let form = form(&sig, &body)?;
+        let form = fn_kind(&sig, &body)?;
         let receiver = sig.receiver().map(|receiver| Ident::new("self", receiver.self_token.span));
         let bindings = bindings(&sig);
-        Ok(Self { attrs, vis, sig, body, form, receiver, bindings })
+        Ok(Self { attrs, vis, sig, body, kind: form, receiver, bindings })
     }
 
     /// The binding that `name` refers to in a placeholder or an expression.
@@ -92,11 +92,11 @@ impl Item {
 }
 
 /// Removes the invisible group that `$item:item` puts around everything.
-fn peeled(tokens: TokenStream) -> TokenStream {
+fn unwrap_invisible_group(tokens: TokenStream) -> TokenStream {
     let mut trees = tokens.clone().into_iter();
     match (trees.next(), trees.next()) {
         (Some(TokenTree::Group(group)), None) if group.delimiter() == Delimiter::None => {
-            peeled(group.stream())
+            unwrap_invisible_group(group.stream())
         }
         _ => tokens,
     }
@@ -118,13 +118,13 @@ fn starts_function(input: ParseStream<'_>) -> bool {
     }
 }
 
-fn body(tree: TokenTree) -> syn::Result<Group> {
+fn body_group(tree: TokenTree) -> syn::Result<Group> {
     match tree {
         TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => Ok(group),
         TokenTree::Group(group) if group.delimiter() == Delimiter::None => {
             let mut trees = group.stream().into_iter();
             match (trees.next(), trees.next()) {
-                (Some(tree), None) => body(tree),
+                (Some(tree), None) => body_group(tree),
                 _ => Err(syn::Error::new_spanned(group, "expected a function body")),
             }
         }
@@ -133,7 +133,7 @@ fn body(tree: TokenTree) -> syn::Result<Group> {
 }
 
 /// Moves `#![..]` from the start of the body to the function.
-fn hoisted(body: Group) -> syn::Result<(Vec<Attribute>, Group)> {
+fn hoist_inner_attributes(body: Group) -> syn::Result<(Vec<Attribute>, Group)> {
     let parser = |input: ParseStream<'_>| {
         let mut attrs = Vec::new();
         while input.peek(Token![#]) && input.peek2(Token![!]) && input.peek3(syn::token::Bracket) {
@@ -159,11 +159,11 @@ pub(crate) fn braced(stream: TokenStream, body: &Group) -> Group {
     braces
 }
 
-fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
+fn fn_kind(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
     if sig.asyncness.is_some() {
-        return Ok(Form::Async);
+        return Ok(FnKind::Async);
     }
-    let Some(output) = boxed_output(&sig.output) else { return blocking(sig, body) };
+    let Some(output) = boxed_output(&sig.output) else { return check_blocking_fn(sig, body) };
     let Some((pin, future)) = boxed_body(body) else {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
@@ -171,12 +171,12 @@ fn form(sig: &Signature, body: &Group) -> syn::Result<Form> {
              `Box::pin(..)`, or use an `async fn`",
         ));
     };
-    Ok(Form::Boxed { pin, future, output })
+    Ok(FnKind::Boxed { pin, future, output })
 }
 
-fn blocking(sig: &Signature, body: &Group) -> syn::Result<Form> {
+fn check_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
     // Tokio's macros have already removed `async`, so only their expansion shows that the user wrote it.
-    if compact(body).contains(r#".expect("FailedbuildingtheRuntime").block_on(body)"#) {
+    if without_whitespace(body).contains(r#".expect("FailedbuildingtheRuntime").block_on(body)"#) {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
             "move `#[distributed_lock]` above `#[tokio::main]` or `#[tokio::test]`; below it, losing the lock \
@@ -187,29 +187,31 @@ fn blocking(sig: &Signature, body: &Group) -> syn::Result<Form> {
         return Err(syn::Error::new_spanned(constness, "a `const fn` cannot acquire a lock; remove `const`"));
     }
     match &sig.output {
-        ReturnType::Type(_, ty) if names_future(ty) => Err(syn::Error::new_spanned(
+        ReturnType::Type(_, ty) if mentions_future(ty) => Err(syn::Error::new_spanned(
             ty,
             "the lock would be released before the returned future or stream runs; use an `async fn`, and \
              await the work in its body",
         )),
-        _ => Ok(Form::Blocking),
+        _ => Ok(FnKind::Blocking),
     }
 }
 
 /// Whether `ty` mentions a future or stream. Type aliases are left to a check in the generated code.
-fn names_future(ty: &syn::Type) -> bool {
-    let text = compact(ty);
+fn mentions_future(ty: &syn::Type) -> bool {
+    let text = without_whitespace(ty);
     ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
 }
 
-fn compact(tokens: &impl ToTokens) -> String {
+fn without_whitespace(tokens: &impl ToTokens) -> String {
     tokens.to_token_stream().to_string().replace(char::is_whitespace, "")
 }
 
 /// `T` of `Pin<Box<dyn Future<Output = T> + ..>>`.
 fn boxed_output(output: &ReturnType) -> Option<TokenStream> {
     let ReturnType::Type(_, pin) = output else { return None };
-    let syn::Type::TraitObject(object) = argument(argument(pin, "Pin")?, "Box")? else { return None };
+    let syn::Type::TraitObject(object) = type_argument(type_argument(pin, "Pin")?, "Box")? else {
+        return None;
+    };
     object.bounds.iter().find_map(|bound| {
         let syn::TypeParamBound::Trait(bound) = bound else { return None };
         let last = bound.path.segments.last().filter(|last| last.ident == "Future")?;
@@ -224,10 +226,10 @@ fn boxed_output(output: &ReturnType) -> Option<TokenStream> {
 }
 
 /// `T` of `name<T>`.
-fn argument<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
+fn type_argument<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
     match ty {
-        syn::Type::Group(group) => argument(&group.elem, name),
-        syn::Type::Paren(paren) => argument(&paren.elem, name),
+        syn::Type::Group(group) => type_argument(&group.elem, name),
+        syn::Type::Paren(paren) => type_argument(&paren.elem, name),
         syn::Type::Path(path) => {
             let last = path.path.segments.last().filter(|last| last.ident == name)?;
             let syn::PathArguments::AngleBracketed(arguments) = &last.arguments else { return None };
@@ -263,7 +265,7 @@ fn bindings(sig: &Signature) -> Vec<Binding> {
                     ident: ident.ident.clone(),
                     // In `ref mut`, the `mut` belongs to the reference.
                     mutability: ident.mutability.filter(|_| ident.by_ref.is_none()),
-                    whole,
+                    is_whole_pattern: whole,
                     attrs: argument.attrs.clone(),
                 });
             };
@@ -271,10 +273,10 @@ fn bindings(sig: &Signature) -> Vec<Binding> {
                 Pat::Ident(ident) => {
                     bind(ident, true);
                     if let Some((_, inner)) = &ident.subpat {
-                        each_name(inner, &mut |ident| bind(ident, false));
+                        for_each_binding(inner, &mut |ident| bind(ident, false));
                     }
                 }
-                pattern => each_name(pattern, &mut |ident| bind(ident, false)),
+                pattern => for_each_binding(pattern, &mut |ident| bind(ident, false)),
             }
         }
     }
@@ -282,23 +284,23 @@ fn bindings(sig: &Signature) -> Vec<Binding> {
 }
 
 /// Calls `visit` for every name that `pattern` binds. Names inside a macro call cannot be seen.
-fn each_name(pattern: &Pat, visit: &mut dyn FnMut(&PatIdent)) {
+fn for_each_binding(pattern: &Pat, visit: &mut dyn FnMut(&PatIdent)) {
     match pattern {
         Pat::Ident(ident) => {
             visit(ident);
             if let Some((_, inner)) = &ident.subpat {
-                each_name(inner, visit);
+                for_each_binding(inner, visit);
             }
         }
         // Every alternative binds the same names.
-        Pat::Or(or) => or.cases.iter().take(1).for_each(|case| each_name(case, visit)),
-        Pat::Paren(paren) => each_name(&paren.pat, visit),
-        Pat::Reference(reference) => each_name(&reference.pat, visit),
-        Pat::Slice(slice) => slice.elems.iter().for_each(|element| each_name(element, visit)),
-        Pat::Struct(pattern) => pattern.fields.iter().for_each(|field| each_name(&field.pat, visit)),
-        Pat::Tuple(tuple) => tuple.elems.iter().for_each(|element| each_name(element, visit)),
-        Pat::TupleStruct(tuple) => tuple.elems.iter().for_each(|element| each_name(element, visit)),
-        Pat::Type(typed) => each_name(&typed.pat, visit),
+        Pat::Or(or) => or.cases.iter().take(1).for_each(|case| for_each_binding(case, visit)),
+        Pat::Paren(paren) => for_each_binding(&paren.pat, visit),
+        Pat::Reference(reference) => for_each_binding(&reference.pat, visit),
+        Pat::Slice(slice) => slice.elems.iter().for_each(|element| for_each_binding(element, visit)),
+        Pat::Struct(pattern) => pattern.fields.iter().for_each(|field| for_each_binding(&field.pat, visit)),
+        Pat::Tuple(tuple) => tuple.elems.iter().for_each(|element| for_each_binding(element, visit)),
+        Pat::TupleStruct(tuple) => tuple.elems.iter().for_each(|element| for_each_binding(element, visit)),
+        Pat::Type(typed) => for_each_binding(&typed.pat, visit),
         _ => {}
     }
 }

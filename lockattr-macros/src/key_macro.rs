@@ -6,23 +6,23 @@ use syn::parse::{ParseStream, Parser as _};
 use syn::{Expr, LitStr, Path, Token};
 
 use crate::diag::Errors;
-use crate::expand::value;
-use crate::plan::{Rendered, free};
-use crate::value::text;
+use crate::expand::format_placeholder;
+use crate::plan::{ResolvedTemplate, resolve_in_scope};
+use crate::value::string_literal;
 
 /// Expands `key!` to the key's text.
 pub(crate) fn key(input: TokenStream) -> TokenStream {
     // After an error, still expand to a `String`, so that the compiler reports no follow-up errors.
-    match template("key", input) {
-        Ok(Template { rendered, .. }) => rendered,
+    match expand_template("key", input) {
+        Ok(ExpandedTemplate { rendered, .. }) => rendered,
         Err(errors) => quote!({ #errors ::std::string::String::new() }),
     }
 }
 
 /// Expands `assert_locked!` to the check that the running body holds the key.
 pub(crate) fn assert_locked(input: TokenStream) -> TokenStream {
-    match template("assert_locked", input) {
-        Ok(Template { private, literal, rendered }) => {
+    match expand_template("assert_locked", input) {
+        Ok(ExpandedTemplate { private_path: private, literal, rendered }) => {
             // Give the call the template's span, so that the panic reports the user's location.
             let function = quote_spanned!(literal.span()=> assert_locked);
             quote!(#private::#function(#literal, &#rendered))
@@ -31,37 +31,37 @@ pub(crate) fn assert_locked(input: TokenStream) -> TokenStream {
     }
 }
 
-struct Template {
-    private: Path,
+struct ExpandedTemplate {
+    private_path: Path,
     literal: LitStr,
     /// A call that returns the key's text.
     rendered: TokenStream,
 }
 
 /// Parses the runtime's path, a semicolon and a template.
-fn template(name: &str, input: TokenStream) -> Result<Template, TokenStream> {
+fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, TokenStream> {
     let mut errors = Errors::default();
-    let found = match (|input: ParseStream<'_>| read(name, input)).parse2(input) {
-        Ok((private, expr)) => resolved(name, &expr, &mut errors).map(|found| (private, found)),
+    let found = match (|input: ParseStream<'_>| parse_input(name, input)).parse2(input) {
+        Ok((private, expr)) => resolve_literal(name, &expr, &mut errors).map(|found| (private, found)),
         Err(error) => {
             errors.push(error);
             None
         }
     };
     match (errors.into_tokens(), found) {
-        (None, Some((private, (literal, Rendered { separators, texts, values })))) => {
+        (None, Some((private, (literal, ResolvedTemplate { separators, texts, values })))) => {
             let path = private.to_token_stream();
-            let values = values.iter().map(|placeholder| value(&path, placeholder));
+            let values = values.iter().map(|placeholder| format_placeholder(&path, placeholder));
             let rendered = quote_spanned! {Span::mixed_site()=>
                 #path::rendered(#separators, &[#(#texts),*], &[#(#values),*])
             };
-            Ok(Template { private, literal, rendered })
+            Ok(ExpandedTemplate { private_path: private, literal, rendered })
         }
         (errors, _) => Err(errors.unwrap_or_default()),
     }
 }
 
-fn read(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
+fn parse_input(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
     let private = input.parse()?;
     input.parse::<Token![;]>()?;
     let message = format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`");
@@ -76,11 +76,14 @@ fn read(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
     Ok((private, template))
 }
 
-fn resolved(name: &str, expr: &Expr, errors: &mut Errors) -> Option<(LitStr, Rendered)> {
-    let literal = text(expr);
+fn resolve_literal(name: &str, expr: &Expr, errors: &mut Errors) -> Option<(LitStr, ResolvedTemplate)> {
+    let literal = string_literal(expr);
     if literal.is_none() {
-        errors.on(expr, format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`"));
+        errors.push_spanned(
+            expr,
+            format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`"),
+        );
     }
     let literal = literal?;
-    Some((literal.clone(), free(literal, errors)?))
+    Some((literal.clone(), resolve_in_scope(literal, errors)?))
 }

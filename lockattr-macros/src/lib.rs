@@ -49,7 +49,7 @@ fn attribute(arguments: TokenStream2, item: TokenStream2) -> TokenStream2 {
     match (errors.into_tokens(), plan) {
         (None, Some(plan)) => expand::expand(&plan),
         (errors, plan) => {
-            let item = plan.map_or(item, |plan| expand::with_held(&plan));
+            let item = plan.map_or(item, |plan| expand::fallback_item(&plan));
             errors.into_iter().chain([item]).collect()
         }
     }

@@ -7,19 +7,19 @@ use quote::ToTokens;
 use syn::ext::IdentExt as _;
 use syn::{FnArg, LitStr, Pat};
 
-use crate::diag::{Errors, nearest};
-use crate::item::{Form, Item};
+use crate::diag::{Errors, closest_match};
+use crate::item::{FnKind, Item};
 use crate::key::Root;
 use crate::plan::{Key, Setting};
-use crate::value::Amount;
+use crate::value::OptionValue;
 
 /// The names that placeholders can use.
-pub(crate) struct Names<'a> {
+pub(crate) struct ArgumentScope<'a> {
     item: &'a Item,
 }
 
-impl<'a> Names<'a> {
-    pub(crate) fn of(item: &'a Item) -> Self {
+impl<'a> ArgumentScope<'a> {
+    pub(crate) fn new(item: &'a Item) -> Self {
         Self { item }
     }
 
@@ -41,12 +41,12 @@ impl<'a> Names<'a> {
         errors: &mut Errors,
     ) -> Option<(String, Ident)> {
         let found = match root {
-            Root::SelfValue => self.own().ok_or_else(|| {
+            Root::SelfValue => self.receiver().ok_or_else(|| {
                 "the key uses `self`, but this function has no `self` parameter; use one of its arguments"
                     .to_owned()
             }),
-            Root::Name(name) => self.get(name).ok_or_else(|| self.unknown(name)),
-            Root::Position(position) => self.at(*position),
+            Root::Name(name) => self.get(name).ok_or_else(|| self.unknown_name_error(name)),
+            Root::Position(position) => self.at_position(*position),
         };
         match found {
             Ok(ident) => {
@@ -55,35 +55,35 @@ impl<'a> Names<'a> {
                 Some((ident.unraw().to_string(), token))
             }
             Err(message) => {
-                errors.on(literal, message);
+                errors.push_spanned(literal, message);
                 None
             }
         }
     }
 
-    fn own(&self) -> Option<&'a Ident> {
+    fn receiver(&self) -> Option<&'a Ident> {
         self.item.receiver.as_ref()
     }
 
-    fn unknown(&self, name: &str) -> String {
+    fn unknown_name_error(&self, name: &str) -> String {
         let all: Vec<_> = self.all().collect();
-        let advice = if let Some(near) = nearest(name, all.iter().map(String::as_str)) {
+        let advice = if let Some(near) = closest_match(name, all.iter().map(String::as_str)) {
             format!("did you mean `{near}`?")
-        } else if name == "this" && self.own().is_some() {
+        } else if name == "this" && self.receiver().is_some() {
             "did you mean `self`?".to_owned()
         } else if all.is_empty() {
             "this function has no named arguments, so use an expression".to_owned()
         } else {
-            format!("use {}, or an expression", one_of(&all))
+            format!("use {}, or an expression", join_with_or(&all))
         };
-        let boxed = match self.item.form {
-            Form::Async | Form::Blocking => "",
-            Form::Boxed { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
+        let boxed = match self.item.kind {
+            FnKind::Async | FnKind::Blocking => "",
+            FnKind::Boxed { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
         };
         format!("unknown argument `{name}` in key template; {advice}{boxed}")
     }
 
-    fn at(&self, position: usize) -> Result<&'a Ident, String> {
+    fn at_position(&self, position: usize) -> Result<&'a Ident, String> {
         let mut arguments = self.item.sig.inputs.iter().filter_map(|argument| match argument {
             FnArg::Typed(typed) => Some(typed),
             FnArg::Receiver(_) => None,
@@ -104,31 +104,39 @@ impl<'a> Names<'a> {
 }
 
 /// The arguments that the keys and the settings read.
-pub(crate) fn used(names: &Names<'_>, keys: &[Key], settings: &[Setting]) -> BTreeSet<String> {
+pub(crate) fn used_arguments(
+    names: &ArgumentScope<'_>,
+    keys: &[Key],
+    settings: &[Setting],
+) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     for key in keys {
         match key {
             Key::Template { names, .. } => used.extend(names.iter().cloned()),
-            Key::Expr { expr, .. } | Key::Each { expr, .. } => in_tokens(names, expr, &mut used),
+            Key::Expr { expr, .. } | Key::Each { expr, .. } => collect_used_arguments(names, expr, &mut used),
         }
     }
     for setting in settings {
-        if let Some(Amount::Given(expr)) = &setting.amount {
-            in_tokens(names, expr, &mut used);
+        if let Some(OptionValue::Expr(expr)) = &setting.value {
+            collect_used_arguments(names, expr, &mut used);
         }
     }
     used
 }
 
 /// Adds the arguments that `tokens` use, including those captured by a format string.
-pub(crate) fn in_tokens(names: &Names<'_>, tokens: &impl ToTokens, used: &mut BTreeSet<String>) {
-    see(names, tokens.to_token_stream(), used);
+pub(crate) fn collect_used_arguments(
+    names: &ArgumentScope<'_>,
+    tokens: &impl ToTokens,
+    used: &mut BTreeSet<String>,
+) {
+    collect_idents(names, tokens.to_token_stream(), used);
 }
 
-fn see(names: &Names<'_>, tokens: TokenStream, used: &mut BTreeSet<String>) {
+fn collect_idents(names: &ArgumentScope<'_>, tokens: TokenStream, used: &mut BTreeSet<String>) {
     for tree in tokens {
         match tree {
-            TokenTree::Group(group) => see(names, group.stream(), used),
+            TokenTree::Group(group) => collect_idents(names, group.stream(), used),
             TokenTree::Ident(ident) => {
                 used.extend(names.get(&ident.to_string()).map(|found| found.unraw().to_string()));
             }
@@ -142,7 +150,7 @@ fn see(names: &Names<'_>, tokens: TokenStream, used: &mut BTreeSet<String>) {
 }
 
 /// Formats "`a`", "`a` or `b`", or "`a`, `b` or `c`".
-fn one_of(names: &[String]) -> String {
+fn join_with_or(names: &[String]) -> String {
     let mut names: Vec<_> = names.iter().map(|name| format!("`{name}`")).collect();
     let last = names.pop().unwrap_or_default();
     if names.is_empty() { last } else { format!("{} or {last}", names.join(", ")) }

@@ -6,13 +6,13 @@ use quote::quote_spanned;
 use crate::item::braced;
 
 /// A type with `_` in place of each `impl Trait`, which cannot be written in an expression.
-pub(crate) fn without_impl(ty: TokenStream) -> TokenStream {
+pub(crate) fn replace_impl_with_infer(ty: TokenStream) -> TokenStream {
     let mut out = TokenStream::new();
     let mut trees = ty.into_iter().peekable();
     while let Some(tree) = trees.next() {
         match tree {
             TokenTree::Group(group) => {
-                let mut inner = Group::new(group.delimiter(), without_impl(group.stream()));
+                let mut inner = Group::new(group.delimiter(), replace_impl_with_infer(group.stream()));
                 inner.set_span(group.span());
                 out.extend([TokenTree::Group(inner)]);
             }
@@ -53,7 +53,7 @@ fn skip_bounds(trees: &mut std::iter::Peekable<proc_macro2::token_stream::IntoIt
 /// The `unused_braces` lint would blame the user for a nested block with a single one-line expression. Adding a
 /// statement prevents that. It is only added if there is none, because only the original group keeps the spans of both
 /// braces.
-pub(crate) fn quiet_braces(body: &Group) -> Group {
+pub(crate) fn suppress_unused_braces(body: &Group) -> Group {
     let is_end = |tree| matches!(tree, TokenTree::Punct(punct) if punct.as_char() == ';');
     let has_statement = body.stream().into_iter().any(is_end);
     if has_statement && body.delimiter() == Delimiter::Brace {
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn impl_types_become_holes() {
+    fn impl_trait_is_replaced_with_an_underscore() {
         for (ty, expected) in [
             (quote!(Result<impl Fn(u8) -> u8, E>), quote!(Result<_, E>)),
             (
@@ -86,7 +86,7 @@ mod tests {
             (quote!(Result<impl for<'x> Fn(&'x str) -> &'x str>), quote!(Result<_>)),
             (quote!(Result<u8, E>), quote!(Result<u8, E>)),
         ] {
-            assert_eq!(without_impl(ty).to_string(), expected.to_string());
+            assert_eq!(replace_impl_with_infer(ty).to_string(), expected.to_string());
         }
     }
 }

@@ -13,9 +13,9 @@ use crate::item::Binding;
 /// The statement that moves a name into the body, as the compiler does for the arguments of an `async fn`.
 ///
 /// Both identifiers are the user's, so that warnings about the argument point at it.
-pub(crate) fn rebound(binding: &Binding, used: &BTreeSet<String>) -> TokenStream {
+pub(crate) fn rebind_statement(binding: &Binding, used: &BTreeSet<String>) -> TokenStream {
     let span = Span::mixed_site();
-    let Binding { ident, mutability, whole, attrs } = binding;
+    let Binding { ident, mutability, is_whole_pattern: whole, attrs } = binding;
     let config = attrs.iter().filter(|attr| is_one_of(attr, &["cfg", "cfg_attr"]));
     // A `mut` nested in a pattern cannot be moved without changing the pattern's binding mode, so the name is only
     // captured.
@@ -45,7 +45,7 @@ pub(crate) fn rebound(binding: &Binding, used: &BTreeSet<String>) -> TokenStream
 /// fulfilled by its binding in the body instead.
 pub(crate) fn lints_of_argument(attr: &Attribute) -> Option<Attribute> {
     if is_one_of(attr, &["expect"]) {
-        only_lints(attr, |lint| !is_about_use(lint))
+        filter_lints(attr, |lint| !is_unused_lint(lint))
     } else {
         Some(attr.clone())
     }
@@ -53,18 +53,18 @@ pub(crate) fn lints_of_argument(attr: &Attribute) -> Option<Attribute> {
 
 fn lints_of_binding(attr: &Attribute) -> Option<Attribute> {
     if is_one_of(attr, &["expect"]) {
-        only_lints(attr, |lint| is_about_use(lint) || lint == "non_snake_case")
+        filter_lints(attr, |lint| is_unused_lint(lint) || lint == "non_snake_case")
     } else {
         is_one_of(attr, &["cfg", "cfg_attr", "allow", "warn", "deny", "forbid"]).then(|| attr.clone())
     }
 }
 
-fn is_about_use(lint: &str) -> bool {
+fn is_unused_lint(lint: &str) -> bool {
     matches!(lint, "unused" | "unused_variables" | "unused_mut" | "unused_assignments")
 }
 
 /// Filters `#[expect(..)]` to the lints that `keep` accepts. `None` if none remain.
-fn only_lints(attr: &Attribute, keep: impl Fn(&str) -> bool) -> Option<Attribute> {
+fn filter_lints(attr: &Attribute, keep: impl Fn(&str) -> bool) -> Option<Attribute> {
     let Meta::List(list) = &attr.meta else { return Some(attr.clone()) };
     let parsed = list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated);
     let Ok(lints) = parsed else { return Some(attr.clone()) };
@@ -90,17 +90,17 @@ fn is_one_of(attr: &Attribute, names: &[&str]) -> bool {
 
 /// Inserts a use after each `let id = id;` in a boxed function's future, if the options use `id`. Otherwise an argument
 /// that only the key uses would be reported as unused.
-pub(crate) fn with_uses(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
+pub(crate) fn mark_arguments_used(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let mut trees: Vec<_> = future.into_iter().collect();
     if let Some(TokenTree::Group(block)) = trees.last_mut() {
-        let mut marked = Group::new(block.delimiter(), marked(block.stream(), used));
+        let mut marked = Group::new(block.delimiter(), insert_uses(block.stream(), used));
         marked.set_span(block.span());
         *block = marked;
     }
     trees.into_iter().collect()
 }
 
-fn marked(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
+fn insert_uses(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let span = Span::mixed_site();
     let mut out = TokenStream::new();
     let mut statement: Vec<TokenTree> = Vec::new();
@@ -111,7 +111,7 @@ fn marked(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
         if !ends && !braces {
             continue;
         }
-        let is_used = rebinding(&statement).is_some_and(|name| used.contains(&name));
+        let is_used = rebound_name(&statement).is_some_and(|name| used.contains(&name));
         let ident = if is_used { statement.get(statement.len() - 2).cloned() } else { None };
         out.append_all(statement.drain(..));
         if let Some(ident) = ident {
@@ -123,7 +123,7 @@ fn marked(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
 }
 
 /// The name of `let name = name;` or `let mut name = name;`.
-fn rebinding(statement: &[TokenTree]) -> Option<String> {
+fn rebound_name(statement: &[TokenTree]) -> Option<String> {
     let words: Vec<_> = statement.iter().map(ToString::to_string).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["let", left, "=", right, ";"] | ["let", "mut", left, "=", right, ";"] if left == right => {

@@ -3,10 +3,10 @@
 //! Invariant: if another lock library or scheduler has a different name for an option, the error points to ours.
 
 use crate::attr::ARGUMENTS;
-use crate::diag::nearest;
+use crate::diag::closest_match;
 
 /// Option names from other libraries, and advice on our equivalent. Matching ignores case and `_`.
-const ELSEWHERE: &[(&[&str], &str)] = &[
+const FOREIGN_NAMES: &[(&[&str], &str)] = &[
     (
         &["timeout", "time", "seconds", "lock_timeout"],
         "use `wait = 5` for the acquisition timeout, or `expires = 60` for the lease duration",
@@ -98,17 +98,19 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
 ];
 
 /// Name suffixes that give the unit of a duration.
-const UNITS: [&str; 6] = ["milliseconds", "millis", "ms", "seconds", "secs", "minutes"];
+const UNIT_SUFFIXES: [&str; 6] = ["milliseconds", "millis", "ms", "seconds", "secs", "minutes"];
 
 /// The error message for the unknown argument `name`.
-pub(crate) fn unknown(name: &str) -> String {
+pub(crate) fn unknown_option(name: &str) -> String {
     let names = || ARGUMENTS.iter().map(|(name, _)| *name);
-    let normalized = plain(name);
-    let advice = if let Some(advice) = elsewhere(&normalized) {
+    let normalized = normalize(name);
+    let advice = if let Some(advice) = advice_for_foreign_name(&normalized) {
         advice
-    } else if let Some(advice) = UNITS.iter().find_map(|unit| with_unit(normalized.strip_suffix(unit)?)) {
+    } else if let Some(advice) =
+        UNIT_SUFFIXES.iter().find_map(|unit| advice_for_unit_suffix(normalized.strip_suffix(unit)?))
+    {
         advice
-    } else if let Some(ours) = nearest(name, names()) {
+    } else if let Some(ours) = closest_match(name, names()) {
         format!("did you mean `{ours}`?")
     } else {
         format!("expected one of: {}", names().collect::<Vec<_>>().join(", "))
@@ -116,20 +118,23 @@ pub(crate) fn unknown(name: &str) -> String {
     format!("unknown option `{name}`; {advice}")
 }
 
-fn elsewhere(normalized: &str) -> Option<String> {
-    let known = |theirs: &&str| plain(theirs) == normalized;
-    ELSEWHERE.iter().find(|(theirs, _)| theirs.iter().any(known)).map(|(_, advice)| (*advice).to_owned())
+fn advice_for_foreign_name(normalized: &str) -> Option<String> {
+    let known = |theirs: &&str| normalize(theirs) == normalized;
+    FOREIGN_NAMES.iter().find(|(theirs, _)| theirs.iter().any(known)).map(|(_, advice)| (*advice).to_owned())
 }
 
 /// The advice for a name that was `normalized` followed by a unit.
-fn with_unit(normalized: &str) -> Option<String> {
-    match ARGUMENTS.iter().find(|(name, _)| plain(name) == normalized) {
+fn advice_for_unit_suffix(normalized: &str) -> Option<String> {
+    match ARGUMENTS.iter().find(|(name, _)| normalize(name) == normalized) {
         Some((ours, _)) => Some(format!("put the unit in the value: `{ours} = \"500ms\"`")),
-        None => Some(format!("{}, and put the unit in the value: `\"500ms\"`", elsewhere(normalized)?)),
+        None => Some(format!(
+            "{}, and put the unit in the value: `\"500ms\"`",
+            advice_for_foreign_name(normalized)?
+        )),
     }
 }
 
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     name.replace('_', "").to_lowercase()
 }
 
@@ -140,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_from_elsewhere_lead_to_ours() {
+    fn option_names_of_other_libraries_suggest_ours() {
         for (theirs, ours) in [
             ("timeout", &["`wait = ", "`expires = "][..]),
             ("ttl", &["`expires = "]),
@@ -157,16 +162,16 @@ mod tests {
             ("expries", &["did you mean `expires`?"]),
             ("colour", &["expected one of: key, keys, expires"]),
         ] {
-            let message = unknown(theirs);
+            let message = unknown_option(theirs);
             assert!(ours.iter().all(|ours| message.contains(ours)), "{message}");
         }
     }
 
     #[test]
-    fn each_name_stands_once_and_is_not_ours() {
-        let mut seen: BTreeSet<_> = ARGUMENTS.iter().map(|(name, _)| plain(name)).collect();
-        for name in ELSEWHERE.iter().flat_map(|(theirs, _)| *theirs) {
-            assert!(seen.insert(plain(name)), "{name}");
+    fn foreign_names_are_unique_and_differ_from_ours() {
+        let mut seen: BTreeSet<_> = ARGUMENTS.iter().map(|(name, _)| normalize(name)).collect();
+        for name in FOREIGN_NAMES.iter().flat_map(|(theirs, _)| *theirs) {
+            assert!(seen.insert(normalize(name)), "{name}");
         }
     }
 }

@@ -27,7 +27,7 @@ const ITEMS: &[&str] = &[
 ];
 
 /// Tokens that may be inserted anywhere.
-const WORDS: &[&str] = &[
+const TOKEN_SAMPLES: &[&str] = &[
     "key", "keys", "expires", "wait", "renew", "on_busy", "crate", "lease", "value", "skip", "id", "self",
     "Self", "_", "r#type", "=", "==", ",", ";", ":", "::", "->", ".", "..", "&", "*", "!", "#", "<", ">",
     "-", "|", "?", "'a", "5", "0x1F", "1.5", "1_0u64", "5ms", "99999999999999999999", "true", "'c'",
@@ -44,52 +44,52 @@ fn tokens(source: &str) -> TokenStream {
 
 /// One mutation of a token stream, at any depth.
 #[derive(Clone, Debug)]
-enum Change {
+enum Mutation {
     Remove(Index),
     Repeat(Index),
     Insert(Index, &'static str),
     /// Puts tokens into a group; one without a delimiter is like those of `macro_rules`.
     Wrap(Index, Index, Delimiter),
-    Inside(Index, Box<Change>),
+    Inside(Index, Box<Mutation>),
 }
 
-fn changes() -> impl Strategy<Value = Change> {
+fn mutations() -> impl Strategy<Value = Mutation> {
     let delimiter = select(&[Delimiter::None, Delimiter::None, Delimiter::Brace, Delimiter::Parenthesis][..]);
     let change = prop_oneof![
-        any::<Index>().prop_map(Change::Remove),
-        any::<Index>().prop_map(Change::Repeat),
-        (any::<Index>(), select(WORDS)).prop_map(|(at, word)| Change::Insert(at, word)),
+        any::<Index>().prop_map(Mutation::Remove),
+        any::<Index>().prop_map(Mutation::Repeat),
+        (any::<Index>(), select(TOKEN_SAMPLES)).prop_map(|(at, word)| Mutation::Insert(at, word)),
         (any::<Index>(), any::<Index>(), delimiter)
-            .prop_map(|(from, to, delimiter)| Change::Wrap(from, to, delimiter)),
+            .prop_map(|(from, to, delimiter)| Mutation::Wrap(from, to, delimiter)),
     ];
     change.prop_recursive(3, 8, 1, |inner| {
-        (any::<Index>(), inner).prop_map(|(at, change)| Change::Inside(at, Box::new(change)))
+        (any::<Index>(), inner).prop_map(|(at, change)| Mutation::Inside(at, Box::new(change)))
     })
 }
 
-fn changed(stream: TokenStream, change: &Change) -> TokenStream {
+fn apply_mutation(stream: TokenStream, change: &Mutation) -> TokenStream {
     let mut trees: Vec<TokenTree> = stream.into_iter().collect();
     let length = trees.len();
     if length == 0 {
         return trees.into_iter().collect();
     }
     match change {
-        Change::Remove(at) => {
+        Mutation::Remove(at) => {
             trees.remove(at.index(length));
         }
-        Change::Repeat(at) => {
+        Mutation::Repeat(at) => {
             let tree = trees[at.index(length)].clone();
             trees.insert(at.index(length), tree);
         }
-        Change::Insert(at, word) => {
+        Mutation::Insert(at, word) => {
             trees.splice(at.index(length)..at.index(length), tokens(word));
         }
-        Change::Wrap(from, to, delimiter) => {
+        Mutation::Wrap(from, to, delimiter) => {
             let (a, b) = (from.index(length), to.index(length));
             let inside: TokenStream = trees[a.min(b)..=a.max(b)].iter().cloned().collect();
             trees.splice(a.min(b)..=a.max(b), [TokenTree::Group(Group::new(*delimiter, inside))]);
         }
-        Change::Inside(at, inner) => {
+        Mutation::Inside(at, inner) => {
             let groups = trees.iter_mut().filter_map(|tree| match tree {
                 TokenTree::Group(group) => Some(group),
                 _ => None,
@@ -98,17 +98,17 @@ fn changed(stream: TokenStream, change: &Change) -> TokenStream {
             let count = groups.len();
             if count > 0 {
                 let group = &mut *groups[at.index(count)];
-                *group = Group::new(group.delimiter(), changed(group.stream(), inner));
+                *group = Group::new(group.delimiter(), apply_mutation(group.stream(), inner));
             }
         }
     }
     trees.into_iter().collect()
 }
 
-fn broken(sources: &'static [&'static str]) -> impl Strategy<Value = TokenStream> {
-    let mutated = (select(sources), vec(changes(), 0..6));
-    let mutated = mutated.prop_map(|(source, changes)| changes.iter().fold(tokens(source), changed));
-    let noise = vec(select(WORDS), 0..12).prop_map(|words| tokens(&words.join(" ")));
+fn mutated_tokens(sources: &'static [&'static str]) -> impl Strategy<Value = TokenStream> {
+    let mutated = (select(sources), vec(mutations(), 0..6));
+    let mutated = mutated.prop_map(|(source, changes)| changes.iter().fold(tokens(source), apply_mutation));
+    let noise = vec(select(TOKEN_SAMPLES), 0..12).prop_map(|words| tokens(&words.join(" ")));
     prop_oneof![4 => mutated, 1 => noise]
 }
 
@@ -116,12 +116,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_attribute_never_panics(arguments in broken(ARGUMENTS), item in broken(ITEMS)) {
+    fn the_attribute_never_panics(arguments in mutated_tokens(ARGUMENTS), item in mutated_tokens(ITEMS)) {
         super::attribute(arguments, item);
     }
 
     #[test]
-    fn the_function_survives_every_argument(arguments in broken(ARGUMENTS), item in select(ITEMS)) {
+    fn the_function_is_emitted_despite_invalid_arguments(arguments in mutated_tokens(ARGUMENTS), item in select(ITEMS)) {
         let output = super::attribute(arguments, tokens(item));
         let file = syn::parse2::<syn::File>(output.clone());
         let file = file.unwrap_or_else(|error| panic!("{error} in {output}"));
@@ -131,14 +131,14 @@ proptest! {
     }
 
     #[test]
-    fn the_macro_for_keys_never_panics(template in broken(ARGUMENTS), is_literal in any::<bool>(), literal in Just("\"a:{id}\"")) {
+    fn the_key_macro_never_panics(template in mutated_tokens(ARGUMENTS), is_literal in any::<bool>(), literal in Just("\"a:{id}\"")) {
         let path = tokens("lockattr::__private;");
         let template = if is_literal { tokens(literal) } else { template };
         crate::key_macro::key(path.into_iter().chain(template).collect());
     }
 
     #[test]
-    fn no_template_panics(template in "[a-c{}:.0-9%é\\[\\]?$*#<>^ \n]{0,24}") {
+    fn parsing_a_template_never_panics(template in "[a-c{}:.0-9%é\\[\\]?$*#<>^ \n]{0,24}") {
         crate::key::Template::parse(&template);
     }
 }

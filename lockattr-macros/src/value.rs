@@ -5,37 +5,37 @@ use std::time::Duration;
 use syn::{Expr, ExprLit, Lit, UnOp};
 
 /// An option's value: a literal that is known at compile time, or an expression that is evaluated at run time.
-pub(crate) enum Amount {
-    Time(Duration),
+pub(crate) enum OptionValue {
+    Duration(Duration),
     Number(u32),
-    Given(Box<Expr>),
+    Expr(Box<Expr>),
 }
 
 /// Removes parentheses and the groups that `macro_rules` adds.
-pub(crate) fn peeled(expr: &Expr) -> &Expr {
+pub(crate) fn unwrap_groups(expr: &Expr) -> &Expr {
     match expr {
-        Expr::Group(group) => peeled(&group.expr),
-        Expr::Paren(paren) if paren.attrs.is_empty() => peeled(&paren.expr),
+        Expr::Group(group) => unwrap_groups(&group.expr),
+        Expr::Paren(paren) if paren.attrs.is_empty() => unwrap_groups(&paren.expr),
         other => other,
     }
 }
 
 /// The string literal, if `expr` is one.
-pub(crate) fn text(expr: &Expr) -> Option<&syn::LitStr> {
-    match peeled(expr) {
+pub(crate) fn string_literal(expr: &Expr) -> Option<&syn::LitStr> {
+    match unwrap_groups(expr) {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => Some(text),
         _ => None,
     }
 }
 
 /// The suffix for an error message about a keyword, if the user has quoted it.
-pub(crate) fn unquoted(expr: &Expr) -> &'static str {
-    if text(expr).is_some() { ", without quotes" } else { "" }
+pub(crate) fn quotes_advice(expr: &Expr) -> &'static str {
+    if string_literal(expr).is_some() { ", without quotes" } else { "" }
 }
 
 /// An unquoted keyword, such as `skip` or `return`.
-pub(crate) fn word(expr: &Expr) -> Option<String> {
-    match peeled(expr) {
+pub(crate) fn keyword(expr: &Expr) -> Option<String> {
+    match unwrap_groups(expr) {
         Expr::Path(path) => path.path.get_ident().map(ToString::to_string),
         Expr::Return(word) if word.expr.is_none() => Some("return".to_owned()),
         Expr::Continue(word) if word.label.is_none() => Some("continue".to_owned()),
@@ -44,55 +44,57 @@ pub(crate) fn word(expr: &Expr) -> Option<String> {
 }
 
 /// Parses the duration of the argument `name`. Anything other than a literal is evaluated at run time.
-pub(crate) fn time(name: &str, expr: &Expr) -> Result<Amount, String> {
-    match peeled(expr) {
-        Expr::Lit(literal) => known(name, &literal.lit).map(Amount::Time),
+pub(crate) fn parse_duration(name: &str, expr: &Expr) -> Result<OptionValue, String> {
+    match unwrap_groups(expr) {
+        Expr::Lit(literal) => literal_duration(name, &literal.lit).map(OptionValue::Duration),
         Expr::Unary(negative)
-            if matches!(negative.op, UnOp::Neg(_)) && matches!(peeled(&negative.expr), Expr::Lit(_)) =>
+            if matches!(negative.op, UnOp::Neg(_))
+                && matches!(unwrap_groups(&negative.expr), Expr::Lit(_)) =>
         {
             Err(format!("`{name}` must not be negative"))
         }
-        _ => Ok(Amount::Given(Box::new(expr.clone()))),
+        _ => Ok(OptionValue::Expr(Box::new(expr.clone()))),
     }
 }
 
 /// Parses the number of permits.
-pub(crate) fn permits(expr: &Expr) -> Result<Amount, &'static str> {
-    let literal = match peeled(expr) {
+pub(crate) fn parse_permits(expr: &Expr) -> Result<OptionValue, &'static str> {
+    let literal = match unwrap_groups(expr) {
         Expr::Lit(literal) => &literal.lit,
         Expr::Unary(negative)
-            if matches!(negative.op, UnOp::Neg(_)) && matches!(peeled(&negative.expr), Expr::Lit(_)) =>
+            if matches!(negative.op, UnOp::Neg(_))
+                && matches!(unwrap_groups(&negative.expr), Expr::Lit(_)) =>
         {
             return Err("`permits` must be at least 1");
         }
-        _ => return Ok(Amount::Given(Box::new(expr.clone()))),
+        _ => return Ok(OptionValue::Expr(Box::new(expr.clone()))),
     };
     let Lit::Int(integer) = literal else {
         return Err("invalid value for `permits`; expected an integer such as `5`, or an expression");
     };
     match integer.base10_digits().parse() {
         Ok(0) => Err("`permits` must be at least 1"),
-        Ok(number) => Ok(Amount::Number(number)),
+        Ok(number) => Ok(OptionValue::Number(number)),
         Err(_) => Err("`permits` must be at most 4294967295"),
     }
 }
 
 /// The valid suffixes of an integer literal.
-const INTEGERS: [&str; 13] =
+const INTEGER_SUFFIXES: [&str; 13] =
     ["", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64", "i128", "isize"];
 
-fn known(name: &str, literal: &Lit) -> Result<Duration, String> {
+fn literal_duration(name: &str, literal: &Lit) -> Result<Duration, String> {
     match literal {
         Lit::Int(integer) => {
-            if !INTEGERS.contains(&integer.suffix()) {
+            if !INTEGER_SUFFIXES.contains(&integer.suffix()) {
                 return Err(format!("invalid duration `{integer}`; add quotes: `{name} = \"{integer}\"`"));
             }
-            seconds(integer.base10_digits()).ok_or_else(|| format!("`{name} = {integer}` is too large"))
+            parse_seconds(integer.base10_digits()).ok_or_else(|| format!("`{name} = {integer}` is too large"))
         }
-        Lit::Str(text) => with_units(name, &text.value()),
+        Lit::Str(text) => parse_with_units(name, &text.value()),
         Lit::Float(float) => Err(format!(
             "`{name}` does not accept fractional seconds; use a unit: `{name} = \"{}\"`",
-            milliseconds(float.base10_digits()).unwrap_or_else(|| "500ms".to_owned())
+            seconds_as_millis_text(float.base10_digits()).unwrap_or_else(|| "500ms".to_owned())
         )),
         _ => Err(format!(
             "invalid value for `{name}`; expected seconds such as `60`, a string such as `\"500ms\"`, or an \
@@ -101,13 +103,13 @@ fn known(name: &str, literal: &Lit) -> Result<Duration, String> {
     }
 }
 
-fn seconds(digits: &str) -> Option<Duration> {
+fn parse_seconds(digits: &str) -> Option<Duration> {
     let seconds: u64 = digits.parse().ok()?;
     // Limited to what fits as milliseconds, which is far above any lock's life.
     seconds.checked_mul(1000).map(Duration::from_millis)
 }
 
-fn milliseconds(seconds: &str) -> Option<String> {
+fn seconds_as_millis_text(seconds: &str) -> Option<String> {
     let seconds: f64 = seconds.parse().ok()?;
     let text = format!("{:.0}ms", seconds * 1000.0);
     (0.001..1e6).contains(&seconds).then_some(text)
@@ -115,11 +117,11 @@ fn milliseconds(seconds: &str) -> Option<String> {
 
 /// Parses a duration such as `1h 30m`, which the CLI accepts too. `humantime` is not used, because it reads `5M` as
 /// months.
-fn with_units(name: &str, text: &str) -> Result<Duration, String> {
+fn parse_with_units(name: &str, text: &str) -> Result<Duration, String> {
     let (mut sum, mut rest) = (Some(0_u64), text.trim_start());
     loop {
-        let (number, after) = split(rest, |c| c.is_ascii_digit());
-        let (unit, after) = split(after.trim_start(), char::is_alphabetic);
+        let (number, after) = split_while(rest, |c| c.is_ascii_digit());
+        let (unit, after) = split_while(after.trim_start(), char::is_alphabetic);
         let factor: u64 = match unit {
             "ms" | "msec" | "millis" => 1,
             "s" | "sec" | "secs" | "second" | "seconds" => 1000,
@@ -151,7 +153,7 @@ fn with_units(name: &str, text: &str) -> Result<Duration, String> {
 }
 
 /// Splits `text` after the longest prefix whose characters all satisfy `predicate`.
-fn split(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
@@ -159,16 +161,16 @@ fn split(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
 mod tests {
     use super::*;
 
-    fn read(source: &str) -> Result<Option<u128>, String> {
+    fn parse_millis(source: &str) -> Result<Option<u128>, String> {
         let expr = syn::parse_str(source).unwrap();
-        time("wait", &expr).map(|time| match time {
-            Amount::Time(duration) => Some(duration.as_millis()),
-            Amount::Number(_) | Amount::Given(_) => None,
+        parse_duration("wait", &expr).map(|time| match time {
+            OptionValue::Duration(duration) => Some(duration.as_millis()),
+            OptionValue::Number(_) | OptionValue::Expr(_) => None,
         })
     }
 
     #[test]
-    fn literals_are_known() {
+    fn duration_literals_are_parsed_at_compile_time() {
         for (source, millis) in [
             ("60", 60_000),
             ("1_000u64", 1_000_000),
@@ -183,19 +185,19 @@ mod tests {
             ("\"1m30s 5 ms\"", 90_005),
             ("\"2 hours\"", 7_200_000),
         ] {
-            assert_eq!(read(source), Ok(Some(millis)), "{source}");
+            assert_eq!(parse_millis(source), Ok(Some(millis)), "{source}");
         }
     }
 
     #[test]
-    fn expressions_are_left_to_the_call() {
+    fn expressions_are_deferred_to_run_time() {
         for source in ["TTL", "ttl() * 2", "self.cfg.ttl", "-x", "10 + 5"] {
-            assert_eq!(read(source), Ok(None), "{source}");
+            assert_eq!(parse_millis(source), Ok(None), "{source}");
         }
     }
 
     #[test]
-    fn wrong_literals_say_what_is_allowed() {
+    fn invalid_literals_get_a_specific_error() {
         for (source, expected) in [
             ("1.5", "\"1500ms\""),
             ("99999999999999999999", "too large"),
@@ -213,7 +215,7 @@ mod tests {
             ("true", "expected seconds"),
             ("5ms", "add quotes"),
         ] {
-            let message = read(source).unwrap_err();
+            let message = parse_millis(source).unwrap_err();
             assert!(message.contains(expected), "{source}: {message}");
         }
     }

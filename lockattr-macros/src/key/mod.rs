@@ -157,26 +157,28 @@ impl Root {
         if text == "self" {
             return Some(Self::SelfValue);
         }
-        if let Some(position) = number(text) {
+        if let Some(position) = parse_index(text) {
             return usize::try_from(position).ok().map(Self::Position);
         }
-        is_name(text).then(|| Self::Name(text.to_owned()))
+        is_identifier(text).then(|| Self::Name(text.to_owned()))
     }
 }
 
 impl Field {
     fn parse(text: &str) -> Option<Self> {
-        number(text).map(Self::Index).or_else(|| is_name(text).then(|| Self::Name(text.to_owned())))
+        parse_index(text)
+            .map(Self::Index)
+            .or_else(|| is_identifier(text).then(|| Self::Name(text.to_owned())))
     }
 }
 
 /// Parses a tuple index: decimal, without a sign or a leading zero.
-fn number(text: &str) -> Option<u32> {
+fn parse_index(text: &str) -> Option<u32> {
     let number: u32 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
 }
 
-fn is_name(text: &str) -> bool {
+fn is_identifier(text: &str) -> bool {
     let plain = text.chars().all(|c| c == '_' || c.is_alphanumeric())
         && !text.starts_with(|c: char| c.is_ascii_digit())
         && !matches!(text, "_" | "self" | "Self" | "super" | "crate");

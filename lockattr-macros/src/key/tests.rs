@@ -1,22 +1,22 @@
 use super::*;
 
-fn right(template: &str) -> Template {
+fn parse_valid(template: &str) -> Template {
     let (parsed, wrong) = Template::parse(template);
     assert!(wrong.is_empty(), "{template}: {wrong:?}");
     parsed
 }
 
 fn texts(template: &str) -> Vec<String> {
-    right(template).texts
+    parse_valid(template).texts
 }
 
-fn wrong(template: &str) -> String {
+fn parse_errors(template: &str) -> String {
     Template::parse(template).1.join("\n")
 }
 
 #[test]
-fn reads_texts_and_placeholders() {
-    let template = right("{{u:{id}}}:{self.a.0:03}-{1}");
+fn parses_texts_and_placeholders() {
+    let template = parse_valid("{{u:{id}}}:{self.a.0:03}-{1}");
     assert_eq!(template.texts, ["{u:", "}:", "-", ""]);
     let roots: Vec<_> = template.placeholders.iter().map(|placeholder| placeholder.root.clone()).collect();
     assert_eq!(roots, [Root::Name("id".to_owned()), Root::SelfValue, Root::Position(1)]);
@@ -26,14 +26,14 @@ fn reads_texts_and_placeholders() {
 }
 
 #[test]
-fn a_text_alone_is_a_template() {
+fn a_template_needs_no_placeholder() {
     assert_eq!(texts("nightly"), ["nightly"]);
     assert_eq!(texts("{{}}"), ["{}"]);
     assert_eq!(texts("größe:{größe}"), ["größe:", ""]);
 }
 
 #[test]
-fn every_mistake_is_named() {
+fn each_invalid_template_gets_a_specific_error() {
     for (template, expected) in [
         ("", "empty"),
         ("a\n", "control character"),
@@ -62,19 +62,19 @@ fn every_mistake_is_named() {
         ("{id:.}", "missing precision"),
         ("{id:99999}", "exceeds 65535"),
     ] {
-        assert!(wrong(template).contains(expected), "{template}: {}", wrong(template));
+        assert!(parse_errors(template).contains(expected), "{template}: {}", parse_errors(template));
     }
 }
 
 #[test]
-fn all_mistakes_of_one_template_are_collected() {
+fn all_errors_of_one_template_are_collected() {
     let (template, wrong) = Template::parse("{ a }:{b:?}{c}:{d");
     assert_eq!(wrong.len(), 4, "{wrong:?}");
     assert_eq!(template.placeholders.len(), 1);
 }
 
 #[test]
-fn specs_of_std_are_allowed() {
+fn std_format_specs_are_accepted() {
     for spec in ["", "5", "<5", "*<5", "^+#08.3", ">", "-", "#x", "e", ".2", "é^10"] {
         texts(&format!("{{x:{spec}}}"));
     }

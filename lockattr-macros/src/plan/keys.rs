@@ -4,10 +4,10 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote};
 use syn::{Expr, ExprMacro, Index, LitStr};
 
-use crate::attr::{Args, Given, Value};
+use crate::attr::{Arg, Args, Value};
 use crate::diag::Errors;
 use crate::key::{Field, Root, Template};
-use crate::names::Names;
+use crate::names::ArgumentScope;
 use crate::value;
 
 /// One key, or an expression that yields several.
@@ -15,7 +15,7 @@ pub(crate) enum Key {
     Template {
         /// The literal as it was written.
         literal: LitStr,
-        rendered: Rendered,
+        rendered: ResolvedTemplate,
         /// The arguments that its placeholders read.
         names: Vec<String>,
     },
@@ -32,22 +32,24 @@ pub(crate) enum Key {
 }
 
 /// A template's literal texts, and the values between them.
-pub(crate) struct Rendered {
+pub(crate) struct ResolvedTemplate {
     pub(crate) separators: String,
     pub(crate) texts: Vec<String>,
     /// The format spec and the expression of each value.
     pub(crate) values: Vec<(String, TokenStream)>,
 }
 
-pub(crate) fn keys(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Vec<Key> {
+pub(crate) fn keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
     match (&args.key, &args.keys) {
-        (Some(_), Some(keys)) => errors.on(&keys.name, "`key` and `keys` are mutually exclusive; remove one"),
-        (Some(Given { value: Value::Expr(expr), .. }), None) => {
-            return one(expr, names, errors).into_iter().collect();
+        (Some(_), Some(keys)) => {
+            errors.push_spanned(&keys.name, "`key` and `keys` are mutually exclusive; remove one")
         }
-        (None, Some(Given { value: Value::Expr(expr), .. })) => return several(expr, names, errors),
+        (Some(Arg { value: Value::Expr(expr), .. }), None) => {
+            return parse_key(expr, names, errors).into_iter().collect();
+        }
+        (None, Some(Arg { value: Value::Expr(expr), .. })) => return parse_key_list(expr, names, errors),
         (None, None) => {
-            errors.at(Span::call_site(), "missing lock key; add one, such as `key = \"account:{id}\"`");
+            errors.push_at(Span::call_site(), "missing lock key; add one, such as `key = \"account:{id}\"`");
         }
         // An invalid value has already been reported.
         _ => {}
@@ -55,15 +57,15 @@ pub(crate) fn keys(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Vec<K
     Vec::new()
 }
 
-fn several(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Vec<Key> {
-    match value::peeled(expr) {
+fn parse_key_list(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
+    match value::unwrap_groups(expr) {
         Expr::Array(list) if list.elems.is_empty() => {
-            errors.on(list, "`keys` is empty; add at least one key");
+            errors.push_spanned(list, "`keys` is empty; add at least one key");
             Vec::new()
         }
-        Expr::Array(list) => list.elems.iter().filter_map(|expr| one(expr, names, errors)).collect(),
+        Expr::Array(list) => list.elems.iter().filter_map(|expr| parse_key(expr, names, errors)).collect(),
         Expr::Lit(literal) => {
-            errors.on(
+            errors.push_spanned(
                 literal,
                 "`keys` expects a list such as `[\"account:{from}\", \"account:{to}\"]`; use `key` for a single key",
             );
@@ -71,13 +73,13 @@ fn several(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Vec<Key> {
         }
         place => {
             let is_place = is_place(place);
-            vec![Key::Each { expr: expr.clone(), source: source(expr), is_place }]
+            vec![Key::Each { expr: expr.clone(), source: source_text(expr), is_place }]
         }
     }
 }
 
 fn is_place(expr: &Expr) -> bool {
-    match value::peeled(expr) {
+    match value::unwrap_groups(expr) {
         Expr::Path(_) | Expr::Index(_) => true,
         Expr::Field(field) => is_place(&field.base),
         Expr::Unary(unary) => matches!(unary.op, syn::UnOp::Deref(_)),
@@ -85,11 +87,11 @@ fn is_place(expr: &Expr) -> bool {
     }
 }
 
-fn one(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Option<Key> {
-    match value::peeled(expr) {
-        Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(literal), .. }) => template(literal, names, errors),
+fn parse_key(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
+    match value::unwrap_groups(expr) {
+        Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(literal), .. }) => template_key(literal, names, errors),
         Expr::Lit(literal) => {
-            errors.on(
+            errors.push_spanned(
                 literal,
                 format!(
                     "invalid lock key `{}`; use a string such as `\"job:{}\"`",
@@ -99,31 +101,31 @@ fn one(expr: &Expr, names: &Names<'_>, errors: &mut Errors) -> Option<Key> {
             );
             None
         }
-        Expr::Macro(concat) if has_braces(concat) => {
-            errors.on(
+        Expr::Macro(concat) if is_concat_with_braces(concat) => {
+            errors.push_spanned(
                 concat,
                 "placeholders in `concat!` are not interpolated, so all calls would share one lock; use a single \
                  string literal, or `format!`",
             );
             None
         }
-        _ => Some(Key::Expr { expr: expr.clone(), source: source(expr) }),
+        _ => Some(Key::Expr { expr: expr.clone(), source: source_text(expr) }),
     }
 }
 
 /// Whether this is `concat!` with a brace in one of its literals.
-fn has_braces(concat: &ExprMacro) -> bool {
+fn is_concat_with_braces(concat: &ExprMacro) -> bool {
     let is_concat = concat.mac.path.segments.last().is_some_and(|last| last.ident == "concat");
     is_concat && concat.mac.tokens.clone().into_iter().any(|tree| tree.to_string().contains(['{', '}']))
 }
 
-fn source(expr: &Expr) -> String {
+fn source_text(expr: &Expr) -> String {
     expr.to_token_stream().to_string()
 }
 
-fn template(literal: &LitStr, names: &Names<'_>, errors: &mut Errors) -> Option<Key> {
+fn template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
     let mut used = Vec::new();
-    let rendered = rendered(literal, errors, |root, errors| {
+    let rendered = resolve_template(literal, errors, |root, errors| {
         let (name, ident) = names.resolve(root, literal, errors)?;
         used.push(name);
         Some(ident)
@@ -132,26 +134,30 @@ fn template(literal: &LitStr, names: &Names<'_>, errors: &mut Errors) -> Option<
 }
 
 /// Parses a template, and replaces each placeholder's root with the result of `resolve`.
-fn rendered(
+fn resolve_template(
     literal: &LitStr,
     errors: &mut Errors,
     mut resolve: impl FnMut(&Root, &mut Errors) -> Option<Ident>,
-) -> Option<Rendered> {
+) -> Option<ResolvedTemplate> {
     let (template, messages) = Template::parse(&literal.value());
     for message in &messages {
-        errors.on(literal, message);
+        errors.push_spanned(literal, message);
     }
     let mut values = Vec::new();
     for placeholder in &template.placeholders {
-        let fields = placeholder.fields.iter().map(|field| member(field, literal.span()));
+        let fields = placeholder.fields.iter().map(|field| field_access(field, literal.span()));
         let root = resolve(&placeholder.root, errors);
         values.push(root.map(|root| (placeholder.spec.clone(), quote!(#root #(.#fields)*))));
     }
     let values = values.into_iter().collect::<Option<_>>()?;
-    messages.is_empty().then(|| Rendered { separators: template.separators(), texts: template.texts, values })
+    messages.is_empty().then(|| ResolvedTemplate {
+        separators: template.separators(),
+        texts: template.texts,
+        values,
+    })
 }
 
-fn member(field: &Field, span: Span) -> TokenStream {
+fn field_access(field: &Field, span: Span) -> TokenStream {
     match field {
         Field::Index(index) => Index { index: *index, span }.to_token_stream(),
         Field::Name(name) => crate::names::ident(name, span).to_token_stream(),
@@ -159,12 +165,12 @@ fn member(field: &Field, span: Span) -> TokenStream {
 }
 
 /// Resolves a template of `key!`, whose placeholders refer to variables in scope.
-pub(crate) fn free(literal: &LitStr, errors: &mut Errors) -> Option<Rendered> {
-    rendered(literal, errors, |root, errors| match root {
+pub(crate) fn resolve_in_scope(literal: &LitStr, errors: &mut Errors) -> Option<ResolvedTemplate> {
+    resolve_template(literal, errors, |root, errors| match root {
         Root::SelfValue => Some(Ident::new("self", literal.span())),
         Root::Name(name) => Some(crate::names::ident(name, literal.span())),
         Root::Position(position) => {
-            errors.on(
+            errors.push_spanned(
                 literal,
                 format!("positional placeholder `{{{position}}}` is not supported here; use a variable name"),
             );

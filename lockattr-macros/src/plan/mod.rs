@@ -8,15 +8,15 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote};
 use syn::Expr;
 
-use crate::attr::{Args, Given, Value, takes};
+use crate::attr::{Arg, Args, Value, expected_values};
 use crate::diag::Errors;
-use crate::item::{Form, Item};
-use crate::names::{self, Names};
-use crate::value::{self, Amount};
+use crate::item::{FnKind, Item};
+use crate::names::{self, ArgumentScope};
+use crate::value::{self, OptionValue};
 
 mod keys;
 mod settings;
-pub(crate) use keys::{Key, Rendered, free};
+pub(crate) use keys::{Key, ResolvedTemplate, resolve_in_scope};
 
 /// Everything that is needed to generate the code.
 pub(crate) struct Plan {
@@ -29,16 +29,16 @@ pub(crate) struct Plan {
     pub(crate) on_busy: OnBusy,
     pub(crate) on_error: OnError,
     pub(crate) detached: bool,
-    pub(crate) lease: Option<Ident>,
+    pub(crate) held_name: Option<Ident>,
     pub(crate) locker: Option<Expr>,
     /// The arguments of the function that the options read.
-    pub(crate) used: BTreeSet<String>,
+    pub(crate) used_arguments: BTreeSet<String>,
 }
 
 /// A call of the runtime's function `name`.
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
-    pub(crate) amount: Option<Amount>,
+    pub(crate) value: Option<OptionValue>,
 }
 
 pub(crate) enum OnBusy {
@@ -72,31 +72,41 @@ impl OnError {
 impl Plan {
     /// Validates everything. If this adds to `errors`, the plan must not be expanded.
     pub(crate) fn new(args: &Args, item: Item, errors: &mut Errors) -> Self {
-        let names = Names::of(&item);
+        let names = ArgumentScope::new(&item);
         let keys = keys::keys(args, &names, errors);
         let settings = settings::settings(args, &keys, errors);
-        let on_busy = on_busy(args.on_busy.as_ref(), errors);
-        let on_error = on_error(args.on_error.as_ref(), errors);
-        let release = one_of(args.release.as_ref(), ["awaited", "detached"], errors);
-        let held_name = lease(args, &names, errors);
-        let locker = expr(args.locker.as_ref()).cloned();
-        let krate = krate(args.krate.as_ref(), errors);
-        let mut used = names::used(&names, &keys, &settings);
+        let on_busy = parse_on_busy(args.on_busy.as_ref(), errors);
+        let on_error = parse_on_error(args.on_error.as_ref(), errors);
+        let release = parse_keyword(args.release.as_ref(), ["awaited", "detached"], errors);
+        let held_name = parse_held_name(args, &names, errors);
+        let locker = arg_expr(args.locker.as_ref()).cloned();
+        let krate = parse_crate_path(args.krate.as_ref(), errors);
+        let mut used = names::used_arguments(&names, &keys, &settings);
         let values = [on_busy.value(), on_error.function(), locker.as_ref()];
-        values.into_iter().flatten().for_each(|expr| names::in_tokens(&names, expr, &mut used));
+        values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
         let detached = release == Some("detached");
-        let plan =
-            Self { item, krate, keys, settings, on_busy, on_error, detached, lease: held_name, locker, used };
+        let plan = Self {
+            item,
+            krate,
+            keys,
+            settings,
+            on_busy,
+            on_error,
+            detached,
+            held_name,
+            locker,
+            used_arguments: used,
+        };
         plan.check_output(errors);
         plan.check_on_lost(args, errors);
         plan
     }
 
     fn check_on_lost(&self, args: &Args, errors: &mut Errors) {
-        if let (Form::Blocking, Some(on_lost)) = (&self.item.form, expr(args.on_lost.as_ref()))
-            && value::word(on_lost).as_deref() == Some("cancel")
+        if let (FnKind::Blocking, Some(on_lost)) = (&self.item.kind, arg_expr(args.on_lost.as_ref()))
+            && value::keyword(on_lost).as_deref() == Some("cancel")
         {
-            errors.on(
+            errors.push_spanned(
                 on_lost,
                 "only an `async fn` can be cancelled; remove `on_lost`, add `held = held`, and call \
                  `held.check()` wherever the body can stop",
@@ -107,17 +117,17 @@ impl Plan {
     /// Reports a return type that can never hold an error, regardless of type aliases.
     fn check_output(&self, errors: &mut Errors) {
         let syn::ReturnType::Type(_, ty) = &self.item.sig.output else { return };
-        if matches!(self.item.form, Form::Boxed { .. }) {
+        if matches!(self.item.kind, FnKind::Boxed { .. }) {
             return;
         }
         if matches!(**ty, syn::Type::Never(_)) && (!self.panics() || !matches!(self.on_busy, OnBusy::Error)) {
-            errors.on(
+            errors.push_spanned(
                 ty,
                 "a function that returns `!` cannot return a lock error; set `on_error = panic` and omit `on_busy`",
             );
         }
         if matches!(**ty, syn::Type::ImplTrait(_)) && self.needs_result() {
-            errors.on(ty, "a locked function must return a `Result`; return `Result<impl .., E>` where `E: From<LockError>`, or set `on_error` to `handle(<function>)` or `panic`");
+            errors.push_spanned(ty, "a locked function must return a `Result`; return `Result<impl .., E>` where `E: From<LockError>`, or set `on_error` to `handle(<function>)` or `panic`");
         }
     }
 
@@ -137,87 +147,97 @@ impl Plan {
 }
 
 /// The argument's expression, if it has one.
-fn expr(arg: Option<&Given>) -> Option<&Expr> {
+fn arg_expr(arg: Option<&Arg>) -> Option<&Expr> {
     match &arg?.value {
         Value::Expr(expr) => Some(expr),
-        Value::Flag | Value::Wrong => None,
+        Value::Flag | Value::Invalid => None,
     }
 }
 
-fn one_of(arg: Option<&Given>, words: [&'static str; 2], errors: &mut Errors) -> Option<&'static str> {
-    let expr = expr(arg)?;
-    let word = value::word(expr);
+fn parse_keyword(arg: Option<&Arg>, words: [&'static str; 2], errors: &mut Errors) -> Option<&'static str> {
+    let expr = arg_expr(arg)?;
+    let word = value::keyword(expr);
     let found = words.into_iter().find(|known| word.as_deref() == Some(known));
     if found.is_none() {
-        wrong_word(&arg?.name.to_string(), expr, errors);
+        report_invalid_keyword(&arg?.name.to_string(), expr, errors);
     }
     found
 }
 
-fn wrong_word(name: &str, expr: &Expr, errors: &mut Errors) {
-    errors.on(expr, format!("invalid value for `{name}`; expected {}{}", takes(name), value::unquoted(expr)));
+fn report_invalid_keyword(name: &str, expr: &Expr, errors: &mut Errors) {
+    errors.push_spanned(
+        expr,
+        format!(
+            "invalid value for `{name}`; expected {}{}",
+            expected_values(name),
+            value::quotes_advice(expr)
+        ),
+    );
 }
 
 /// The argument of `word(argument)`.
-fn called<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
-    match value::peeled(expr) {
-        Expr::Call(call) if value::word(&call.func).as_deref() == Some(word) && call.args.len() == 1 => {
+fn call_argument<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
+    match value::unwrap_groups(expr) {
+        Expr::Call(call) if value::keyword(&call.func).as_deref() == Some(word) && call.args.len() == 1 => {
             call.args.first()
         }
         _ => None,
     }
 }
 
-fn on_busy(arg: Option<&Given>, errors: &mut Errors) -> OnBusy {
-    let Some(expr) = expr(arg) else { return OnBusy::Error };
-    match (value::word(expr).as_deref(), called(expr, "value")) {
+fn parse_on_busy(arg: Option<&Arg>, errors: &mut Errors) -> OnBusy {
+    let Some(expr) = arg_expr(arg) else { return OnBusy::Error };
+    match (value::keyword(expr).as_deref(), call_argument(expr, "value")) {
         (_, Some(value)) => return OnBusy::Value(value.clone()),
         (Some("skip"), _) => return OnBusy::Skip,
         (Some("error"), _) => {}
-        _ => wrong_word("on_busy", expr, errors),
+        _ => report_invalid_keyword("on_busy", expr, errors),
     }
     OnBusy::Error
 }
 
-fn on_error(arg: Option<&Given>, errors: &mut Errors) -> OnError {
-    let Some(expr) = expr(arg) else { return OnError::Return };
-    if let Some(function) = called(expr, "handle") {
+fn parse_on_error(arg: Option<&Arg>, errors: &mut Errors) -> OnError {
+    let Some(expr) = arg_expr(arg) else { return OnError::Return };
+    if let Some(function) = call_argument(expr, "handle") {
         return OnError::Handle(function.clone());
     }
-    match (value::word(expr).as_deref(), called(expr, "map")) {
+    match (value::keyword(expr).as_deref(), call_argument(expr, "map")) {
         (_, Some(function)) => return OnError::Map(function.clone()),
         (Some("panic"), _) => return OnError::Panic,
         (Some("return"), _) => {}
-        _ => wrong_word("on_error", expr, errors),
+        _ => report_invalid_keyword("on_error", expr, errors),
     }
     OnError::Return
 }
 
 /// The variable through which the body accesses the lock. `lease` is an alias of `held`.
-fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
+fn parse_held_name(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Ident> {
     if let (Some(_), Some(held)) = (&args.lease, &args.held) {
-        errors.on(&held.name, "`lease` is an alias of `held`; remove one");
+        errors.push_spanned(&held.name, "`lease` is an alias of `held`; remove one");
     }
     let arg = args.lease.as_ref().or(args.held.as_ref())?;
-    let expr = expr(Some(arg))?;
-    let ident = match value::peeled(expr) {
+    let expr = arg_expr(Some(arg))?;
+    let ident = match value::unwrap_groups(expr) {
         Expr::Path(path) => path.path.get_ident().filter(|ident| *ident != "self" && *ident != "Self"),
         _ => None,
     };
     match ident {
         Some(ident) if names.get(&ident.to_string()).is_some() => {
-            errors.on(ident, format!("`{ident}` would shadow a function argument; choose another name"));
+            errors.push_spanned(
+                ident,
+                format!("`{ident}` would shadow a function argument; choose another name"),
+            );
             None
         }
         Some(ident) => Some(ident.clone()),
         None => {
             let name = &arg.name;
-            errors.on(
+            errors.push_spanned(
                 expr,
                 format!(
                     "invalid value for `{name}`; expected {}{}",
-                    takes(&name.to_string()),
-                    value::unquoted(expr)
+                    expected_values(&name.to_string()),
+                    value::quotes_advice(expr)
                 ),
             );
             None
@@ -225,13 +245,13 @@ fn lease(args: &Args, names: &Names<'_>, errors: &mut Errors) -> Option<Ident> {
     }
 }
 
-fn krate(arg: Option<&Given>, errors: &mut Errors) -> TokenStream {
-    let Some(expr) = expr(arg) else { return quote!(::lockattr) };
-    if let Expr::Path(path) = value::peeled(expr)
+fn parse_crate_path(arg: Option<&Arg>, errors: &mut Errors) -> TokenStream {
+    let Some(expr) = arg_expr(arg) else { return quote!(::lockattr) };
+    if let Expr::Path(path) = value::unwrap_groups(expr)
         && path.qself.is_none()
     {
         return path.to_token_stream();
     }
-    errors.on(expr, format!("invalid value for `crate`; expected {}", takes("crate")));
+    errors.push_spanned(expr, format!("invalid value for `crate`; expected {}", expected_values("crate")));
     quote!(::lockattr)
 }

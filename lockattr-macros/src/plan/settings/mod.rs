@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use syn::{Expr, ExprLit, Lit, LitBool};
 
-use super::{Key, Setting, expr, one_of};
-use crate::attr::{Args, Given, Value, takes};
+use super::{Key, Setting, arg_expr, parse_keyword};
+use crate::attr::{Arg, Args, Value, expected_values};
 use crate::diag::Errors;
-use crate::value::{self, Amount};
+use crate::value::{self, OptionValue};
 
-const SHORTEST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
-const LONGEST_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+const MIN_TTL: Duration = Duration::from_millis(100);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Setting> {
     let mut settings = schedule::settings(args, errors);
     let bounds = |name: &str, known: Duration| match name {
         "expires" if known.is_zero() => Some("`expires` must be greater than zero"),
-        "expires" if known < SHORTEST => Some("`expires` must be at least 100 ms, to leave time for renewal"),
-        "expires" if known > LONGEST => {
+        "expires" if known < MIN_TTL => Some("`expires` must be at least 100 ms, to leave time for renewal"),
+        "expires" if known > MAX_DURATION => {
             Some("`expires` must be at most 24 h; renewal keeps the lock for longer-running calls")
         }
-        "min_hold" if known > LONGEST => Some("`min_hold` must be at most 24 h"),
+        "min_hold" if known > MAX_DURATION => Some("`min_hold` must be at most 24 h"),
         "max_hold" if known.is_zero() => Some("`max_hold` must be greater than zero; omit it for no limit"),
         "once_per" if known.is_zero() => Some("`once_per` must be greater than zero; omit it for no limit"),
-        "once_per" if known > LONGEST_WINDOW => Some("`once_per` must be at most 366 days"),
+        "once_per" if known > MAX_WINDOW => Some("`once_per` must be at most 366 days"),
         _ => None,
     };
     let durations = [
@@ -40,80 +40,91 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
     ];
     let mut known = Vec::new();
     for (name, arg) in durations {
-        let Some(expr) = expr(arg.as_ref()) else { continue };
-        if name == "wait" && value::text(expr).is_some_and(|text| text.value() == "forever") {
-            settings.push(Setting { name: "wait_forever", amount: None });
+        let Some(expr) = arg_expr(arg.as_ref()) else { continue };
+        if name == "wait" && value::string_literal(expr).is_some_and(|text| text.value() == "forever") {
+            settings.push(Setting { name: "wait_forever", value: None });
             continue;
         }
         if name == "once_per" && schedule::is_schedule(expr) {
             continue;
         }
-        match value::time(name, expr) {
+        match value::parse_duration(name, expr) {
             Ok(time) => {
-                if let Amount::Time(duration) = &time {
+                if let OptionValue::Duration(duration) = &time {
                     known.push((name, *duration));
                     if let Some(message) = bounds(name, *duration) {
-                        errors.on(expr, message);
+                        errors.push_spanned(expr, message);
                     }
                 }
-                settings.push(Setting { name, amount: Some(time) });
+                settings.push(Setting { name, value: Some(time) });
             }
-            Err(message) => errors.on(expr, message),
+            Err(message) => errors.push_spanned(expr, message),
         }
     }
-    contradiction(&known, args, errors);
+    check_conflicting_durations(&known, args, errors);
     if let (Some(arg), 2..) = (&args.once_per, keys.len()) {
-        errors.on(&arg.name, "`once_per` does not support multiple keys; use `key`, or remove `once_per`");
+        errors.push_spanned(
+            &arg.name,
+            "`once_per` does not support multiple keys; use `key`, or remove `once_per`",
+        );
     }
-    if flag(args.renew.as_ref(), errors) == Some(false) {
-        settings.push(Setting { name: "no_renewal", amount: None });
+    if parse_flag(args.renew.as_ref(), errors) == Some(false) {
+        settings.push(Setting { name: "no_renewal", value: None });
     }
-    if flag(args.reentrant.as_ref(), errors) == Some(true) {
-        settings.push(Setting { name: "reentrant", amount: None });
+    if parse_flag(args.reentrant.as_ref(), errors) == Some(true) {
+        settings.push(Setting { name: "reentrant", value: None });
     }
-    if let (Some(true), Some(arg)) = (flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
+    if let (Some(true), Some(arg)) = (parse_flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
         if args.once_per.is_none() && args.min_hold.is_none() {
-            errors.on(&arg.name, "`rerun_failed` requires `once_per` or `min_hold`");
+            errors.push_spanned(&arg.name, "`rerun_failed` requires `once_per` or `min_hold`");
         }
-        settings.push(Setting { name: "rerun_failed", amount: None });
+        settings.push(Setting { name: "rerun_failed", value: None });
     }
-    if one_of(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
-        settings.push(Setting { name: "continue_on_loss", amount: None });
+    if parse_keyword(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
+        settings.push(Setting { name: "continue_on_loss", value: None });
     }
     settings.extend(sharing::settings(args, errors));
     settings
 }
 
 /// Reports a `min_hold` above `max_hold`, and a `window_offset` that does not fit `once_per`.
-fn contradiction(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
+fn check_conflicting_durations(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
     let get = |name| known.iter().find(|(known, _)| *known == name).map(|(_, duration)| *duration);
     if let (Some(min), Some(max), Some(arg)) = (get("min_hold"), get("max_hold"), &args.min_hold)
         && min > max
     {
-        errors.on(&arg.name, "`min_hold` must not exceed `max_hold`");
+        errors.push_spanned(&arg.name, "`min_hold` must not exceed `max_hold`");
     }
     let Some(arg) = &args.window_offset else { return };
     if args.once_per.is_none() {
-        errors.on(&arg.name, "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`");
+        errors.push_spanned(
+            &arg.name,
+            "`window_offset` requires `once_per`; add a window such as `once_per = \"1d\"`",
+        );
     } else if let (Some(offset), Some(window)) = (get("window_offset"), get("once_per"))
         && offset >= window
     {
-        errors.on(&arg.name, "`window_offset` must be less than `once_per`");
+        errors.push_spanned(&arg.name, "`window_offset` must be less than `once_per`");
     }
 }
 
 /// Parses `name`, `name = true` or `name = false`. `None` if the flag is missing or invalid.
-fn flag(arg: Option<&Given>, errors: &mut Errors) -> Option<bool> {
-    let Given { name, value } = arg?;
+fn parse_flag(arg: Option<&Arg>, errors: &mut Errors) -> Option<bool> {
+    let Arg { name, value } = arg?;
     match value {
         Value::Flag => Some(true),
         Value::Expr(expr) => {
-            if let Expr::Lit(ExprLit { lit: Lit::Bool(LitBool { value, .. }), .. }) = value::peeled(expr) {
+            if let Expr::Lit(ExprLit { lit: Lit::Bool(LitBool { value, .. }), .. }) =
+                value::unwrap_groups(expr)
+            {
                 return Some(*value);
             }
-            errors.on(expr, format!("invalid value for `{name}`; expected {}", takes(&name.to_string())));
+            errors.push_spanned(
+                expr,
+                format!("invalid value for `{name}`; expected {}", expected_values(&name.to_string())),
+            );
             None
         }
-        Value::Wrong => None,
+        Value::Invalid => None,
     }
 }

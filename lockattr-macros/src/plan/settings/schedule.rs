@@ -2,43 +2,45 @@
 
 use syn::Expr;
 
-use super::super::{Setting, expr};
+use super::super::{Setting, arg_expr};
 use crate::attr::Args;
 use crate::diag::Errors;
-use crate::value::{self, Amount};
+use crate::value::{self, OptionValue};
 
-const NAMES: [&str; 7] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
+const SCHEDULE_ALIASES: [&str; 7] =
+    ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
 /// Whether `expr` is a literal that is meant as a schedule. A duration has a unit in each field.
 pub(super) fn is_schedule(expr: &Expr) -> bool {
-    value::text(expr).map(syn::LitStr::value).is_some_and(|text| {
+    value::string_literal(expr).map(syn::LitStr::value).is_some_and(|text| {
         text.contains(['@', '*'])
-            || (text.split_whitespace().count() >= 5 && value::time("once_per", expr).is_err())
+            || (text.split_whitespace().count() >= 5 && value::parse_duration("once_per", expr).is_err())
     })
 }
 
 /// Checks only the shape. The fields are parsed at run time, so that no user has to compile the parser twice.
 pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
-    let Some(schedule) = expr(args.once_per.as_ref()).filter(|expr| is_schedule(expr)) else {
+    let Some(schedule) = arg_expr(args.once_per.as_ref()).filter(|expr| is_schedule(expr)) else {
         if let Some(arg) = &args.time_zone {
-            errors.on(
+            errors.push_spanned(
                 &arg.name,
                 "`time_zone` requires a literal schedule, such as `once_per = \"30 2 * * *\"`",
             );
         }
         return Vec::new();
     };
-    let text = value::text(schedule).map(syn::LitStr::value).unwrap_or_default().to_ascii_lowercase();
-    if !NAMES.contains(&text.trim()) && !matches!(text.split_whitespace().count(), 5 | 6) {
+    let text =
+        value::string_literal(schedule).map(syn::LitStr::value).unwrap_or_default().to_ascii_lowercase();
+    if !SCHEDULE_ALIASES.contains(&text.trim()) && !matches!(text.split_whitespace().count(), 5 | 6) {
         let expected = "five or six fields such as `\"30 2 * * *\"`, or a name such as `\"@daily\"`";
-        errors.on(schedule, format!("invalid schedule; expected {expected}"));
+        errors.push_spanned(schedule, format!("invalid schedule; expected {expected}"));
     }
     if let Some(arg) = &args.window_offset {
-        errors.on(&arg.name, "a schedule sets its own windows; remove `window_offset`");
+        errors.push_spanned(&arg.name, "a schedule sets its own windows; remove `window_offset`");
     }
-    let exprs = [("time_zone", expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
+    let exprs = [("time_zone", arg_expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
     let setting = |(name, expr): (_, Option<&Expr>)| {
-        Some(Setting { name, amount: Some(Amount::Given(Box::new(expr?.clone()))) })
+        Some(Setting { name, value: Some(OptionValue::Expr(Box::new(expr?.clone()))) })
     };
     exprs.into_iter().filter_map(setting).collect()
 }
