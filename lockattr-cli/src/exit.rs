@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use lockattr::LockError;
 
-use crate::address::without_urls;
+use crate::store_url::redact_urls;
 
 /// Another holder has the lock.
 pub(crate) const BUSY: u8 = 1;
@@ -18,7 +18,7 @@ pub(crate) const USAGE: u8 = 64;
 /// The store is unreachable or failed: `EX_UNAVAILABLE`.
 pub(crate) const UNAVAILABLE: u8 = 69;
 /// An internal or operating system error: `EX_SOFTWARE`.
-pub(crate) const BROKEN: u8 = 70;
+pub(crate) const INTERNAL_ERROR: u8 = 70;
 /// The lock was lost: `EX_TEMPFAIL`.
 pub(crate) const LOST: u8 = 75;
 /// The same code as in shells.
@@ -26,30 +26,30 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The same code as in shells.
 pub(crate) const NOT_FOUND: u8 = 127;
 /// Shells add this to the number of the signal that terminated a process.
-pub(crate) const BY_SIGNAL: u8 = 128;
+pub(crate) const SIGNAL_EXIT_BASE: u8 = 128;
 
 /// An error message and its exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
-    pub(crate) text: String,
+    pub(crate) message: String,
 }
 
 impl Failure {
     pub(crate) fn usage(text: impl Into<String>) -> Self {
-        Self { code: USAGE, text: text.into() }
+        Self { code: USAGE, message: text.into() }
     }
 
     pub(crate) fn unavailable(text: impl Into<String>) -> Self {
-        Self { code: UNAVAILABLE, text: text.into() }
+        Self { code: UNAVAILABLE, message: text.into() }
     }
 
-    pub(crate) fn broken(text: impl Into<String>) -> Self {
-        Self { code: BROKEN, text: text.into() }
+    pub(crate) fn internal(text: impl Into<String>) -> Self {
+        Self { code: INTERNAL_ERROR, message: text.into() }
     }
 
-    pub(crate) fn tell(&self) -> ExitCode {
-        complain(&self.text);
+    pub(crate) fn report(&self) -> ExitCode {
+        print_error(&self.message);
         ExitCode::from(self.code)
     }
 }
@@ -66,7 +66,7 @@ impl From<LockError> for Failure {
             | LockError::InvalidOptions { .. }
             | LockError::Unsupported { .. }
             | LockError::WouldDeadlock { .. } => USAGE,
-            _ => BROKEN,
+            _ => INTERNAL_ERROR,
         };
         let mut text = error.to_string();
         if code == UNAVAILABLE && text.contains("lockattr_migrate=true") {
@@ -79,28 +79,28 @@ impl From<LockError> for Failure {
             // The CLI has one feature per store, which includes TLS.
             text = format!("{problem} a store that this build lacks; install with `--features {feature}`");
         }
-        Self { code, text }
+        Self { code, message: text }
     }
 }
 
 /// The result of a subcommand: its text for stdout, and its exit code.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct CommandOutput {
     pub(crate) text: String,
     pub(crate) code: u8,
 }
 
-impl From<String> for Answer {
+impl From<String> for CommandOutput {
     fn from(text: String) -> Self {
         Self { text, code: 0 }
     }
 }
 
-impl Answer {
-    pub(crate) fn tell(&self) -> ExitCode {
+impl CommandOutput {
+    pub(crate) fn report(&self) -> ExitCode {
         match print(&self.text) {
             Ok(()) => ExitCode::from(self.code),
-            Err(failure) => failure.tell(),
+            Err(failure) => failure.report(),
         }
     }
 }
@@ -113,27 +113,27 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = anstream::stdout();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::broken(format!("failed to write to stdout: {error}")))
+            Err(Failure::internal(format!("failed to write to stdout: {error}")))
         }
         _ => Ok(()),
     }
 }
 
 /// Writes a line to stderr, prefixed with the program's name.
-pub(crate) fn complain(text: &str) {
+pub(crate) fn print_error(text: &str) {
     let _ = writeln!(anstream::stderr(), "lockattr: {text}");
 }
 
 /// Prints what clap returned instead of arguments: help, the version, or an error.
-pub(crate) fn of_arguments(error: &clap::Error) -> ExitCode {
+pub(crate) fn report_clap_error(error: &clap::Error) -> ExitCode {
     let text = error.render().ansi().to_string();
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
-        return Answer::from(text).tell();
+        return CommandOutput::from(text).report();
     }
     let text = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => text,
         // A misplaced URL may still contain a password.
-        _ => without_urls(&text),
+        _ => redact_urls(&text),
     };
     let _ = write!(anstream::stderr(), "{text}");
     ExitCode::from(USAGE)

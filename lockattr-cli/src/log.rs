@@ -6,18 +6,18 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::exit::complain;
+use crate::exit::print_error;
 
 const TARGET: &str = "lockattr_runtime::store::operator";
 
 pub(crate) fn install() {
     // This fails only if there is a subscriber already.
-    let _ = tracing::subscriber::set_global_default(Stderr);
+    let _ = tracing::subscriber::set_global_default(StderrSubscriber);
 }
 
-struct Stderr;
+struct StderrSubscriber;
 
-impl Subscriber for Stderr {
+impl Subscriber for StderrSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == TARGET
     }
@@ -25,7 +25,7 @@ impl Subscriber for Stderr {
     fn event(&self, event: &Event<'_>) {
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "message" {
-                complain(&format!("warning: {value:?}"));
+                print_error(&format!("warning: {value:?}"));
             }
         });
     }

@@ -7,53 +7,55 @@
 #[cfg(not(unix))]
 compile_error!("lockattr-cli only supports Unix, because it requires process groups and signals");
 
-mod address;
 mod admin;
 mod args;
 mod exit;
+mod format;
+mod generate;
 mod log;
-mod pages;
 mod run;
 mod store;
-mod text;
+mod store_url;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser as _;
 
-use crate::args::{Arguments, Command, Inner};
+use crate::args::{Arguments, Command, HiddenCommand};
 use crate::exit::Failure;
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    match Inner::try_parse_from(&args) {
-        Ok(Inner::Child(child)) => return run::exec::become_command(&child),
-        Ok(Inner::Watchdog) => return run::watchdog::watch(),
+    match HiddenCommand::try_parse_from(&args) {
+        Ok(HiddenCommand::Child(child)) => return run::exec::exec_command(&child),
+        Ok(HiddenCommand::Watchdog) => return run::watchdog::run(),
         Err(_) => {}
     }
-    let arguments = match Arguments::read(&args) {
+    let arguments = match Arguments::parse_and_resolve(&args) {
         Ok(arguments) => arguments,
-        Err(error) => return exit::of_arguments(&error),
+        Err(error) => return exit::report_clap_error(&error),
     };
-    if let Err(failure) = address::hide(&args, &arguments) {
-        return failure.tell();
+    if let Err(failure) = store_url::hide_from_process_list(&args, &arguments) {
+        return failure.report();
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::broken(format!("failed to start the async runtime: {error}")).tell(),
+        Err(error) => {
+            return Failure::internal(format!("failed to start the async runtime: {error}")).report();
+        }
     };
-    let code = runtime.block_on(serve(arguments));
+    let code = runtime.block_on(run_subcommand(arguments));
     // Dropping the runtime would wait for a pending DNS lookup, even after a signal.
     runtime.shutdown_background();
     code
 }
 
-async fn serve(arguments: Arguments) -> ExitCode {
+async fn run_subcommand(arguments: Arguments) -> ExitCode {
     let Arguments { store, json, command, warnings } = arguments;
     log::install();
     for warning in warnings {
-        exit::complain(&format!("warning: {warning}"));
+        exit::print_error(&format!("warning: {warning}"));
     }
     let output = match command {
         Command::Run(options) => return run::run(&options, &store, json).await,
@@ -63,15 +65,15 @@ async fn serve(arguments: Arguments) -> ExitCode {
         Command::Watch { beginning } => admin::watch(&store, &beginning, json).await,
         Command::List { beginning } => admin::list(&store, &beginning, json).await,
         Command::Show { key } => admin::show(&store, &key, json).await,
-        Command::Break { key, token } => admin::end(&store, &key, token, json).await,
+        Command::Break { key, token } => admin::force_release(&store, &key, token, json).await,
         Command::Reopen { key } => admin::reopen(&store, &key, json).await,
         Command::Doctor => admin::doctor(&store, json).await,
         Command::Migrate { print } => admin::migrate(&store, print).await,
-        Command::Completions { shell } => Ok(pages::completions(shell).into()),
-        Command::Man { command } => pages::manual(command.as_deref()).map(Into::into),
+        Command::Completions { shell } => Ok(generate::completions(shell).into()),
+        Command::Man { command } => generate::man_page(command.as_deref()).map(Into::into),
     };
     match output {
-        Ok(output) => output.tell(),
-        Err(failure) => failure.tell(),
+        Ok(output) => output.report(),
+        Err(failure) => failure.report(),
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use lockattr::store::{SqliteStore, normalize_url};
 use lockattr::{Locker, Wait};
 
-use crate::address::{file, place, stores};
 use crate::args::StoreArguments;
-use crate::exit::{Failure, complain};
+use crate::exit::{Failure, print_error};
+use crate::store_url::{redacted_location, split_quorum, sqlite_path};
 
 /// A backstop for a driver that hangs on an unresponsive server. It leaves time for a distant quorum.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,12 +19,12 @@ pub(crate) const NO_WAIT: Wait = Wait::AtMost(Duration::ZERO);
 
 /// Opens the store, and prints its warnings to stderr.
 pub(crate) async fn open(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
-    open_quietly(store, wait).await.inspect(warn)
+    open_quietly(store, wait).await.inspect(print_warnings)
 }
 
-pub(crate) fn warn(locker: &Locker) {
+pub(crate) fn print_warnings(locker: &Locker) {
     for warning in locker.warnings() {
-        complain(&format!("warning: {}", warning.text));
+        print_error(&format!("warning: {}", warning.text));
     }
 }
 
@@ -33,7 +33,7 @@ pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<L
         connect(url, wait).await?
     } else {
         // The user did not choose this file, so a failure is not a usage error.
-        let store = SqliteStore::open(own_file()?).await;
+        let store = SqliteStore::open(default_database_path()?).await;
         Locker::new(store.map_err(|error| Failure::unavailable(error.to_string()))?)
     };
     match &store.prefix {
@@ -50,19 +50,19 @@ pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Fail
 }
 
 pub(crate) fn check_exists(store: &StoreArguments) -> Result<(), Failure> {
-    let urls = store.url.as_deref().map(|url| stores(url).1).unwrap_or_default();
-    let is_missing = |url: &&str| file(url).is_some_and(|file| matches!(file.try_exists(), Ok(false)));
+    let urls = store.url.as_deref().map(|url| split_quorum(url).1).unwrap_or_default();
+    let is_missing = |url: &&str| sqlite_path(url).is_some_and(|file| matches!(file.try_exists(), Ok(false)));
     if let Some(missing) = urls.into_iter().find(is_missing) {
         return Err(Failure::usage(format!(
             "database file not found: {}; check the path, and the working directory if the path is relative",
-            place(missing)
+            redacted_location(missing)
         )));
     }
     Ok(())
 }
 
 /// The store's location and key prefix. Output names them, since the wrong store looks like one without locks.
-pub(crate) fn place_of(locker: &Locker) -> String {
+pub(crate) fn describe_store(locker: &Locker) -> String {
     let location = locker.location().unwrap_or_else(|| "the store".to_owned());
     match locker.key_prefix() {
         "" => location,
@@ -72,7 +72,7 @@ pub(crate) fn place_of(locker: &Locker) -> String {
 
 /// Connects to the store at `url`, retrying transient failures for up to `wait`.
 pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
-    normalized(url)?;
+    normalized_urls(url)?;
     // With TLS, the ZooKeeper driver compiles in a second provider, and panics unless one is installed.
     #[cfg(feature = "zookeeper")]
     #[allow(deprecated, reason = "the other stores use ring")]
@@ -91,8 +91,8 @@ pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
 }
 
 /// The normalized URL of each store.
-pub(crate) fn normalized(url: &str) -> Result<Vec<String>, Failure> {
-    let urls = stores(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
+pub(crate) fn normalized_urls(url: &str) -> Result<Vec<String>, Failure> {
+    let urls = split_quorum(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
     if urls.iter().any(|url| url.starts_with("memory:")) {
         return Err(Failure::usage(
             "`memory:` cannot exclude other processes; use a shared store, or omit the URL to lock on this host",
@@ -102,7 +102,7 @@ pub(crate) fn normalized(url: &str) -> Result<Vec<String>, Failure> {
 }
 
 /// The database that is used without a URL, in a directory that only this user can access.
-pub(crate) fn own_file() -> Result<PathBuf, Failure> {
+pub(crate) fn default_database_path() -> Result<PathBuf, Failure> {
     // The XDG Base Directory Specification requires ignoring relative paths.
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = || std::env::home_dir().filter(|home| home.is_absolute());

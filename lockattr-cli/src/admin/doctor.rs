@@ -7,36 +7,36 @@ use lockattr::store::{Audit, Check, CheckOutcome, Finding, Level, SelfTest, norm
 use lockattr::{Locker, Moment};
 use serde_json::{Value, json};
 
-use super::table::beside;
-use crate::address::place;
+use super::table::two_columns;
 use crate::args::StoreArguments;
-use crate::exit::{Answer, BUSY, Failure, UNAVAILABLE};
-use crate::store::{NO_WAIT, open_quietly, own_file, place_of};
-use crate::text::milliseconds;
+use crate::exit::{BUSY, CommandOutput, Failure, UNAVAILABLE};
+use crate::format::millis_json;
+use crate::store::{NO_WAIT, default_database_path, describe_store, open_quietly};
+use crate::store_url::redacted_location;
 
 /// The number of latency samples.
-const TRIES: usize = 15;
+const MAX_SAMPLES: usize = 15;
 /// Sampling stops after this long, once there are at least three samples.
-const MEASURE_FOR: Duration = Duration::from_secs(2);
+const SAMPLING_TIME_LIMIT: Duration = Duration::from_secs(2);
 /// A dedicated key for the latency measurements.
-const KEY: &str = "lockattr doctor";
+const PROBE_KEY: &str = "lockattr doctor";
 
-const PROMISES: [(Level, &str); 2] = [
+const GUARANTEES: [(Level, &str); 2] = [
     (Level::P1, "P1 exclusive grant: one holder at a time, by the store's clock"),
     (Level::P2, "P2 mutual exclusion: no two processes consider the lock valid at once"),
 ];
 /// This guarantee depends on the protected resource, not on the store.
-const FENCING: &str = "P3 fencing: stale writes are rejected if the resource checks LOCKATTR_TOKEN";
+const FENCING_GUARANTEE: &str = "P3 fencing: stale writes are rejected if the resource checks LOCKATTR_TOKEN";
 
-pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<CommandOutput, Failure> {
     let not_run = |failure: Failure| Failure {
-        text: format!("{}\nThe self-test did not run.", failure.text),
+        message: format!("{}\nThe self-test did not run.", failure.message),
         ..failure
     };
     let started = Moment::now();
     let locker = open_quietly(store, NO_WAIT).await.map_err(not_run)?;
     let connected = Moment::now().since(started);
-    let round_trips = measure(async || look(&locker).await).await.map_err(not_run)?;
+    let round_trips = sample_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
     let report = locker.self_test(&open_quietly(store, NO_WAIT).await.map_err(not_run)?).await?;
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
         // The self-test shows exclusive grants, but not what survives a crash.
@@ -44,14 +44,16 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
         Audit::new(Level::P1, vec![Finding::new(Level::P1, text)])
     });
     let cycles = if report.passed() {
-        measure(async || cycle(&locker).await).await?
+        sample_latencies(async || acquire_and_release(&locker).await).await?
     } else {
         audit.level = Level::None;
         Vec::new()
     };
     let (scheme, location) = match &store.url {
-        Some(url) => (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), place(url)),
-        None => ("sqlite".to_owned(), own_file()?.display().to_string()),
+        Some(url) => {
+            (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), redacted_location(url))
+        }
+        None => ("sqlite".to_owned(), default_database_path()?.display().to_string()),
     };
     // Scripts rely on the format of earlier releases, so it is replaced only if it omits the hosts or the database.
     let is_partial = location.ends_with('…')
@@ -74,21 +76,21 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Answer,
             "place": location,
             "location": locker.location(),
             "prefix": locker.key_prefix(),
-            "connect_ms": milliseconds(connected),
-            "round_trip_ms": milliseconds(median(&round_trips)),
-            "lock_ms": report.passed().then(|| milliseconds(median(&cycles))),
+            "connect_ms": millis_json(connected),
+            "round_trip_ms": millis_json(median(&round_trips)),
+            "lock_ms": report.passed().then(|| millis_json(median(&cycles))),
             "checks": report.checks.iter().map(check_json).collect::<Value>(),
             "level": format!("{:?}", audit.level),
             "findings": findings.collect::<Vec<_>>(),
         })
         .to_string()
     } else {
-        let location = place_of(&locker);
+        let location = describe_store(&locker);
         let location =
             if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") };
-        page(&location, connected, &round_trips, &cycles, &report, &audit)
+        format_report(&location, connected, &round_trips, &cycles, &report, &audit)
     };
-    Ok(Answer { text, code })
+    Ok(CommandOutput { text, code })
 }
 
 /// Whether the self-test neither passed nor failed.
@@ -105,18 +107,18 @@ fn check_json(check: &Check) -> Value {
     json!({ "name": check.name, "outcome": outcome, "reason": reason })
 }
 
-fn checks(report: &SelfTest) -> String {
+fn format_checks(report: &SelfTest) -> String {
     let row = |symbol: &str, colour: Color, text: String| [Cell::new(symbol).fg(colour), Cell::new(text)];
     if let [Check { outcome: CheckOutcome::NotRun(reason), .. }, rest @ ..] = &report.checks[..]
         && rest.iter().all(|check| matches!(check.outcome, CheckOutcome::NotRun(_)))
     {
-        return beside([row(
+        return two_columns([row(
             "?",
             Color::Yellow,
             format!("the self-test did not run because a write failed: {reason}"),
         )]);
     }
-    beside(report.checks.iter().map(|check| match check.outcome {
+    two_columns(report.checks.iter().map(|check| match check.outcome {
         CheckOutcome::Passed => row("✓", Color::Green, check.to_string()),
         CheckOutcome::Failed(_) => row("✗", Color::Red, check.to_string()),
         CheckOutcome::NotRun(_) => row("?", Color::Yellow, check.to_string()),
@@ -124,9 +126,10 @@ fn checks(report: &SelfTest) -> String {
 }
 
 /// Runs `step` repeatedly and returns its latencies, sorted.
-async fn measure(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Duration>, Failure> {
-    let mut times = Vec::with_capacity(TRIES);
-    while times.len() < 3 || times.len() < TRIES && times.iter().sum::<Duration>() < MEASURE_FOR {
+async fn sample_latencies(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Duration>, Failure> {
+    let mut times = Vec::with_capacity(MAX_SAMPLES);
+    while times.len() < 3 || times.len() < MAX_SAMPLES && times.iter().sum::<Duration>() < SAMPLING_TIME_LIMIT
+    {
         let started = Moment::now();
         step().await?;
         times.push(Moment::now().since(started));
@@ -136,14 +139,14 @@ async fn measure(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Dura
 }
 
 /// Makes one read request.
-async fn look(locker: &Locker) -> Result<(), Failure> {
-    locker.inspect(KEY).await?;
+async fn inspect_probe_key(locker: &Locker) -> Result<(), Failure> {
+    locker.inspect(PROBE_KEY).await?;
     Ok(())
 }
 
 /// Acquires and releases a lock, unless another `lockattr doctor` holds it.
-async fn cycle(locker: &Locker) -> Result<(), Failure> {
-    match locker.lock(KEY).expires(Duration::from_secs(30)).try_acquire().await? {
+async fn acquire_and_release(locker: &Locker) -> Result<(), Failure> {
+    match locker.lock(PROBE_KEY).expires(Duration::from_secs(30)).try_acquire().await? {
         Some(guard) => Ok(guard.release().await?),
         None => Ok(()),
     }
@@ -153,7 +156,7 @@ fn median(sorted: &[Duration]) -> Duration {
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-fn page(
+fn format_report(
     location: &str,
     connected: Duration,
     round_trips: &[Duration],
@@ -162,16 +165,20 @@ fn page(
     audit: &Audit,
 ) -> String {
     let summarize = |times: &[Duration]| {
-        format!("median {}, max {}", short(median(times)), short(times.last().copied().unwrap_or_default()))
+        format!(
+            "median {}, max {}",
+            format_millis(median(times)),
+            format_millis(times.last().copied().unwrap_or_default())
+        )
     };
     let facts = [
         ("store", location.to_owned()),
-        ("connected", format!("in {}", short(connected))),
+        ("connected", format!("in {}", format_millis(connected))),
         ("round trip", summarize(round_trips)),
         ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { summarize(cycles) }),
     ];
     let facts = facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]);
-    let guarantees = PROMISES.map(|(level, guarantee)| {
+    let guarantees = GUARANTEES.map(|(level, guarantee)| {
         let (symbol, colour) = if audit.level >= level {
             ("✓", Color::Green)
         } else if is_incomplete(report) {
@@ -181,7 +188,7 @@ fn page(
         };
         [Cell::new(symbol).fg(colour), Cell::new(guarantee)]
     });
-    let fencing = [Cell::new("·").add_attribute(Attribute::Dim), Cell::new(FENCING)];
+    let fencing = [Cell::new("·").add_attribute(Attribute::Dim), Cell::new(FENCING_GUARANTEE)];
     let findings = audit.findings.iter().map(|finding| {
         let symbol = match finding.level {
             Level::P2 if !finding.is_urgent => Cell::new("·").add_attribute(Attribute::Dim),
@@ -190,10 +197,15 @@ fn page(
         };
         [symbol, Cell::new(&finding.text)]
     });
-    [beside(facts), checks(report), beside(guarantees.into_iter().chain([fencing])), beside(findings)]
-        .join("\n\n")
+    [
+        two_columns(facts),
+        format_checks(report),
+        two_columns(guarantees.into_iter().chain([fencing])),
+        two_columns(findings),
+    ]
+    .join("\n\n")
 }
 
-fn short(time: Duration) -> String {
+fn format_millis(time: Duration) -> String {
     format!("{:.1} ms", time.as_secs_f64() * 1e3)
 }

@@ -1,19 +1,23 @@
 //! `lockattr migrate`: creates the lock table of an SQL store.
 
-use crate::address::place;
 use crate::args::StoreArguments;
-use crate::exit::{Answer, Failure};
-use crate::store::{NO_WAIT, connect, normalized, warn};
+use crate::exit::{CommandOutput, Failure};
+use crate::store::{NO_WAIT, connect, normalized_urls, print_warnings};
+use crate::store_url::redacted_location;
 
 /// Creates the table of the store, or of each store in a quorum.
-pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answer, Failure> {
+pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<CommandOutput, Failure> {
     let Some(url) = store.url.as_deref() else {
         return Ok("The default SQLite store needs no migration.".to_owned().into());
     };
     let mut lines = Vec::new();
-    for url in &normalized(url)? {
-        let Some(statement) = statement(url)? else {
-            lines.push(format!("{}{} needs no migration.", if print { "-- " } else { "" }, place(url)));
+    for url in &normalized_urls(url)? {
+        let Some(statement) = create_table_statement(url)? else {
+            lines.push(format!(
+                "{}{} needs no migration.",
+                if print { "-- " } else { "" },
+                redacted_location(url)
+            ));
             continue;
         };
         if print {
@@ -22,27 +26,29 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Answe
         }
         let separator = if url.contains('?') { '&' } else { '?' };
         let locker = connect(&format!("{url}{separator}lockattr_migrate=true"), NO_WAIT).await?;
-        warn(&locker);
-        lines
-            .push(format!("The lock table is ready in {}.", locker.location().unwrap_or_else(|| place(url))));
+        print_warnings(&locker);
+        lines.push(format!(
+            "The lock table is ready in {}.",
+            locker.location().unwrap_or_else(|| redacted_location(url))
+        ));
     }
     Ok(lines.join("\n").into())
 }
 
 /// The statement that creates the table, or `None` if the store needs no table.
 #[allow(clippy::unnecessary_wraps, reason = "only the SQL stores can fail")]
-fn statement(url: &str) -> Result<Option<String>, Failure> {
+fn create_table_statement(url: &str) -> Result<Option<String>, Failure> {
     let (scheme, _) = url.split_once(':').unwrap_or_default();
     Ok(match scheme {
         #[cfg(feature = "postgres")]
         "postgres" | "postgresql" => {
             let options = lockattr::store::PostgresOptions::new();
-            Some(table(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
+            Some(table_name(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
         }
         #[cfg(feature = "mysql")]
         "mysql" | "mariadb" => {
             let options = lockattr::store::MySqlOptions::new();
-            Some(table(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
+            Some(table_name(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
         }
         _ => None,
     })
@@ -50,7 +56,7 @@ fn statement(url: &str) -> Result<Option<String>, Failure> {
 
 /// The URL's `lockattr_table` parameter, parsed the same way as by the store.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-fn table(url: &str) -> Option<&str> {
+fn table_name(url: &str) -> Option<&str> {
     let (_, parameters) = url.split_once('?')?;
     parameters.split('&').filter_map(|parameter| parameter.strip_prefix("lockattr_table=")).next_back()
 }

@@ -16,53 +16,54 @@ use serde_json::{Value, json};
 pub(crate) use self::doctor::doctor;
 pub(crate) use self::migrate::migrate;
 pub(crate) use self::watch::watch;
-use crate::address::typed;
 use crate::args::StoreArguments;
-use crate::exit::{Answer, BUSY, Failure, complain};
-use crate::store::{open_existing, place_of};
-use crate::text::{
-    BOLD, DIM, holder, holders, left, milliseconds, person, quoted, record, shown, styled, time,
+use crate::exit::{BUSY, CommandOutput, Failure, print_error};
+use crate::format::{
+    BOLD, DIM, describe_holder, escape_control, holder_json, holders, millis_json, record_json,
+    remaining_ttl, rounded_duration, shell_quote, styled,
 };
+use crate::store::{describe_store, open_existing};
+use crate::store_url::redact_key;
 
 /// The number of records to read per request.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
-pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
-    let records = all(&locker, prefix).await?;
+    let records = list_all(&locker, prefix).await?;
     if records.is_empty() {
-        mention_fallback(store, &locker, json);
+        warn_if_default_store(store, &locker, json);
     }
-    Ok(listed(&locker, prefix, &records, json).into())
+    Ok(format_list(&locker, prefix, &records, json).into())
 }
 
 /// The URL is easily lost under sudo or cron, and the default file then looks like a store without locks. The notice is
 /// omitted when a script reads JSON, because it may have merged stdout and stderr.
-fn mention_fallback(store: &StoreArguments, locker: &Locker, json: bool) {
+fn warn_if_default_store(store: &StoreArguments, locker: &Locker, json: bool) {
     if store.url.is_none() && (!json || std::io::stderr().is_terminal()) {
-        complain(&format!("neither --url nor LOCKATTR_URL is set; using {}", place_of(locker)));
+        print_error(&format!("neither --url nor LOCKATTR_URL is set; using {}", describe_store(locker)));
     }
 }
 
-fn listed(locker: &Locker, prefix: &str, records: &[Record], json: bool) -> String {
+fn format_list(locker: &Locker, prefix: &str, records: &[Record], json: bool) -> String {
     if json {
-        records.iter().map(record).collect::<Value>().to_string()
+        records.iter().map(record_json).collect::<Value>().to_string()
     } else if records.is_empty() {
         // The prefix is not repeated, because it may be a misplaced URL.
         let which = if prefix.is_empty() { "" } else { " with that prefix" };
-        format!("No locks{which} are held in {}.", place_of(locker))
+        format!("No locks{which} are held in {}.", describe_store(locker))
     } else {
-        table::of(records)
+        table::format_records(records)
     }
 }
 
 /// Lists every record that is not free and whose key starts with `prefix`.
-async fn all(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
+async fn list_all(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
     let mut records: Vec<Record> = Vec::new();
     loop {
         let after = records.last().map(|last| last.key.to_string());
-        let page = locker.list(prefix, after.as_deref(), PAGE).await?;
-        let is_last = page.len() < PAGE;
+        let page = locker.list(prefix, after.as_deref(), PAGE_SIZE).await?;
+        let is_last = page.len() < PAGE_SIZE;
         records.extend(page);
         if is_last {
             return Ok(records);
@@ -70,33 +71,33 @@ async fn all(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
     }
 }
 
-pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
     let found = locker.inspect(key).await?;
     if found.as_ref().is_none_or(|found| found.state == RecordState::Free && found.window_remaining.is_none())
     {
-        mention_fallback(store, &locker, json);
+        warn_if_default_store(store, &locker, json);
     }
     if json {
         let free = json!({
-            "key": typed(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,
+            "key": redact_key(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,
         });
-        return Ok(found.as_ref().map_or(free, record).to_string().into());
+        return Ok(found.as_ref().map_or(free, record_json).to_string().into());
     }
     if let Some(left) = found.as_ref().and_then(|found| found.window_remaining) {
-        let key = typed(key);
+        let key = redact_key(key);
         return Ok(format!(
             "{} is not held, but was already acquired in the current --once-per window, which ends in {}.\n\
              To allow another run, use `lockattr reopen {}`. A failed run that used --rerun-failed \
              needs no reopening.",
             styled(BOLD, &key),
-            time(left),
-            quoted(&key)
+            rounded_duration(left),
+            shell_quote(&key)
         )
         .into());
     }
     let Some(found) = found.filter(|found| found.state != RecordState::Free) else {
-        let name = styled(BOLD, typed(key));
+        let name = styled(BOLD, redact_key(key));
         return Ok(match locker.taken_without_prefix(key).await? {
             Some(other) => {
                 format!("{name} is free, but {} is held; omit the locker's prefix.", styled(BOLD, other.key))
@@ -105,10 +106,10 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
         }
         .into());
     };
-    Ok(details(&found).into())
+    Ok(format_details(&found).into())
 }
 
-fn details(found: &Record) -> String {
+fn format_details(found: &Record) -> String {
     let name = styled(BOLD, &found.key);
     let mut text = match &found.state {
         RecordState::Kept { .. } => format!("{name} was released, but is reserved by a minimum hold.\n"),
@@ -119,97 +120,97 @@ fn details(found: &Record) -> String {
         let _ = writeln!(text, "  {} {value}", styled(DIM, format!("{name:<8}")));
     };
     for by in holders(&found.state) {
-        line("holder", &holder(by, &by.label));
+        line("holder", &describe_holder(by, &by.label));
         if !by.label.is_empty() && *by.label != *found.key {
-            line("label", &shown(&by.label));
+            line("label", &escape_control(&by.label));
         }
     }
-    if let Some(age) = crate::text::age(&found.state) {
-        line("acquired", &format!("{} ago", time(age)));
+    if let Some(age) = crate::format::age(&found.state) {
+        line("acquired", &format!("{} ago", rounded_duration(age)));
     }
-    if let Some(permits) = crate::text::permits(&found.state) {
+    if let Some(permits) = crate::format::permits(&found.state) {
         line("permits", &permits.to_string());
     }
-    match (&found.state, left(&found.state)) {
-        (RecordState::Kept { .. }, Some(left)) => line("free", &format!("in {}", time(left))),
-        (_, Some(left)) => line("expires", &format!("in {} unless renewed", time(left))),
+    match (&found.state, remaining_ttl(&found.state)) {
+        (RecordState::Kept { .. }, Some(left)) => line("free", &format!("in {}", rounded_duration(left))),
+        (_, Some(left)) => line("expires", &format!("in {} unless renewed", rounded_duration(left))),
         _ => {}
     }
     line("token", &found.token.to_string());
-    line("to break", &format!("lockattr break {} --token {}", quoted(&found.key), found.token));
+    line("to break", &format!("lockattr break {} --token {}", shell_quote(&found.key), found.token));
     text
 }
 
 /// Force-releases `key` if its fencing token is `token`.
-pub(crate) async fn end(
+pub(crate) async fn force_release(
     store: &StoreArguments,
     key: &str,
     token: FencingToken,
     json: bool,
-) -> Result<Answer, Failure> {
+) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
     // Read first, so that the output can name the holder of the lease with this token.
     let before = locker.inspect(key).await?.filter(|record| record.token == token);
     let is_released = locker.force_release(key, token).await? == Forced::Released;
     if !is_released {
-        mention_fallback(store, &locker, json);
+        warn_if_default_store(store, &locker, json);
     }
     let state = before.map_or(RecordState::Free, |record| record.state);
-    let (by, left) = (holders(&state), left(&state).unwrap_or(Duration::ZERO));
+    let (by, left) = (holders(&state), remaining_ttl(&state).unwrap_or(Duration::ZERO));
     let code = if is_released { 0 } else { BUSY };
     let text = if json {
         let (holder_list, may_run) = if is_released { (by, left) } else { (Vec::new(), Duration::ZERO) };
-        let holder_list: Vec<_> = holder_list.into_iter().map(person).collect();
-        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": milliseconds(may_run) })
+        let holder_list: Vec<_> = holder_list.into_iter().map(holder_json).collect();
+        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": millis_json(may_run) })
             .to_string()
     } else if !is_released {
         format!(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \
              token.",
-            styled(BOLD, typed(key)),
-            place_of(&locker),
-            quoted(&typed(key))
+            styled(BOLD, redact_key(key)),
+            describe_store(&locker),
+            shell_quote(&redact_key(key))
         )
     } else if by.is_empty() {
         format!("{} is free.", styled(BOLD, key))
     } else {
-        let holder_list: Vec<_> = by.into_iter().map(|by| holder(by, key)).collect();
+        let holder_list: Vec<_> = by.into_iter().map(|by| describe_holder(by, key)).collect();
         format!(
             "{} is free. It was held by {}.\nThe holder will detect the loss within {}, but may keep running. Stop \
              that process first if the work must not overlap.",
             styled(BOLD, key),
             holder_list.join(" and "),
-            time(left)
+            rounded_duration(left)
         )
     };
-    Ok(Answer { text, code })
+    Ok(CommandOutput { text, code })
 }
 
 /// Reopens the `--once-per` window of `key`.
-pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
     let outcome = locker.reopen(key).await?;
     if outcome == Reopened::NotUsed {
-        mention_fallback(store, &locker, json);
+        warn_if_default_store(store, &locker, json);
     }
-    let key = typed(key);
+    let key = redact_key(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {
         Reopened::Reopened => (None, format!("Reopened the window of {name}; its job can run once more.")),
         Reopened::NotUsed => (
             Some("not_used"),
-            format!("Nothing was reopened: {name} has no used window in {}.", place_of(&locker)),
+            format!("Nothing was reopened: {name} has no used window in {}.", describe_store(&locker)),
         ),
         _ => (
             Some("taken"),
             format!(
                 "Nothing was reopened: {name} is held.\nWait until it is free, or run `lockattr show {}` to see how \
                  to break the lock.",
-                quoted(&key)
+                shell_quote(&key)
             ),
         ),
     };
     let text =
         if json { json!({ "reopened": reason.is_none(), "reason": reason }).to_string() } else { text };
-    Ok(Answer { text, code: if reason.is_none() { 0 } else { BUSY } })
+    Ok(CommandOutput { text, code: if reason.is_none() { 0 } else { BUSY } })
 }

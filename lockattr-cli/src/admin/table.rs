@@ -4,30 +4,30 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table};
 use lockattr::lease::{Record, RecordState};
 
-use crate::text::{age, holders, left, shown, time};
+use crate::format::{age, escape_control, holders, remaining_ttl, rounded_duration};
 
 const COLUMNS: [&str; 6] = ["KEY", "HOST", "PID", "HELD", "EXPIRES", "TOKEN"];
 
 /// Formats one row per record, with one line per holder.
-pub(super) fn of(records: &[Record]) -> String {
-    let mut table = empty();
+pub(super) fn format_records(records: &[Record]) -> String {
+    let mut table = new_table();
     table.set_header(COLUMNS.map(|name| Cell::new(name).add_attribute(Attribute::Dim)));
-    table.add_rows(records.iter().map(row));
+    table.add_rows(records.iter().map(record_row));
     // Right-align the numbers and durations. The first two columns are names.
     for column in table.column_iter_mut().skip(2) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    text(table)
+    render(table)
 }
 
 /// Formats two columns: a short name or symbol, and wrapped text.
-pub(super) fn beside(rows: impl IntoIterator<Item = [Cell; 2]>) -> String {
-    let mut table = empty();
+pub(super) fn two_columns(rows: impl IntoIterator<Item = [Cell; 2]>) -> String {
+    let mut table = new_table();
     table.add_rows(rows);
-    text(table)
+    render(table)
 }
 
-fn empty() -> Table {
+fn new_table() -> Table {
     let mut table = Table::new();
     // A serial console reports a width of zero.
     let has_width = table.width().is_some_and(|width| width > 0);
@@ -38,7 +38,7 @@ fn empty() -> Table {
     table
 }
 
-fn text(mut table: Table) -> String {
+fn render(mut table: Table) -> String {
     let last = table.column_count().saturating_sub(1);
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, if index == last { 0 } else { 2 }));
@@ -46,20 +46,20 @@ fn text(mut table: Table) -> String {
     table.trim_fmt()
 }
 
-fn row(record: &Record) -> [Cell; 6] {
+fn record_row(record: &Record) -> [Cell; 6] {
     let state = &record.state;
     let current_holders = holders(state);
     let hosts: Vec<_> = match state {
         RecordState::Kept { .. } => vec!["(kept)".into()],
-        _ => current_holders.iter().map(|holder| shown(&holder.host)).collect(),
+        _ => current_holders.iter().map(|holder| escape_control(&holder.host)).collect(),
     };
     let pids: Vec<_> = current_holders.iter().map(|holder| holder.pid.to_string()).collect();
     [
         Cell::new(&record.key).add_attribute(Attribute::Bold),
         Cell::new(hosts.join("\n")),
         Cell::new(pids.join("\n")),
-        Cell::new(age(state).map(time).unwrap_or_default()),
-        Cell::new(left(state).map(time).unwrap_or_default()),
+        Cell::new(age(state).map(rounded_duration).unwrap_or_default()),
+        Cell::new(remaining_ttl(state).map(rounded_duration).unwrap_or_default()),
         Cell::new(record.token),
     ]
 }

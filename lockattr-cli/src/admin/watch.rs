@@ -17,37 +17,41 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::task::spawn_blocking;
 
-use super::{all, listed, mention_fallback};
+use super::{format_list, list_all, warn_if_default_store};
 use crate::args::StoreArguments;
-use crate::exit::{Answer, Failure, complain, print};
+use crate::exit::{CommandOutput, Failure, print, print_error};
+use crate::format::{DIM, holders, styled};
 use crate::run::signals::Signals;
 use crate::run::terminal::Terminal;
 use crate::store::open_existing;
-use crate::text::{DIM, holders, styled};
 
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shows the locks until a signal arrives.
-pub(crate) async fn watch(store: &StoreArguments, prefix: &str, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn watch(
+    store: &StoreArguments,
+    prefix: &str,
+    json: bool,
+) -> Result<CommandOutput, Failure> {
     let has_screen = !json && stdout().is_terminal();
     // Ctrl-Z must wait until the main screen is restored. Block it before other threads start, so that they inherit the
     // mask.
     let suspend = SigSet::from(Signal::SIGTSTP);
     if has_screen {
-        suspend.thread_block().map_err(unusable)?;
+        suspend.thread_block().map_err(terminal_error)?;
     }
     let locker = open_existing(store).await?;
     // The table would overwrite the notice, and names the store itself when it is empty.
     if json {
-        mention_fallback(store, &locker, json);
+        warn_if_default_store(store, &locker, json);
     }
     let mut signals = Signals::listen()?;
     let display = async {
         if !has_screen {
-            return follow(&locker, prefix, json).await;
+            return print_changes(&locker, prefix, json).await;
         }
         loop {
-            let screen = Screen::enter()?;
+            let screen = AlternateScreen::enter()?;
             tokio::select! {
                 result = screen.show(&locker, prefix) => return result,
                 _ = spawn_blocking(move || suspend.wait()) => {}
@@ -55,10 +59,10 @@ pub(crate) async fn watch(store: &StoreArguments, prefix: &str, json: bool) -> R
             drop(screen);
             // The kernel ignores this signal if no shell could resume the process.
             let suspended = raise(Signal::SIGTSTP).and_then(|()| suspend.thread_unblock());
-            suspended.and_then(|()| suspend.thread_block()).map_err(unusable)?;
+            suspended.and_then(|()| suspend.thread_block()).map_err(terminal_error)?;
             // After `bg`, the shell owns the terminal.
-            while Terminal::find().is_some_and(|terminal| !terminal.is_ours()) {
-                tokio::time::sleep(EVERY).await;
+            while Terminal::open().is_some_and(|terminal| !terminal.is_foreground()) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     };
@@ -71,30 +75,30 @@ pub(crate) async fn watch(store: &StoreArguments, prefix: &str, json: bool) -> R
 }
 
 /// Prints all locks whenever one is acquired or released, until the reader closes stdout.
-async fn follow(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure> {
+async fn print_changes(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure> {
     let mut before = None;
     let mut is_unreachable = false;
     while has_reader() {
-        let records = match all(locker, prefix).await {
+        let records = match list_all(locker, prefix).await {
             Ok(records) => records,
             // The outage may be temporary.
             Err(failure) if before.is_some() => {
                 if !is_unreachable {
-                    complain(&failure.text);
+                    print_error(&failure.message);
                 }
                 is_unreachable = true;
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             Err(failure) => return Err(failure),
         };
         is_unreachable = false;
-        let locks: Vec<_> = records.iter().map(lasting).collect();
+        let locks: Vec<_> = records.iter().map(change_fingerprint).collect();
         if before.as_ref() != Some(&locks) {
-            print(&listed(locker, prefix, &records, json))?;
+            print(&format_list(locker, prefix, &records, json))?;
             before = Some(locks);
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -109,34 +113,34 @@ fn has_reader() -> bool {
 
 /// The parts of a record that a renewal does not change. The token is not enough: it stays the same when one of several
 /// holders releases, and when a minimum hold begins.
-fn lasting(record: &Record) -> impl PartialEq + use<> {
+fn change_fingerprint(record: &Record) -> impl PartialEq + use<> {
     let holders: Vec<_> = holders(&record.state).into_iter().cloned().collect();
     (record.key.clone(), record.token, discriminant(&record.state), holders)
 }
 
 /// The terminal's alternate screen. Dropping it restores the main screen.
-struct Screen;
+struct AlternateScreen;
 
-impl Screen {
+impl AlternateScreen {
     fn enter() -> Result<Self, Failure> {
         let entered = execute!(stdout(), EnterAlternateScreen, Hide);
-        entered.map(|()| Self).map_err(unusable)
+        entered.map(|()| Self).map_err(terminal_error)
     }
 
     async fn show(&self, locker: &Locker, prefix: &str) -> Result<(), Failure> {
         loop {
-            let text = match all(locker, prefix).await {
-                Ok(records) => listed(locker, prefix, &records, false),
+            let text = match list_all(locker, prefix).await {
+                Ok(records) => format_list(locker, prefix, &records, false),
                 // The outage may be temporary.
-                Err(failure) => failure.text,
+                Err(failure) => failure.message,
             };
-            draw(&text).map_err(unusable)?;
-            tokio::time::sleep(EVERY).await;
+            draw(&text).map_err(terminal_error)?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-impl Drop for Screen {
+impl Drop for AlternateScreen {
     fn drop(&mut self) {
         let _ = execute!(stdout(), Show, LeaveAlternateScreen);
     }
@@ -159,6 +163,6 @@ fn draw(text: &str) -> std::io::Result<()> {
     execute!(stdout(), EndSynchronizedUpdate)
 }
 
-fn unusable(error: impl Display) -> Failure {
-    Failure::broken(format!("terminal error: {error}"))
+fn terminal_error(error: impl Display) -> Failure {
+    Failure::internal(format!("terminal error: {error}"))
 }

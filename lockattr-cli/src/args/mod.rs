@@ -28,9 +28,9 @@ processes on this host. To lock across hosts, use a shared store:
   lockattr list";
 
 /// The environment variable for the key prefix. It is also set for commands that run under a lock.
-pub(crate) const PREFIX: &str = "LOCKATTR_PREFIX";
+pub(crate) const PREFIX_VARIABLE: &str = "LOCKATTR_PREFIX";
 
-const AFTER_RUN: &str = "\
+const RUN_AFTER_HELP: &str = "\
 TIME is a number of seconds or a duration with units, such as 500ms, 5m or '1h 30m'.
 
 Exit codes (otherwise the command's own):
@@ -68,7 +68,7 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     /// Parses the command line, falling back to environment variables.
-    pub(crate) fn read(args: &[OsString]) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_and_resolve(args: &[OsString]) -> Result<Self, clap::Error> {
         let matches = Self::command().try_get_matches_from(args)?;
         let parsed = Self::from_arg_matches(&matches);
         let mut arguments = parsed.map_err(|error| error.format(&mut Self::command()))?;
@@ -78,9 +78,10 @@ impl Arguments {
         if matches.value_source("prefix") == Some(ValueSource::EnvVariable) {
             arguments.store.prefix = arguments.store.prefix.filter(|prefix| !prefix.is_empty());
         }
-        arguments.warnings = matches.subcommand().map(|(_, options)| months(options)).unwrap_or_default();
+        arguments.warnings =
+            matches.subcommand().map(|(_, options)| month_unit_warnings(options)).unwrap_or_default();
         if let Command::Run(run) = &mut arguments.command {
-            once_per::resolve(run)
+            once_per::resolve_schedule(run)
                 .map_err(|reason| clap::Error::raw(ErrorKind::ValueValidation, reason + "\n"))?;
             arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::warning));
         }
@@ -107,7 +108,7 @@ pub(crate) struct StoreArguments {
     #[arg(
         long,
         global = true,
-        env = PREFIX,
+        env = PREFIX_VARIABLE,
         hide_env_values = true,
         value_name = "STRING",
         help_heading = "Store"
@@ -118,7 +119,7 @@ pub(crate) struct StoreArguments {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a command while holding a lock
-    #[command(after_help = AFTER_RUN)]
+    #[command(after_help = RUN_AFTER_HELP)]
     Run(Box<Run>),
     /// Acquire a lock for several commands, and print its ticket
     #[command(after_help = ticket::EXAMPLE)]
@@ -181,7 +182,7 @@ pub(crate) enum Command {
 
 /// How `run` starts this program again. It is a parser of its own, so that no completion or page shows it.
 #[derive(Debug, Parser)]
-pub(crate) enum Inner {
+pub(crate) enum HiddenCommand {
     /// Becomes the command that `run` runs.
     Child(ChildArguments),
     /// Ends that command when `run` cannot.
@@ -201,20 +202,20 @@ pub(crate) struct Run {
     pub(crate) nonblock: bool,
 
     /// Maximum time to wait for the store and the lock, or `forever`
-    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "10s", value_parser = wait)]
+    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "10s", value_parser = parse_wait)]
     pub(crate) wait: Wait,
 
     /// Lease duration (TTL), renewed while the command runs. After a crash, the lock expires within this time
-    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "60s", value_parser = duration)]
+    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub(crate) expires: Duration,
 
     /// Extra delay before acquiring a lock that expired without being released. `doctor` reports whether the store
     /// needs one
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     pub(crate) lock_delay: Duration,
 
     /// Hold the lock for at least this long, even if the command exits earlier
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) min_hold: Option<Duration>,
 
     /// Run once across all hosts: per time of the job's cron schedule, such as '30 2 * * *' or @daily, or per time window.
@@ -228,7 +229,7 @@ pub(crate) struct Run {
 
     /// Shift the --once-per windows, for jobs scheduled on a window boundary. With 12h, a 1d window starts at noon
     /// UTC
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "once_per")]
     pub(crate) window_offset: Option<Duration>,
 
     /// Count only a run that exits with 0 for --once-per and --min-hold. After a failure or a crash, a waiting host or
@@ -249,7 +250,7 @@ pub(crate) struct Run {
     pub(crate) on_lost: OnLost,
 
     /// Grace period between SIGTERM and SIGKILL, capped at a third of --expires
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     pub(crate) kill_after: Duration,
 
     /// Exit code if the lock is busy; use 0 to skip silently
@@ -291,7 +292,7 @@ pub(crate) struct ChildArguments {
 }
 
 /// Warns of each duration with the unit `M`, since most people who type it mean minutes.
-fn months(options: &ArgMatches) -> Vec<String> {
+fn month_unit_warnings(options: &ArgMatches) -> Vec<String> {
     let has_months = |id: &&Id| {
         let id = id.as_str();
         let is_time = options.try_get_one::<Duration>(id).is_ok()
@@ -309,7 +310,7 @@ fn months(options: &ArgMatches) -> Vec<String> {
     options.ids().filter(has_months).map(warning).collect()
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let parsed = match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
         Err(_) => humantime::parse_duration(text).ok(),
@@ -319,10 +320,10 @@ fn duration(text: &str) -> Result<Duration, String> {
     })
 }
 
-fn wait(text: &str) -> Result<Wait, String> {
+fn parse_wait(text: &str) -> Result<Wait, String> {
     match text {
         "forever" => Ok(Wait::Forever),
-        _ => duration(text).map(Wait::AtMost),
+        _ => parse_duration(text).map(Wait::AtMost),
     }
 }
 
@@ -331,15 +332,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_options_fit_together() {
+    fn the_clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_capital_m_is_a_warning_in_every_duration() {
+    fn a_capital_m_warns_in_every_duration_option() {
         let warnings = |option: &str| {
             let words = ["lockattr", "run", "-k", "5M", "--label=5M", option, "--", "true"];
-            Arguments::read(&words.map(OsString::from)).unwrap().warnings
+            Arguments::parse_and_resolve(&words.map(OsString::from)).unwrap().warnings
         };
         for option in ["wait", "expires", "lock-delay", "min-hold", "once-per", "kill-after"] {
             assert_eq!(warnings(&format!("--{option}=5m")), [""; 0]);
@@ -349,20 +350,20 @@ mod tests {
             }
         }
         for (text, seconds) in [("5m", 300), ("5min", 300), ("1M", 2_630_016), ("2 months", 5_260_032)] {
-            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
     }
 
     #[test]
-    fn times_are_seconds_or_have_units() {
+    fn durations_parse_as_seconds_or_with_units() {
         for (text, millis) in
             [("90", 90_000), ("0.5", 500), ("500ms", 500), ("1m 30s", 90_000), ("1d", 86_400_000)]
         {
-            assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
         for text in ["", "soon", "-1", "nan", "inf", "1e400", "10 bananas"] {
-            assert!(duration(text).is_err(), "{text}");
+            assert!(parse_duration(text).is_err(), "{text}");
         }
-        assert_eq!(wait("forever"), Ok(Wait::Forever));
+        assert_eq!(parse_wait("forever"), Ok(Wait::Forever));
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockattr::{Schedule, Wait};
 
-use super::{Run, duration};
+use super::{Run, parse_duration};
 
 /// The length of `1month` in a duration.
 const AVERAGE_MONTH_SECONDS: u64 = 2_630_016;
@@ -29,7 +29,7 @@ impl OncePer {
 }
 
 pub(super) fn parse(text: &str) -> Result<OncePer, String> {
-    match duration(text) {
+    match parse_duration(text) {
         Ok(length) => Ok(OncePer::Window(length)),
         Err(_) if text.contains(['@', '*']) || text.split_whitespace().count() >= 4 => {
             Ok(OncePer::Expression(text.to_owned()))
@@ -39,7 +39,7 @@ pub(super) fn parse(text: &str) -> Result<OncePer, String> {
 }
 
 /// Parses a schedule before the store is contacted.
-pub(super) fn resolve(run: &mut Run) -> Result<(), String> {
+pub(super) fn resolve_schedule(run: &mut Run) -> Result<(), String> {
     let schedule = match (&run.once_per, &run.time_zone) {
         (Some(OncePer::Expression(_)), _) if run.window_offset.is_some() => {
             return Err("a schedule sets its own windows; remove --window-offset".to_owned());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use lockattr::Wait;
 
-use super::{OnLost, Run, duration, wait};
+use super::{OnLost, Run, parse_duration, parse_wait};
 
 pub(super) const EXAMPLE: &str = "\
 Example:
@@ -28,16 +28,16 @@ pub(crate) struct Acquire {
     nonblock: bool,
 
     /// Maximum time to wait for the store and the lock, or `forever`
-    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "10s", value_parser = wait)]
+    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "10s", value_parser = parse_wait)]
     wait: Wait,
 
     /// Lease duration (TTL). The lock expires unless `lockattr renew` is run within this time
-    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "60s", value_parser = duration)]
+    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     expires: Duration,
 
     /// Extra delay before acquiring a lock that expired without being released. `doctor` reports whether the store
     /// needs one
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     lock_delay: Duration,
 
     /// Use the key as a semaphore with N permits. All callers must use the same count
@@ -90,7 +90,7 @@ impl From<Acquire> for Run {
 #[derive(Debug, Args)]
 pub(crate) struct TicketArguments {
     /// Maximum time to retry while the store is unreachable, or `forever`
-    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "30s", value_parser = wait)]
+    #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "30s", value_parser = parse_wait)]
     pub(crate) wait: Wait,
 
     // Catches a ticket passed as an argument, which clap's own error would quote.

@@ -5,12 +5,12 @@ use std::time::Duration;
 use lockattr::lease::{Holder, RecordState};
 use lockattr::{Locker, UsedWindow};
 
-use crate::text::{holder, limit, quoted, taken, time};
+use crate::format::{describe_holder, describe_state, exact_duration, rounded_duration, shell_quote};
 
 /// The record only improves the message, so an unresponsive store must not delay the exit for long.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) const NEAR_BOUNDARY: &str = "warning: this run was skipped close to a --once-per window boundary, where the job \
+pub(super) const NEAR_BOUNDARY_WARNING: &str = "warning: this run was skipped close to a --once-per window boundary, where the job \
     can run twice and then miss a run; pass its cron schedule to --once-per, or set --window-offset";
 
 /// Only windows of a minute or more, because a job in a shorter one is often near a boundary by chance.
@@ -19,29 +19,30 @@ pub(super) fn is_near_boundary(used: &UsedWindow) -> bool {
     used.length >= Duration::from_secs(60) && distance < (used.length / 20).min(Duration::from_secs(30))
 }
 
-pub(super) fn used_window(key: &str, used: &UsedWindow, is_scheduled: bool) -> String {
+pub(super) fn used_window_message(key: &str, used: &UsedWindow, is_scheduled: bool) -> String {
     let when = if is_scheduled {
         "for this scheduled time".to_owned()
     } else {
-        format!("in this {} window", limit(used.length))
+        format!("in this {} window", exact_duration(used.length))
     };
-    let by = by(used.last_holder.as_deref(), key);
+    let by = by_holder_suffix(used.last_holder.as_deref(), key);
     format!(
         "{} was already acquired{by} {when}; the next window starts in {}",
-        quoted(key),
-        time(used.next_in)
+        shell_quote(key),
+        rounded_duration(used.next_in)
     )
 }
 
 /// Returns the text that follows `KEY is`. A busy error only names a holder, so this reads the details from the record.
 pub(super) async fn reason(locker: &Locker, key: &str, blocker: Option<&Holder>, delay: Duration) -> String {
-    let by = by(blocker, key);
+    let by = by_holder_suffix(blocker, key);
     let detail = match tokio::time::timeout(INSPECT_TIMEOUT, locker.inspect(key)).await {
         Ok(Ok(Some(record))) => match record.state {
-            RecordState::Free if !delay.is_zero() => {
-                Some(format!("blocked by --lock-delay {} after a lease held{by} expired", limit(delay)))
-            }
-            RecordState::Shared { .. } | RecordState::Kept { .. } => taken(&record, key),
+            RecordState::Free if !delay.is_zero() => Some(format!(
+                "blocked by --lock-delay {} after a lease held{by} expired",
+                exact_duration(delay)
+            )),
+            RecordState::Shared { .. } | RecordState::Kept { .. } => describe_state(&record, key),
             _ => None,
         },
         _ => None,
@@ -49,6 +50,6 @@ pub(super) async fn reason(locker: &Locker, key: &str, blocker: Option<&Holder>,
     detail.unwrap_or_else(|| format!("held{by}"))
 }
 
-fn by(who: Option<&Holder>, key: &str) -> String {
-    who.map(|who| format!(" by {}", holder(who, key))).unwrap_or_default()
+fn by_holder_suffix(who: Option<&Holder>, key: &str) -> String {
+    who.map(|who| format!(" by {}", describe_holder(who, key))).unwrap_or_default()
 }

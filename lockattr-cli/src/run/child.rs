@@ -15,9 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// A process group, identified by its leader.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Group(pub(crate) Pid);
+pub(crate) struct ProcessGroup(pub(crate) Pid);
 
-impl Group {
+impl ProcessGroup {
     /// Signals the whole group. Fails if the group has members but none could be signalled.
     pub(crate) fn send(self, signal: Signal) -> io::Result<()> {
         match kill_process_group(self.0, signal) {
@@ -35,7 +35,7 @@ impl Group {
     }
 
     /// Whether all members have exited and been reaped.
-    pub(crate) fn is_collected(self) -> bool {
+    pub(crate) fn is_reaped(self) -> bool {
         // PID 1 of a container inherits orphans and must reap them.
         while let Ok(Some(_)) = waitpgid(self.0, WaitOptions::NOHANG) {}
         test_kill_process_group(self.0) == Err(Errno::SRCH)
@@ -47,13 +47,13 @@ impl Group {
 pub(crate) enum Event {
     /// Stopped by this signal, for example after Ctrl-Z. It may be resumed.
     Stopped(i32),
-    Ended(WaitStatus),
+    Exited(WaitStatus),
 }
 
 /// The running command.
 #[derive(Debug)]
 pub(crate) struct Child {
-    pub(crate) group: Group,
+    pub(crate) group: ProcessGroup,
     events: mpsc::UnboundedReceiver<Event>,
 }
 
@@ -84,20 +84,20 @@ impl Child {
                     Err(Errno::CHILD) => return,
                     _ => continue,
                 };
-                let event = status.stopping_signal().map_or(Event::Ended(status), Event::Stopped);
+                let event = status.stopping_signal().map_or(Event::Exited(status), Event::Stopped);
                 // This thread must keep running even if the receiver was dropped.
                 let _ = event_sender.send(event);
-                if matches!(event, Event::Ended(_)) {
+                if matches!(event, Event::Exited(_)) {
                     return;
                 }
             }
         })?;
         let pid = started.await.map_err(io::Error::other)??;
-        Ok(Self { group: Group(pid), events })
+        Ok(Self { group: ProcessGroup(pid), events })
     }
 
     /// Waits for the next state change. Never completes once the process has exited.
-    pub(crate) async fn next(&mut self) -> Event {
+    pub(crate) async fn next_event(&mut self) -> Event {
         match self.events.recv().await {
             Some(event) => event,
             None => std::future::pending().await,
@@ -105,6 +105,6 @@ impl Child {
     }
 }
 
-pub(crate) fn until(at: Moment) -> Duration {
+pub(crate) fn time_until(at: Moment) -> Duration {
     Moment::now().until(at)
 }

@@ -17,14 +17,14 @@ use rustix::process::{Pid, getpgrp, getppid};
 
 use super::terminal::Terminal;
 use crate::args::ChildArguments;
-use crate::exit::{Failure, NOT_EXECUTABLE, NOT_FOUND, complain};
+use crate::exit::{Failure, NOT_EXECUTABLE, NOT_FOUND, print_error};
 
 /// Returns only if the command cannot be executed.
-pub(crate) fn become_command(child: &ChildArguments) -> ExitCode {
+pub(crate) fn exec_command(child: &ChildArguments) -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
     {
-        complain(&format!("the command was not started: failed to set its parent-death signal: {error}"));
+        print_error(&format!("the command was not started: failed to set its parent-death signal: {error}"));
         return ExitCode::from(NOT_EXECUTABLE);
     }
     // The signal is not sent if the parent has already died.
@@ -32,18 +32,18 @@ pub(crate) fn become_command(child: &ChildArguments) -> ExitCode {
         return ExitCode::from(NOT_EXECUTABLE);
     }
     if child.terminal
-        && let Some(terminal) = Terminal::find()
+        && let Some(terminal) = Terminal::open()
     {
-        terminal.give(getpgrp());
+        terminal.set_foreground(getpgrp());
     }
     let Some((program, arguments)) = child.command.split_first() else { return ExitCode::from(NOT_FOUND) };
     let error = Command::new(program).args(arguments).exec();
-    complain(&format!("{}: {error}", program.display()));
+    print_error(&format!("{}: {error}", program.display()));
     ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }
 
 /// Fails if the program is missing or not executable. Called before the lock is acquired.
-pub(super) fn refuse_missing(program: &OsStr) -> Result<(), Failure> {
+pub(super) fn check_executable(program: &OsStr) -> Result<(), Failure> {
     let candidates: Vec<PathBuf> = if program.as_bytes().contains(&b'/') {
         vec![program.into()]
     } else {
@@ -58,5 +58,5 @@ pub(super) fn refuse_missing(program: &OsStr) -> Result<(), Failure> {
     } else {
         (NOT_FOUND, Errno::NOENT)
     };
-    Err(Failure { code, text: format!("{}: {}", program.display(), io::Error::from(error)) })
+    Err(Failure { code, message: format!("{}: {}", program.display(), io::Error::from(error)) })
 }

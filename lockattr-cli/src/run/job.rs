@@ -9,7 +9,7 @@ use std::{fs, io};
 use lockattr::Moment;
 use rustix::process::{Pid, Signal};
 
-use super::child::Group;
+use super::child::ProcessGroup;
 
 /// The name of a new environment variable that tags a job's processes. Unlike ancestry, it survives the death of a
 /// parent, `lockattr run` included.
@@ -19,14 +19,14 @@ pub(super) fn new_tag() -> String {
 
 pub(super) struct Job {
     /// The command's own group.
-    pub(super) group: Group,
+    pub(super) group: ProcessGroup,
     pub(super) tag: String,
     /// The result of the last scan. It keeps track of orphans that have cleared their environment.
     members: Vec<Process>,
 }
 
 impl Job {
-    pub(super) fn new(group: Group, tag: String) -> Self {
+    pub(super) fn new(group: ProcessGroup, tag: String) -> Self {
         Self { group, tag, members: Vec::new() }
     }
 
@@ -44,7 +44,7 @@ impl Job {
     /// Signals the groups that have no parent left in the job to forward the signal.
     pub(super) fn send_to_orphans(&mut self, signal: Signal) -> io::Result<()> {
         self.scan();
-        let is_orphaned = |group: &Group| {
+        let is_orphaned = |group: &ProcessGroup| {
             let (inside, outside): (Vec<&Process>, _) =
                 self.members.iter().partition(|member| member.group == group.0.as_raw_pid());
             !inside.iter().any(|child| outside.iter().any(|parent| parent.pid == child.parent))
@@ -55,26 +55,26 @@ impl Job {
 
     /// Whether the groups of the last scan are gone. Much cheaper than [`has_exited`](Self::has_exited).
     pub(super) fn may_have_exited(&self) -> bool {
-        self.group.is_collected() && self.other_groups().all(Group::is_collected)
+        self.group.is_reaped() && self.other_groups().all(ProcessGroup::is_reaped)
     }
 
     pub(super) fn has_exited(&mut self) -> bool {
         // A process that forks and exits during one scan hides its child from that scan.
         (0..2).all(|_| match self.scan() {
             Some(()) => self.members.is_empty(),
-            None => self.group.is_collected(),
+            None => self.group.is_reaped(),
         })
     }
 
     /// Updates the members by reading a file for every process on the machine. `None` if `/proc` is unusable.
     fn scan(&mut self) -> Option<()> {
-        let (mut members, mut others): (Vec<_>, Vec<_>) = session()?.partition(|process| {
+        let (mut members, mut others): (Vec<_>, Vec<_>) = session_processes()?.partition(|process| {
             process.group == self.group.0.as_raw_pid()
                 || self
                     .members
                     .iter()
                     .any(|known| (known.pid, known.started) == (process.pid, process.started))
-                || process.has_variable(&self.tag)
+                || process.has_env_variable(&self.tag)
         });
         let mut next = 0;
         while let Some(&Process { pid, group, .. }) = members.get(next) {
@@ -85,14 +85,14 @@ impl Job {
         Some(())
     }
 
-    fn other_groups(&self) -> impl Iterator<Item = Group> {
+    fn other_groups(&self) -> impl Iterator<Item = ProcessGroup> {
         let groups: BTreeSet<i32> = self.members.iter().map(|member| member.group).collect();
-        groups.into_iter().filter_map(Pid::from_raw).filter(|group| *group != self.group.0).map(Group)
+        groups.into_iter().filter_map(Pid::from_raw).filter(|group| *group != self.group.0).map(ProcessGroup)
     }
 }
 
 /// The live processes of this session, other than those of this process's group.
-fn session() -> Option<impl Iterator<Item = Process>> {
+fn session_processes() -> Option<impl Iterator<Item = Process>> {
     // The IDs in the `/proc` of another PID namespace are meaningless here.
     let this = Process::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
     let all =
@@ -130,7 +130,7 @@ impl Process {
         })
     }
 
-    fn has_variable(&self, name: &str) -> bool {
+    fn has_env_variable(&self, name: &str) -> bool {
         let environment = fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
         let mut entries = environment.split(|&byte| byte == 0);
         entries.any(|entry| entry.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b"=")))

@@ -23,44 +23,44 @@ use lockattr::lease::FencingToken;
 use lockattr::{Guard, LockError, Locker, Moment};
 use rustix::process::Signal;
 
-use self::exec::refuse_missing;
-use self::report::{Ending, Facts, Outcome, Say, object};
+use self::exec::check_executable;
+use self::report::{Outcome, Output, RunReport, RunStats, report_json};
 use self::signals::Signals;
-use self::supervise::{Ended, hold};
+use self::supervise::{ChildExit, run_job};
 use self::terminal::Terminal;
-use self::wait::{UNDO, Unlocked, acquire, connect, is_settled};
+use self::wait::{AcquireError, CLEANUP_TIMEOUT, acquire, connect, flush_releases};
 use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
-use crate::store::place_of;
-use crate::text::{quoted, time};
+use crate::format::{rounded_duration, shell_quote};
+use crate::store::describe_store;
 
 /// How long a failed release is retried. This outlasts a typical leader election.
-const RELEASE_RETRY: Duration = Duration::from_secs(30);
+const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
-    let output = Say { json, verbose: options.verbose };
-    let mut stats = Facts::default();
-    let report = match attempt(options, store, output, &mut stats).await {
+    let output = Output { json, verbose: options.verbose };
+    let mut stats = RunStats::default();
+    let report = match run_locked(options, store, output, &mut stats).await {
         Ok(report) | Err(report) => report,
     };
     if json {
-        let _ = writeln!(std::io::stderr(), "{}", object(&report, &stats, &options.keys));
+        let _ = writeln!(std::io::stderr(), "{}", report_json(&report, &stats, &options.keys));
     }
-    finish(&report, output)
+    report_and_exit(&report, output)
 }
 
-fn finish(report: &Ending, output: Say) -> ExitCode {
+fn report_and_exit(report: &RunReport, output: Output) -> ExitCode {
     if let Some(message) = &report.message
-        && !report.is_told
+        && !report.is_printed
         // With `-E 0`, a busy lock skips the run silently.
         && (report.outcome != Outcome::Busy || report.code != 0 || output.verbose)
     {
-        output.line(message);
+        output.print(message);
     }
     let interrupt = Signal::INT.as_raw();
     // PID 1 of a container has no parent shell, and the kernel does not let it kill itself with a signal.
     let may_die = std::process::id() != 1;
-    if may_die && report.signal == Some(interrupt) && Terminal::is_in_front() {
+    if may_die && report.signal == Some(interrupt) && Terminal::process_is_in_foreground() {
         // A shell aborts its script after Ctrl-C only if the command was killed by SIGINT.
         let _ = signal_hook::low_level::emulate_default_handler(interrupt);
     }
@@ -68,38 +68,42 @@ fn finish(report: &Ending, output: Say) -> ExitCode {
 }
 
 /// Acquires the lock, runs the command and releases the lock. An error means that the command was not started.
-async fn attempt(
+async fn run_locked(
     options: &Run,
     store: &StoreArguments,
-    output: Say,
-    stats: &mut Facts,
-) -> Result<Ending, Ending> {
+    output: Output,
+    stats: &mut RunStats,
+) -> Result<RunReport, RunReport> {
     // The program may be created while this run waits, so it is only checked early if a failed start would leave the
     // key reserved.
     let stays_reserved = options.min_hold.is_some() || options.once_per.is_some();
     if let Some(program) = options.command.first().filter(|_| stays_reserved) {
-        refuse_missing(program)?;
+        check_executable(program)?;
     }
-    nested::refuse_long(&options.keys)?;
+    nested::check_keys_fit_environment(&options.keys)?;
     let mut signals = Signals::listen()?;
-    let (locker, guard) = lock(options, store, &mut signals, output, stats).await?;
+    let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
     let (held, acquired_at) = (guard.held(), Moment::now());
-    let exit = hold(&held, options, store, &mut signals, output).await;
-    if exit.as_ref().is_ok_and(Ended::is_success) {
+    let exit = run_job(&held, options, store, &mut signals, output).await;
+    if exit.as_ref().is_ok_and(ChildExit::is_success) {
         guard.mark_success();
     }
-    let lost = give_back(&locker, guard, options, &mut signals, output).await;
+    let lost = release_lock(&locker, guard, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
-    let Ended { status, lost: earlier_loss, is_stopped, .. } = exit.map_err(|error| {
-        Ending::from(Failure { code: NOT_EXECUTABLE, text: format!("failed to start the command: {error}") })
-    })?;
-    let mut report = Ending::of_command(status);
-    report.is_told = earlier_loss.is_some();
+    let ChildExit { status, loss_reason: earlier_loss, was_terminated_on_loss: is_stopped, .. } = exit
+        .map_err(|error| {
+            RunReport::from(Failure {
+                code: NOT_EXECUTABLE,
+                message: format!("failed to start the command: {error}"),
+            })
+        })?;
+    let mut report = RunReport::from_exit_status(status);
+    report.is_printed = earlier_loss.is_some();
     if let Some(why) = earlier_loss.or(lost) {
         report.outcome = Outcome::Lost;
         report.message = Some(format!(
             "lost the lock on {}: {why}; another holder may have run concurrently",
-            names(options)
+            quoted_keys(options)
         ));
         if is_stopped || report.code == 0 {
             report.code = LOST;
@@ -109,64 +113,70 @@ async fn attempt(
 }
 
 /// Connects and acquires the lock, both within `--wait`.
-async fn lock(
+async fn connect_and_acquire(
     options: &Run,
     store: &StoreArguments,
     signals: &mut Signals,
-    output: Say,
-    stats: &mut Facts,
-) -> Result<(Locker, Guard), Ending> {
+    output: Output,
+    stats: &mut RunStats,
+) -> Result<(Locker, Guard), RunReport> {
     let started = Moment::now();
-    let connected = signals.or(connect(store, options, output)).await;
+    let connected = signals.interruptible(connect(store, options, output)).await;
     stats.waited = Moment::now().since(started);
-    let locker = connected.map_err(Ending::interrupted)??.lock_delay(options.lock_delay);
-    signals.or(nested::refuse(&locker, &options.keys)).await.map_err(Ending::interrupted)??;
+    let locker = connected.map_err(RunReport::interrupted)??.lock_delay(options.lock_delay);
+    signals
+        .interruptible(nested::check_deadlock(&locker, &options.keys))
+        .await
+        .map_err(RunReport::interrupted)??;
 
     let acquired = acquire(&locker, options, started, signals, output).await;
     stats.waited = Moment::now().since(started);
     let guard = match acquired {
         Ok(guard) => guard,
-        Err(failure) => return Err(not_locked(failure, &locker, options, stats, output).await),
+        Err(failure) => return Err(acquire_failure_report(failure, &locker, options, stats, output).await),
     };
     let held = guard.held();
     stats.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
-    let location = place_of(&locker);
-    output.detail(&format!(
+    let location = describe_store(&locker);
+    output.print_verbose(&format!(
         "acquired {} in {location} after {}, token {}",
-        names(options),
-        time(stats.waited),
+        quoted_keys(options),
+        rounded_duration(stats.waited),
         held.token()
     ));
     Ok((locker, guard))
 }
 
 /// Releases the lock. If the release reveals that the lock was lost, returns the reason.
-async fn give_back(
+async fn release_lock(
     locker: &Locker,
     guard: Guard,
     options: &Run,
     signals: &mut Signals,
-    output: Say,
+    output: Output,
 ) -> Option<String> {
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     match guard.release().await {
-        Ok(()) => output.detail(&format!("released {}", names(options))),
+        Ok(()) => output.print_verbose(&format!("released {}", quoted_keys(options))),
         Err(LockError::Lost { cause, .. }) => {
             if options.rerun_failed {
                 // The release in the background records the outcome, unless another host has taken over.
-                signals.or(is_settled(locker, UNDO)).await.ok();
+                signals.interruptible(flush_releases(locker, CLEANUP_TIMEOUT)).await.ok();
             }
-            return Some(supervise::why_lost(cause.to_string(), &held));
+            return Some(supervise::describe_loss(cause.to_string(), &held));
         }
         Err(error) => {
-            let limit =
-                Moment::now().until(expiry).min(if error.is_retryable() { RELEASE_RETRY } else { UNDO });
-            output.detail(&format!("{error}; retrying for up to {}", time(limit)));
+            let limit = Moment::now().until(expiry).min(if error.is_retryable() {
+                RELEASE_RETRY_TIMEOUT
+            } else {
+                CLEANUP_TIMEOUT
+            });
+            output.print_verbose(&format!("{error}; retrying for up to {}", rounded_duration(limit)));
             // The library retries for as long as this process lives.
-            if signals.or(is_settled(locker, limit)).await != Ok(true) {
-                output.line(&format!(
+            if signals.interruptible(flush_releases(locker, limit)).await != Ok(true) {
+                output.print(&format!(
                     "{error}\nIf the release did not reach the store, the lock expires within {}.",
-                    time(Moment::now().until(expiry) + options.expires / 10)
+                    rounded_duration(Moment::now().until(expiry) + options.expires / 10)
                 ));
             }
         }
@@ -174,27 +184,33 @@ async fn give_back(
     None
 }
 
-async fn not_locked(failure: Unlocked, locker: &Locker, options: &Run, stats: &Facts, output: Say) -> Ending {
+async fn acquire_failure_report(
+    failure: AcquireError,
+    locker: &Locker,
+    options: &Run,
+    stats: &RunStats,
+    output: Output,
+) -> RunReport {
     match failure {
-        Unlocked::Signal(signal) => Ending::interrupted(signal),
-        Unlocked::Error(LockError::Busy { locked, holder: by, used_window, .. }) => {
+        AcquireError::Signal(signal) => RunReport::interrupted(signal),
+        AcquireError::Error(LockError::Busy { locked, holder: by, used_window, .. }) => {
             let key = locked.key();
             let text = if let Some(used) = used_window {
                 let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
                 if !is_scheduled && busy::is_near_boundary(&used) {
-                    output.line(busy::NEAR_BOUNDARY);
+                    output.print(busy::NEAR_BOUNDARY_WARNING);
                 }
-                busy::used_window(key, &used, is_scheduled)
+                busy::used_window_message(key, &used, is_scheduled)
             } else {
                 let reason = busy::reason(locker, key, by.as_deref(), options.lock_delay).await;
-                format!("{} is {reason}; waited {}", quoted(key), time(stats.waited))
+                format!("{} is {reason}; waited {}", shell_quote(key), rounded_duration(stats.waited))
             };
-            Ending { holder: by, ..Ending::new(Outcome::Busy, options.conflict_exit_code, Some(text)) }
+            RunReport { holder: by, ..RunReport::new(Outcome::Busy, options.conflict_exit_code, Some(text)) }
         }
-        Unlocked::Error(error) => Failure::from(error).into(),
+        AcquireError::Error(error) => Failure::from(error).into(),
     }
 }
 
-fn names(options: &Run) -> String {
-    options.keys.iter().map(|key| quoted(key)).collect::<Vec<_>>().join(", ")
+fn quoted_keys(options: &Run) -> String {
+    options.keys.iter().map(|key| shell_quote(key)).collect::<Vec<_>>().join(", ")
 }

@@ -8,45 +8,45 @@ use lockattr::lease::Holder;
 use rustix::process::{Signal, WaitStatus};
 use serde_json::json;
 
-use crate::exit::{BY_SIGNAL, Failure, complain};
-use crate::text::{milliseconds, person};
+use crate::exit::{Failure, SIGNAL_EXIT_BASE, print_error};
+use crate::format::{holder_json, millis_json};
 
 /// How long to wait for a write to the terminal.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints messages according to `--json` and `--verbose`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Say {
+pub(super) struct Output {
     pub(super) json: bool,
     pub(super) verbose: bool,
 }
 
-impl Say {
+impl Output {
     /// Whether human-readable messages are printed.
-    pub(super) fn is_plain(self) -> bool {
+    pub(super) fn is_human_readable(self) -> bool {
         !self.json
     }
 
     /// Prints a line to stderr, except with `--json`.
-    pub(super) fn line(self, text: &str) {
-        if !self.is_plain() {
+    pub(super) fn print(self, text: &str) {
+        if !self.is_human_readable() {
             return;
         }
         let line = text.to_owned();
-        patiently(move || complain(&line));
+        write_with_timeout(move || print_error(&line));
     }
 
     /// Prints a line only with `--verbose`.
-    pub(super) fn detail(self, text: &str) {
+    pub(super) fn print_verbose(self, text: &str) {
         if self.verbose {
-            self.line(text);
+            self.print(text);
         }
     }
 }
 
 /// Runs `write` on another thread and waits briefly for it. After Ctrl-S a terminal blocks writes, which must not delay
 /// the release.
-pub(super) fn patiently(write: impl Fn() + Clone + Send + 'static) {
+pub(super) fn write_with_timeout(write: impl Fn() + Clone + Send + 'static) {
     let (done, is_done) = mpsc::channel::<()>();
     let write_inline = write.clone();
     let spawned = thread::Builder::new().spawn(move || {
@@ -54,7 +54,7 @@ pub(super) fn patiently(write: impl Fn() + Clone + Send + 'static) {
         drop(done);
     });
     match spawned {
-        Ok(_) => drop(is_done.recv_timeout(PATIENCE)),
+        Ok(_) => drop(is_done.recv_timeout(WRITE_TIMEOUT)),
         // No thread could be spawned.
         Err(_) => write_inline(),
     }
@@ -62,7 +62,7 @@ pub(super) fn patiently(write: impl Fn() + Clone + Send + 'static) {
 
 /// The result of a run.
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct RunReport {
     pub(super) outcome: Outcome,
     pub(super) code: u8,
     pub(super) signal: Option<i32>,
@@ -70,13 +70,13 @@ pub(super) struct Ending {
     pub(super) holder: Option<Arc<Holder>>,
     pub(super) message: Option<String>,
     /// Whether the message has already been printed.
-    pub(super) is_told: bool,
+    pub(super) is_printed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The command exited, and the lock was held throughout.
-    Ended,
+    Exited,
     /// Another holder has the lock; the command was not started.
     Busy,
     /// The lock was lost while the command ran.
@@ -90,7 +90,7 @@ pub(super) enum Outcome {
 impl Outcome {
     const fn name(self) -> &'static str {
         match self {
-            Self::Ended => "ended",
+            Self::Exited => "ended",
             Self::Busy => "busy",
             Self::Lost => "lost",
             Self::Interrupted => "interrupted",
@@ -99,49 +99,51 @@ impl Outcome {
     }
 }
 
-impl Ending {
+impl RunReport {
     pub(super) fn new(outcome: Outcome, code: u8, message: Option<String>) -> Self {
-        Self { outcome, code, signal: None, holder: None, message, is_told: false }
+        Self { outcome, code, signal: None, holder: None, message, is_printed: false }
     }
 
-    pub(super) fn of_command(status: WaitStatus) -> Self {
+    pub(super) fn from_exit_status(status: WaitStatus) -> Self {
         let signal = status.terminating_signal();
-        let code = signal
-            .map_or_else(|| status.exit_status().unwrap_or_default(), |signal| i32::from(BY_SIGNAL) + signal);
-        Self { signal, ..Self::new(Outcome::Ended, u8::try_from(code).unwrap_or(u8::MAX), None) }
+        let code = signal.map_or_else(
+            || status.exit_status().unwrap_or_default(),
+            |signal| i32::from(SIGNAL_EXIT_BASE) + signal,
+        );
+        Self { signal, ..Self::new(Outcome::Exited, u8::try_from(code).unwrap_or(u8::MAX), None) }
     }
 
     pub(super) fn interrupted(by: Signal) -> Self {
-        let code = u8::try_from(by.as_raw()).map_or(u8::MAX, |signal| BY_SIGNAL + signal);
+        let code = u8::try_from(by.as_raw()).map_or(u8::MAX, |signal| SIGNAL_EXIT_BASE + signal);
         Self { signal: Some(by.as_raw()), ..Self::new(Outcome::Interrupted, code, None) }
     }
 }
 
-impl From<Failure> for Ending {
+impl From<Failure> for RunReport {
     fn from(failure: Failure) -> Self {
-        Self::new(Outcome::Failed, failure.code, Some(failure.text))
+        Self::new(Outcome::Failed, failure.code, Some(failure.message))
     }
 }
 
 /// The lock's tokens and timings, reported for every outcome.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct RunStats {
     pub(super) tokens: Vec<u64>,
     pub(super) waited: Duration,
     pub(super) held: Option<Duration>,
 }
 
 /// The JSON object that `--json` prints.
-pub(super) fn object(report: &Ending, stats: &Facts, keys: &[String]) -> String {
+pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String]) -> String {
     json!({
         "outcome": report.outcome.name(),
         "code": report.code,
         "signal": report.signal,
         "keys": keys,
         "tokens": stats.tokens,
-        "waited_ms": milliseconds(stats.waited),
-        "held_ms": stats.held.map(milliseconds),
-        "holder": report.holder.as_deref().map(person),
+        "waited_ms": millis_json(stats.waited),
+        "held_ms": stats.held.map(millis_json),
+        "holder": report.holder.as_deref().map(holder_json),
         "message": report.message,
     })
     .to_string()

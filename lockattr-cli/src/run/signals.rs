@@ -12,33 +12,35 @@ use tokio::signal::unix::{self, SignalKind, signal};
 
 use crate::exit::Failure;
 
-const HEARD: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+const HANDLED_SIGNALS: [Signal; 6] =
+    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
 /// Receives the handled signals, which then no longer terminate this process.
 #[derive(Debug)]
 pub(crate) struct Signals {
-    heard: Vec<(Signal, unix::Signal)>,
+    streams: Vec<(Signal, unix::Signal)>,
     /// Some parents leave SIGCHLD ignored, which makes the kernel discard a child's exit status.
-    _of_children: unix::Signal,
+    _sigchld: unix::Signal,
 }
 
 impl Signals {
     pub(crate) fn listen() -> Result<Self, Failure> {
-        Self::listen_to_all()
-            .map_err(|error| Failure::broken(format!("failed to install signal handlers: {error}")))
+        Self::install_handlers()
+            .map_err(|error| Failure::internal(format!("failed to install signal handlers: {error}")))
     }
 
-    fn listen_to_all() -> io::Result<Self> {
-        let ignored = ignored();
-        let handled = HEARD.into_iter().filter(|handled| ignored & (1 << (handled.as_raw() - 1)) == 0);
+    fn install_handlers() -> io::Result<Self> {
+        let ignored = ignored_signal_mask();
+        let handled =
+            HANDLED_SIGNALS.into_iter().filter(|handled| ignored & (1 << (handled.as_raw() - 1)) == 0);
         let handled = handled.map(|handled| Ok((handled, signal(SignalKind::from_raw(handled.as_raw()))?)));
-        Ok(Self { heard: handled.collect::<io::Result<_>>()?, _of_children: signal(SignalKind::child())? })
+        Ok(Self { streams: handled.collect::<io::Result<_>>()?, _sigchld: signal(SignalKind::child())? })
     }
 
     /// Waits for the next signal. One that arrived earlier is returned immediately.
     pub(crate) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
-            let mut received = self.heard.iter_mut().filter_map(|(signal, stream)| {
+            let mut received = self.streams.iter_mut().filter_map(|(signal, stream)| {
                 (stream.poll_recv(cx) == Poll::Ready(Some(()))).then_some(*signal)
             });
             received.next().map_or(Poll::Pending, Poll::Ready)
@@ -47,7 +49,7 @@ impl Signals {
     }
 
     /// Waits for `work`, unless a signal arrives first.
-    pub(crate) async fn or<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Signal> {
+    pub(crate) async fn interruptible<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Signal> {
         tokio::select! {
             biased;
             signal = self.next() => Err(signal),
@@ -57,7 +59,7 @@ impl Signals {
 }
 
 /// The mask of ignored signals, with bit 0 for signal 1 (`proc_pid_status(5)`). Zero on systems other than Linux.
-fn ignored() -> u64 {
+fn ignored_signal_mask() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()

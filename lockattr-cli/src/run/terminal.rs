@@ -10,7 +10,7 @@ use rustix::process::{self, Pid, getpgrp, kill_current_process_group};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 /// How long a signal may take to stop all threads of this process.
-const STOPPING: Duration = Duration::from_millis(20);
+const STOP_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The controlling terminal of this session.
 #[derive(Debug)]
@@ -18,26 +18,26 @@ pub(crate) struct Terminal(File);
 
 impl Terminal {
     /// Returns `None` for a process without a terminal, such as a cron job.
-    pub(crate) fn find() -> Option<Self> {
+    pub(crate) fn open() -> Option<Self> {
         File::options().read(true).write(true).open("/dev/tty").ok().map(Self)
     }
 
     /// Whether this process has a terminal and is in its foreground.
-    pub(crate) fn is_in_front() -> bool {
-        Self::find().is_some_and(|terminal| terminal.is_ours())
+    pub(crate) fn process_is_in_foreground() -> bool {
+        Self::open().is_some_and(|terminal| terminal.is_foreground())
     }
 
-    pub(crate) fn is_with(&self, group: Pid) -> bool {
+    pub(crate) fn is_foreground_group(&self, group: Pid) -> bool {
         tcgetpgrp(&self.0).is_ok_and(|foreground| foreground == group)
     }
 
     /// Whether this process's group is in the foreground.
-    pub(crate) fn is_ours(&self) -> bool {
-        self.is_with(getpgrp())
+    pub(crate) fn is_foreground(&self) -> bool {
+        self.is_foreground_group(getpgrp())
     }
 
     /// Moves a process group of this session to the foreground.
-    pub(crate) fn give(&self, group: Pid) {
+    pub(crate) fn set_foreground(&self, group: Pid) {
         // `tcsetpgrp` stops a background caller with SIGTTOU, unless that signal is blocked.
         let mut sigttou = SigSet::empty();
         sigttou.add(Signal::SIGTTOU);
@@ -57,6 +57,6 @@ pub(super) async fn suspend(signal: process::Signal) -> bool {
     let handler = signal_hook::flag::register(process::Signal::CONT.as_raw(), Arc::clone(&resumed));
     let _ = kill_current_process_group(signal);
     // The signal may take a moment to stop this thread as well.
-    tokio::time::sleep(STOPPING).await;
+    tokio::time::sleep(STOP_TIMEOUT).await;
     !handler.is_ok_and(signal_hook::low_level::unregister) || resumed.load(Ordering::Relaxed)
 }

@@ -9,43 +9,49 @@ use std::time::Duration;
 use lockattr::{LockError, Locker, Moment, Ticket, Wait};
 use serde_json::json;
 
-use super::report::{Ending, Facts, Say};
+use super::report::{Output, RunReport, RunStats};
 use super::signals::Signals;
-use super::wait::{UNDO, is_settled};
-use super::{RELEASE_RETRY, finish, lock};
+use super::wait::{CLEANUP_TIMEOUT, flush_releases};
+use super::{RELEASE_RETRY_TIMEOUT, connect_and_acquire, report_and_exit};
 use crate::args::{Run, StoreArguments, TicketArguments};
-use crate::exit::{Answer, Failure, LOST, UNAVAILABLE};
-use crate::store::{check_exists, open, place_of};
-use crate::text::{milliseconds, quoted};
+use crate::exit::{CommandOutput, Failure, LOST, UNAVAILABLE};
+use crate::format::{millis_json, shell_quote};
+use crate::store::{check_exists, describe_store, open};
 
-const VARIABLE: &str = "LOCKATTR_TICKET";
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const TICKET_VARIABLE: &str = "LOCKATTR_TICKET";
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     // Only stdout has JSON.
-    let output = Say { json: false, verbose: options.verbose };
-    match issue(options, store, output, json).await {
+    let output = Output { json: false, verbose: options.verbose };
+    match issue_ticket(options, store, output, json).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(report) => finish(&report, output),
+        Err(report) => report_and_exit(&report, output),
     }
 }
 
-async fn issue(options: &Run, store: &StoreArguments, output: Say, json: bool) -> Result<(), Ending> {
+async fn issue_ticket(
+    options: &Run,
+    store: &StoreArguments,
+    output: Output,
+    json: bool,
+) -> Result<(), RunReport> {
     let mut signals = Signals::listen()?;
-    let (locker, guard) = lock(options, store, &mut signals, output, &mut Facts::default()).await?;
-    let detached = signals.or(guard.detach()).await;
+    let (locker, guard) =
+        connect_and_acquire(options, store, &mut signals, output, &mut RunStats::default()).await?;
+    let detached = signals.interruptible(guard.detach()).await;
     // Leave the waitlist, or finish the release if detaching failed.
-    is_settled(&locker, UNDO).await;
-    let ticket = detached.map_err(Ending::interrupted)?.map_err(Failure::from)?;
+    flush_releases(&locker, CLEANUP_TIMEOUT).await;
+    let ticket = detached.map_err(RunReport::interrupted)?.map_err(Failure::from)?;
     let mut text = ticket.expose_secret();
     if json {
         text = json!({ "ticket": text, "key": ticket.key(), "token": ticket.token().get() }).to_string();
     }
     // Even a broken pipe is an error here, because nobody else could release the lock.
     if let Err(error) = writeln!(stdout(), "{text}") {
-        release_held(&locker, &ticket, Moment::now() + RELEASE_RETRY).await?;
+        release_held(&locker, &ticket, Moment::now() + RELEASE_RETRY_TIMEOUT).await?;
         return Err(
-            Failure::broken(format!("failed to print the ticket: {error}; the lock was released")).into()
+            Failure::internal(format!("failed to print the ticket: {error}; the lock was released")).into()
         );
     }
     Ok(())
@@ -55,12 +61,12 @@ pub(crate) async fn renew(
     arguments: &TicketArguments,
     store: &StoreArguments,
     json: bool,
-) -> Result<Answer, Failure> {
-    let ticket = read(arguments)?;
+) -> Result<CommandOutput, Failure> {
+    let ticket = ticket_from_env(arguments)?;
     let renewed = connect_and_renew(&ticket, store, deadline(arguments.wait)).await;
-    let (_, remaining) = renewed.map_err(|failure| still_held(failure, &ticket, "renew"))?;
+    let (_, remaining) = renewed.map_err(|failure| add_still_held_advice(failure, &ticket, "renew"))?;
     let token = ticket.token().get();
-    let object = json!({ "key": ticket.key(), "token": token, "expires_in_ms": milliseconds(remaining) });
+    let object = json!({ "key": ticket.key(), "token": token, "expires_in_ms": millis_json(remaining) });
     Ok(if json { object.to_string() } else { token.to_string() }.into())
 }
 
@@ -68,13 +74,13 @@ pub(crate) async fn release(
     arguments: &TicketArguments,
     store: &StoreArguments,
     json: bool,
-) -> Result<Answer, Failure> {
-    let (ticket, deadline) = (read(arguments)?, deadline(arguments.wait));
+) -> Result<CommandOutput, Failure> {
+    let (ticket, deadline) = (ticket_from_env(arguments)?, deadline(arguments.wait));
     let released = async {
         let (locker, _) = connect_and_renew(&ticket, store, deadline).await?;
         release_held(&locker, &ticket, deadline).await
     };
-    released.await.map_err(|failure| still_held(failure, &ticket, "release"))?;
+    released.await.map_err(|failure| add_still_held_advice(failure, &ticket, "release"))?;
     let object = json!({ "key": ticket.key(), "token": ticket.token().get() });
     Ok(if json { object.to_string() } else { String::new() }.into())
 }
@@ -94,7 +100,7 @@ async fn connect_and_renew(
     check_exists(store)?;
     let locker = open(store, Moment::now().until(deadline).into()).await?;
     let remaining = retry(deadline, async || locker.renew(ticket).await).await;
-    let remaining = remaining.map_err(|error| explain(error, ticket, &locker, store))?;
+    let remaining = remaining.map_err(|error| explain_renewal_error(error, ticket, &locker, store))?;
     Ok((locker, remaining))
 }
 
@@ -111,49 +117,54 @@ async fn retry<T>(deadline: Moment, request: impl AsyncFn() -> Result<T, LockErr
     loop {
         match request().await {
             Err(error) if error.is_retryable() && Moment::now() < deadline => {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
             result => return result,
         }
     }
 }
 
-fn still_held(mut failure: Failure, ticket: &Ticket, command: &str) -> Failure {
+fn add_still_held_advice(mut failure: Failure, ticket: &Ticket, command: &str) -> Failure {
     if failure.code == UNAVAILABLE {
-        failure.text = format!(
+        failure.message = format!(
             "{}\nAssume that {} is still held until its lease expires; run `lockattr {command}` again.",
-            failure.text,
-            quoted(ticket.key())
+            failure.message,
+            shell_quote(ticket.key())
         );
     }
     failure
 }
 
-fn read(arguments: &TicketArguments) -> Result<Ticket, Failure> {
+fn ticket_from_env(arguments: &TicketArguments) -> Result<Ticket, Failure> {
     if !arguments.misplaced.is_empty() {
         return Err(Failure::usage(format!(
-            "unexpected argument; pass the ticket in {VARIABLE}, or use `lockattr break` to release a lock by its key"
+            "unexpected argument; pass the ticket in {TICKET_VARIABLE}, or use `lockattr break` to release a lock by its key"
         )));
     }
-    match std::env::var_os(VARIABLE).filter(|text| !text.is_empty()) {
+    match std::env::var_os(TICKET_VARIABLE).filter(|text| !text.is_empty()) {
         Some(text) => Ok(text.to_string_lossy().parse()?),
-        None => {
-            Err(Failure::usage(format!("{VARIABLE} is not set; export the output of `lockattr acquire`")))
-        }
+        None => Err(Failure::usage(format!(
+            "{TICKET_VARIABLE} is not set; export the output of `lockattr acquire`"
+        ))),
     }
 }
 
 /// The wrong store looks like a lost lock, so the message names it.
-fn explain(error: LockError, ticket: &Ticket, locker: &Locker, store: &StoreArguments) -> Failure {
+fn explain_renewal_error(
+    error: LockError,
+    ticket: &Ticket,
+    locker: &Locker,
+    store: &StoreArguments,
+) -> Failure {
     if !error.is_lost() {
         return error.into();
     }
-    let (key, location) = (quoted(ticket.key()), place_of(locker));
+    let (key, location) = (shell_quote(ticket.key()), describe_store(locker));
     let hint =
         if store.url.is_none() { "; if it was acquired in another store, set LOCKATTR_URL" } else { "" };
     let text = format!(
         "the ticket no longer holds {key} in {location}: it expired or was released, so another holder may have \
          run{hint}"
     );
-    Failure { code: LOST, text }
+    Failure { code: LOST, message: text }
 }

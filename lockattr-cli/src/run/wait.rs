@@ -16,23 +16,23 @@ use lockattr::lease::Holder;
 use lockattr::{Guard, LockError, Locker, Moment, Wait};
 use rustix::process::Signal;
 
-use super::report::{Say, patiently};
+use super::report::{Output, write_with_timeout};
 use super::signals::Signals;
 use super::terminal::Terminal;
 use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::Failure;
+use crate::format::{DIM, describe_state, exact_duration, holders, rounded_duration, shell_quote, styled};
 use crate::store::{NO_WAIT, open};
-use crate::text::{DIM, holders, limit, quoted, styled, taken, time};
 
 /// The delay before the first progress message, and between updates.
-const LONG: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Even a distant store connects within this time, so cron normally has no output to mail.
-const SLOW_CONNECT: Duration = Duration::from_secs(15);
+const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_secs(15);
 /// How long to wait for the store to clean up after an abandoned acquisition.
-pub(super) const UNDO: Duration = Duration::from_secs(4);
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a wait ended without the lock.
-pub(super) enum Unlocked {
+pub(super) enum AcquireError {
     Signal(Signal),
     Error(LockError),
 }
@@ -41,20 +41,24 @@ fn total_wait(options: &Run) -> Wait {
     if options.nonblock { NO_WAIT } else { options.wait }
 }
 
-fn is_narrated(options: &Run, output: Say) -> bool {
+fn shows_progress(options: &Run, output: Output) -> bool {
     // With `-E 0`, a run that may be skipped silently writes no progress to a log.
     let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
-    output.is_plain() && has_reader && total_wait(options) != NO_WAIT
+    output.is_human_readable() && has_reader && total_wait(options) != NO_WAIT
 }
 
 /// Opens the store, retrying for up to `--wait`.
-pub(super) async fn connect(store: &StoreArguments, options: &Run, output: Say) -> Result<Locker, Failure> {
+pub(super) async fn connect(
+    store: &StoreArguments,
+    options: &Run,
+    output: Output,
+) -> Result<Locker, Failure> {
     let mut connecting = pin!(open(store, total_wait(options)));
-    if let Ok(result) = tokio::time::timeout(SLOW_CONNECT, &mut connecting).await {
+    if let Ok(result) = tokio::time::timeout(SLOW_CONNECT_THRESHOLD, &mut connecting).await {
         return result;
     }
-    if is_narrated(options, output) {
-        output.line("still connecting to the store; run `lockattr doctor` to see why");
+    if shows_progress(options, output) {
+        output.print("still connecting to the store; run `lockattr doctor` to see why");
     }
     connecting.await
 }
@@ -65,52 +69,53 @@ pub(super) async fn acquire(
     options: &Run,
     started: Moment,
     signals: &mut Signals,
-    output: Say,
-) -> Result<Guard, Unlocked> {
+    output: Output,
+) -> Result<Guard, AcquireError> {
     let wait = match total_wait(options) {
         Wait::AtMost(total) => Wait::AtMost(total.saturating_sub(Moment::now().since(started))),
         forever => forever,
     };
     let acquired = {
-        let request = request(locker, options).wait(wait);
+        let request = lock_request(locker, options).wait(wait);
         let work = async {
             tokio::select! {
                 biased;
                 taken = request.acquire() => taken,
-                never = narrate(locker, options, started, output), if is_narrated(options, output) => match never {},
+                never = show_progress(locker, options, started, output), if shows_progress(options, output) => match never {},
             }
         };
-        signals.or(Box::pin(work)).await
+        signals.interruptible(Box::pin(work)).await
     };
     let failure = match acquired {
         Ok(Ok(guard)) => return Ok(guard),
-        Ok(Err(error)) => Unlocked::Error(error),
-        Err(signal) => Unlocked::Signal(signal),
+        Ok(Err(error)) => AcquireError::Error(error),
+        Err(signal) => AcquireError::Signal(signal),
     };
     // The store may have granted the last request, so wait for its release.
-    if !is_settled(locker, UNDO).await
+    if !flush_releases(locker, CLEANUP_TIMEOUT).await
         && options.once_per.is_some()
         && !options.rerun_failed
-        && matches!(failure, Unlocked::Signal(_))
+        && matches!(failure, AcquireError::Signal(_))
     {
-        output.line(&format!(
+        output.print(&format!(
             "the store did not respond, so the window may be used although the command did not start; run `lockattr \
              reopen {}` to reopen it",
-            quoted(&options.keys[0])
+            shell_quote(&options.keys[0])
         ));
     }
     Err(failure)
 }
 
 /// Whether all pending releases reach the store within `limit`.
-pub(super) async fn is_settled(locker: &Locker, limit: Duration) -> bool {
+pub(super) async fn flush_releases(locker: &Locker, limit: Duration) -> bool {
     // `shutdown` gives up after five seconds, and its result omits leases that were only requested.
-    let flushed =
-        async { while tokio::time::timeout(UNDO, locker.shutdown(Duration::ZERO)).await.is_err() {} };
+    let flushed = async {
+        while tokio::time::timeout(CLEANUP_TIMEOUT, locker.shutdown(Duration::ZERO)).await.is_err() {}
+    };
     tokio::time::timeout(limit, flushed).await.is_ok()
 }
 
-fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
+fn lock_request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
     let mut request =
         locker.lock_many(&options.keys).expires(options.expires).rerun_failed(options.rerun_failed);
     if let Some(min_hold) = options.min_hold {
@@ -134,35 +139,35 @@ fn request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
 }
 
 /// Reports who holds the lock: in a status line while in the terminal's foreground, otherwise once, as for a log.
-async fn narrate(locker: &Locker, options: &Run, started: Moment, output: Say) -> Infallible {
-    tokio::time::sleep(LONG).await;
+async fn show_progress(locker: &Locker, options: &Run, started: Moment, output: Output) -> Infallible {
+    tokio::time::sleep(PROGRESS_INTERVAL).await;
     let max_wait = match options.wait {
-        Wait::AtMost(max_wait) => Some(limit(max_wait)),
+        Wait::AtMost(max_wait) => Some(exact_duration(max_wait)),
         _ => None,
     };
-    let line = Line::default();
+    let line = StatusLine::default();
     let mut is_logged = false;
     loop {
-        if Line::has_room() {
-            let (key, why) = obstacle(locker, options).await;
-            let waited = time(Moment::now().since(started));
+        if StatusLine::can_draw() {
+            let (key, why) = find_blocker(locker, options).await;
+            let waited = rounded_duration(Moment::now().since(started));
             let max_wait = max_wait.as_ref().map(|max_wait| format!(" of {max_wait}")).unwrap_or_default();
             let prefix = styled(DIM, format!("waiting {waited}{max_wait} for"));
-            line.show(format!("{prefix} {}, {why}", quoted(key)));
+            line.show(format!("{prefix} {}, {why}", shell_quote(key)));
         } else if !is_logged {
-            let (key, why) = obstacle(locker, options).await;
+            let (key, why) = find_blocker(locker, options).await;
             let max_wait = max_wait
                 .as_ref()
                 .map_or_else(|| "indefinitely".to_owned(), |max_wait| format!("up to {max_wait}"));
-            output.line(&format!("waiting {max_wait} for {}, {why}", quoted(key)));
+            output.print(&format!("waiting {max_wait} for {}, {why}", shell_quote(key)));
             is_logged = true;
         }
-        tokio::time::sleep(LONG).await;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
 
 /// Returns the first key that is unavailable, and the reason.
-async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
+async fn find_blocker<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
         let record = match locker.inspect(key).await {
@@ -173,16 +178,19 @@ async fn obstacle<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
                 return (key, format!("but the store is failing: {}", error.to_string().replace('\n', " ")));
             }
         };
-        if let Some(taken) = taken(&record, key) {
+        if let Some(taken) = describe_state(&record, key) {
             return (key, taken);
         }
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
-            return (key, format!("which was already acquired in this {} window", limit(*window)));
+            return (key, format!("which was already acquired in this {} window", exact_duration(*window)));
         }
         let why = if options.lock_delay.is_zero() {
             "which is not held: the store is slow, or another waiter is ahead".to_owned()
         } else {
-            format!("which is not held, but may be blocked by --lock-delay {}", limit(options.lock_delay))
+            format!(
+                "which is not held, but may be blocked by --lock-delay {}",
+                exact_duration(options.lock_delay)
+            )
         };
         guess = (key, why);
     }
@@ -195,23 +203,23 @@ fn is_this_process(holder: &Holder) -> bool {
 
 /// A terminal line that is updated in place, and cleared on drop.
 #[derive(Default)]
-struct Line {
+struct StatusLine {
     /// Whether the previous write is still blocked.
-    is_busy: Arc<AtomicBool>,
+    is_writing: Arc<AtomicBool>,
 }
 
-impl Line {
+impl StatusLine {
     /// Whether this process is in the terminal's foreground. Otherwise the line would overwrite what the user types.
-    fn has_room() -> bool {
-        stderr().is_terminal() && Terminal::is_in_front()
+    fn can_draw() -> bool {
+        stderr().is_terminal() && Terminal::process_is_in_foreground()
     }
 
     fn show(&self, text: String) {
-        if self.is_busy.swap(true, Ordering::Relaxed) {
+        if self.is_writing.swap(true, Ordering::Relaxed) {
             return;
         }
-        let is_busy = Arc::clone(&self.is_busy);
-        patiently(move || {
+        let is_busy = Arc::clone(&self.is_writing);
+        write_with_timeout(move || {
             let mut stderr = stderr();
             // Let the terminal truncate text that is too long for the line.
             let _ = queue!(stderr, DisableLineWrap, MoveToColumn(0));
@@ -223,10 +231,10 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for StatusLine {
     fn drop(&mut self) {
-        if !self.is_busy.load(Ordering::Relaxed) && Self::has_room() {
-            patiently(|| {
+        if !self.is_writing.load(Ordering::Relaxed) && Self::can_draw() {
+            write_with_timeout(|| {
                 let _ = queue!(stderr(), MoveToColumn(0), Clear(ClearType::UntilNewLine));
             });
         }

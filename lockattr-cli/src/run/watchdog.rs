@@ -15,14 +15,14 @@ use lockattr::Moment;
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal};
 
-use super::child::{Group, until};
+use super::child::{ProcessGroup, time_until};
 use super::job::Job;
-use crate::address::this_program;
+use crate::store_url::current_executable;
 
 /// Timers pause while the machine is suspended, so the clock is checked this often.
-const LOOK: Duration = Duration::from_secs(1);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process name, chosen so that `pkill -9 lockattr` does not match it. Linux keeps 15 bytes.
-const NAME: &str = "lock-watchdog";
+const PROCESS_NAME: &str = "lock-watchdog";
 
 /// The handle of the watchdog process in `lockattr run`.
 #[derive(Debug)]
@@ -30,13 +30,14 @@ pub(crate) struct Watchdog(Child);
 
 impl Watchdog {
     pub(crate) fn start() -> io::Result<Self> {
-        let mut command = Command::new(this_program().map_err(|failure| io::Error::other(failure.text))?);
-        command.arg0(NAME).arg("watchdog").process_group(0);
+        let mut command =
+            Command::new(current_executable().map_err(|failure| io::Error::other(failure.message))?);
+        command.arg0(PROCESS_NAME).arg("watchdog").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
 
     /// Instructs the watchdog to kill `job` at `at`, unless a later call moves the deadline.
-    pub(super) fn expect(&mut self, job: &Job, at: Moment) {
+    pub(super) fn set_deadline(&mut self, job: &Job, at: Moment) {
         if let Some(orders) = &mut self.0.stdin {
             // A killed watchdog matters only if this process is killed as well.
             let _ = orders.write_all(
@@ -53,22 +54,23 @@ impl Drop for Watchdog {
 }
 
 /// The watchdog's main function. Its stdin closes when `lockattr run` dies.
-pub(crate) fn watch() -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     // Only SIGKILL or the end of stdin may terminate this process. All threads inherit the mask.
     let _ = SigSet::all().thread_block();
     // Only Linux has this file. Its default content is the executable's name.
-    let _ = fs::write("/proc/self/comm", NAME);
+    let _ = fs::write("/proc/self/comm", PROCESS_NAME);
     let (sender, orders) = mpsc::channel();
     thread::spawn(move || {
         stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order))
     });
     let mut order = None;
     loop {
-        let wait = order.as_ref().map_or(LOOK, |&(_, at)| until(at).min(LOOK));
+        let wait =
+            order.as_ref().map_or(CLOCK_CHECK_INTERVAL, |&(_, at)| time_until(at).min(CLOCK_CHECK_INTERVAL));
         let is_orphaned = match orders.recv_timeout(wait) {
             Ok(text) => {
                 // The last line may be incomplete, if `lockattr run` was killed while writing it.
-                order = read(&text).or(order);
+                order = parse_kill_order(&text).or(order);
                 continue;
             }
             Err(RecvTimeoutError::Timeout) => false,
@@ -80,7 +82,7 @@ pub(crate) fn watch() -> ExitCode {
             }
             continue;
         };
-        if is_orphaned || until(*at).is_zero() {
+        if is_orphaned || time_until(*at).is_zero() {
             // Twice, since a process may change its group during a scan.
             for _ in 0..2 {
                 let _ = job.send(Signal::KILL);
@@ -90,8 +92,8 @@ pub(crate) fn watch() -> ExitCode {
     }
 }
 
-fn read(order: &str) -> Option<(Job, Moment)> {
+fn parse_kill_order(order: &str) -> Option<(Job, Moment)> {
     let mut words = order.split(' ');
-    let job = Job::new(Group(Pid::from_raw(words.next()?.parse().ok()?)?), words.next()?.to_owned());
+    let job = Job::new(ProcessGroup(Pid::from_raw(words.next()?.parse().ok()?)?), words.next()?.to_owned());
     Some((job, Moment::from_nanos(words.next()?.parse().ok()?)))
 }

@@ -10,23 +10,23 @@ use rustix::process::Signal;
 
 use crate::servers::redis::Redis;
 use crate::servers::{self, Server};
-use crate::support::{User, code, send_to, text};
+use crate::support::{User, exit_code, output_text, signal_child};
 
-fn line_with(child: &mut Child, words: &str) -> String {
+fn wait_for_stderr_line(child: &mut Child, words: &str) -> String {
     let mut lines = BufReader::new(child.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
     lines.find(|line| line.contains(words)).unwrap()
 }
 
-fn assert_waits_for(mut server: Server) {
+fn assert_waits_for_restart(mut server: Server) {
     server.kill().unwrap();
     let listener = TcpListener::bind(server.place.address()).unwrap();
-    let user = User::of(&server.url());
+    let user = User::with_url(&server.url());
     let run = user.lockattr("run -k k --wait 60 -- true").stderr(Stdio::piped()).spawn().unwrap();
     // The first connection is dropped, and later ones are refused until the server is up.
     drop((listener.accept().unwrap(), listener));
     server.start_again().unwrap();
     let output = run.wait_with_output().unwrap();
-    assert_eq!(code(output.status), 0, "{}", text(&output));
+    assert_eq!(exit_code(output.status), 0, "{}", output_text(&output));
 }
 
 macro_rules! waits_for {
@@ -35,7 +35,7 @@ macro_rules! waits_for {
         #[test]
         $(#[$attribute])*
         fn $name() {
-            assert_waits_for(Server::start($program).unwrap());
+            assert_waits_for_restart(Server::start($program).unwrap());
         }
     )*};
 }
@@ -63,8 +63,12 @@ fn a_wrong_url_or_password_is_not_retried() {
         (format!("'{}'", server.url()), 64, "quotation mark"),
         ("quorum:sqlite:a.db memory: sqlite:b.db".to_owned(), 64, "cannot exclude"),
     ] {
-        let output = User::of(&url).lockattr("run -k k --wait forever -- true").output().unwrap();
-        assert!(code(output.status) == expected && text(&output).contains(words), "{}", text(&output));
+        let output = User::with_url(&url).lockattr("run -k k --wait forever -- true").output().unwrap();
+        assert!(
+            exit_code(output.status) == expected && output_text(&output).contains(words),
+            "{}",
+            output_text(&output)
+        );
     }
 }
 
@@ -80,48 +84,49 @@ fn a_rejected_url_parameter_is_named() {
         (cfg!(feature = "redis"), "redis://127.0.0.1:1"),
         (cfg!(feature = "zookeeper"), "zookeeper://127.0.0.1:1"),
     ] {
-        let user = User::of(&format!("{url}?lockattr_tabel=hunter2"));
+        let user = User::with_url(&format!("{url}?lockattr_tabel=hunter2"));
         let output = user.lockattr("run -k k -- true").output().unwrap();
-        let (printed, expected) = (text(&output), if is_enabled { "`lockattr_tabel=`" } else { "feature" });
+        let (printed, expected) =
+            (output_text(&output), if is_enabled { "`lockattr_tabel=`" } else { "feature" });
         assert!(
-            code(output.status) == 64 && printed.contains(expected) && !printed.contains("hunter2"),
+            exit_code(output.status) == 64 && printed.contains(expected) && !printed.contains("hunter2"),
             "{printed}"
         );
     }
 }
 
-fn failing_release() -> (Server, User, Child) {
+fn run_with_failing_release() -> (Server, User, Child) {
     let mut server = Server::start(Redis::durable()).unwrap();
-    let user = User::of(&server.url());
-    let mut run = user.hold("-v -k k", "started; while [ ! -e go ]; do sleep 0.05; done");
+    let user = User::with_url(&server.url());
+    let mut run = user.start_holder("-v -k k", "started; while [ ! -e go ]; do sleep 0.05; done");
     server.kill().unwrap();
     fs::write(user.file("go"), "").unwrap();
-    line_with(&mut run, "retrying for up to");
+    wait_for_stderr_line(&mut run, "retrying for up to");
     (server, user, run)
 }
 
 #[test]
 fn a_release_is_retried_through_an_outage() {
-    let (mut server, user, mut run) = failing_release();
+    let (mut server, user, mut run) = run_with_failing_release();
     // Longer than `Locker::shutdown` waits.
     std::thread::sleep(Duration::from_millis(5500));
     server.start_again().unwrap();
-    assert_eq!((code(run.wait().unwrap()), &*user.state("k")), (0, "free"));
+    assert_eq!((exit_code(run.wait().unwrap()), &*user.state("k")), (0, "free"));
 }
 
 #[test]
 fn a_signal_abandons_the_release_and_keeps_the_exit_code() {
-    let (_server, _user, mut run) = failing_release();
-    send_to(&run, Signal::TERM);
-    line_with(&mut run, "the lock expires within");
-    assert_eq!(code(run.wait().unwrap()), 0);
+    let (_server, _user, mut run) = run_with_failing_release();
+    signal_child(&run, Signal::TERM);
+    wait_for_stderr_line(&mut run, "the lock expires within");
+    assert_eq!(exit_code(run.wait().unwrap()), 0);
 }
 
 #[test]
 fn output_names_the_effective_file_and_prefix() {
-    let user = User::of("jdbc:sqlite:locks.db");
+    let user = User::with_url("jdbc:sqlite:locks.db");
     for words in ["--prefix app: run -v -k k -- true", "--prefix app: list"] {
-        let printed = text(&user.lockattr(words).output().unwrap());
+        let printed = output_text(&user.lockattr(words).output().unwrap());
         assert!(
             printed.contains(" in sqlite:/") && printed.contains("/locks.db with prefix `app:`"),
             "{printed}"
@@ -135,7 +140,7 @@ async fn a_slow_store_is_not_blamed_on_another_holder() {
     use lockattr::sqlx::{Connection as _, Executor as _, PgConnection};
 
     let server = Server::start(servers::postgres::Postgres::default()).unwrap();
-    let user = User::of(&server.url());
+    let user = User::with_url(&server.url());
     assert!(user.lockattr("migrate").output().unwrap().status.success());
     let mut blocker = PgConnection::connect(&server.url()).await.unwrap();
     let stall = "create function stall() returns trigger language plpgsql as
@@ -145,8 +150,8 @@ async fn a_slow_store_is_not_blamed_on_another_holder() {
     blocker.execute(stall).await.unwrap();
     let mut run =
         user.lockattr("run -k k -w 60 --once-per 1d -- true").stderr(Stdio::piped()).spawn().unwrap();
-    let line = line_with(&mut run, "waiting");
+    let line = wait_for_stderr_line(&mut run, "waiting");
     blocker.close().await.unwrap();
-    assert_eq!(code(run.wait().unwrap()), 0);
+    assert_eq!(exit_code(run.wait().unwrap()), 0);
     assert!(line.ends_with("the store is slow to respond"), "{line}");
 }

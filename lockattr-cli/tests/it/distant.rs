@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::servers::{self, Server, proxy};
-use crate::support::{User, code, stop, text};
+use crate::support::{User, exit_code, output_text, terminate};
 
 async fn assert_works(server: &Server) {
     let address = proxy::distant(server.place.address(), Duration::from_millis(400)).await.unwrap();
-    let (near, far) = (User::of(&server.url()), User::of(&server.url_at(address)));
+    let (near, far) = (User::with_url(&server.url()), User::with_url(&server.url_at(address)));
     let commands = move || {
-        let holder = near.hold("-k held", "started; exec sleep 1000");
+        let holder = near.start_holder("-k held", "started; exec sleep 1000");
         let results = [
             ("run -k a --wait 1 --expires 15 -- sleep 15", 0),
             ("run -k a -k b -k c -k d -k e -n -- true", 0),
@@ -17,11 +17,11 @@ async fn assert_works(server: &Server) {
             ("doctor", 0),
         ]
         .map(|(words, expected)| (words, expected, far.lockattr(words).output().unwrap()));
-        stop(holder);
+        terminate(holder);
         for (words, expected, output) in results {
-            assert_eq!(code(output.status), expected, "{words}: {}", text(&output));
+            assert_eq!(exit_code(output.status), expected, "{words}: {}", output_text(&output));
         }
-        assert_eq!(text(&near.lockattr("list --json").output().unwrap()), "[]\n");
+        assert_eq!(output_text(&near.lockattr("list --json").output().unwrap()), "[]\n");
     };
     tokio::task::spawn_blocking(commands).await.unwrap();
 }

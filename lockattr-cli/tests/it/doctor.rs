@@ -3,22 +3,22 @@
 use serde_json::Value;
 
 use crate::servers::{self, Server};
-use crate::support::{User, code, text};
+use crate::support::{User, exit_code, output_text};
 
 fn assert_passes(user: &User) {
     let output = user.lockattr("doctor --json").output().unwrap();
     let report: Value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output)));
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(&output)));
     let outcomes: Vec<_> =
         report["checks"].as_array().unwrap().iter().map(|check| &check["outcome"]).collect();
     assert_eq!(outcomes, ["passed"; 6], "{report}");
-    assert_eq!(code(output.status), 0, "{report}");
-    assert_eq!(text(&user.lockattr("list --json").output().unwrap()), "[]\n");
-    crate::tickets::assert_spans_processes(user);
+    assert_eq!(exit_code(output.status), 0, "{report}");
+    assert_eq!(output_text(&user.lockattr("list --json").output().unwrap()), "[]\n");
+    crate::tickets::assert_ticket_works_across_processes(user);
 }
 
 #[test]
-fn sqlite() {
+fn passes_on_sqlite() {
     assert_passes(&User::new());
 }
 
@@ -28,7 +28,7 @@ macro_rules! passes_on {
         #[test]
         fn $name() {
             let server = Server::start($program).unwrap();
-            assert_passes(&User::of(&server.url()));
+            assert_passes(&User::with_url(&server.url()));
         }
     )*};
 }
@@ -45,33 +45,34 @@ passes_on! {
 
 #[cfg(feature = "mongodb")]
 #[test]
-fn the_place_names_the_default_database_and_a_list_of_hosts() {
+fn the_location_names_the_default_database_and_a_list_of_hosts() {
     let server = Server::start(servers::mongodb::MongoDb::default()).unwrap();
     let host = server.place.address();
     for (url, database) in
         [(format!("mongodb://{host}"), "lockattr"), (format!("mongodb://{host},{host}/app"), "app")]
     {
-        let output = User::of(&url).lockattr("doctor --json").output().unwrap();
+        let output = User::with_url(&url).lockattr("doctor --json").output().unwrap();
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(report["place"].as_str().unwrap().contains(&format!("{host}/{database}")), "{report}");
     }
 }
 
 #[cfg(feature = "postgres")]
-fn doctor_after(statements: &str, role: &str) -> (i32, String) {
+fn doctor_after_sql(statements: &str, role: &str) -> (i32, String) {
     let server = Server::start(servers::postgres::Postgres::default()).unwrap();
-    assert!(User::of(&server.url()).lockattr("migrate").output().unwrap().status.success());
+    assert!(User::with_url(&server.url()).lockattr("migrate").output().unwrap().status.success());
     servers::postgres::execute(&server.url(), statements).unwrap();
-    let user = User::of(&server.url().replace("postgres@", &format!("{role}@")));
+    let user = User::with_url(&server.url().replace("postgres@", &format!("{role}@")));
     let output = user.lockattr("doctor").output().unwrap();
-    let page = text(&output).split_whitespace().collect::<Vec<_>>().join(" ");
-    (code(output.status), page)
+    let page = output_text(&output).split_whitespace().collect::<Vec<_>>().join(" ");
+    (exit_code(output.status), page)
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-fn a_user_without_write_access_is_told_that_the_test_did_not_run() {
-    let (code, page) = doctor_after("create user reader; grant select on lockattr_lock to reader", "reader");
+fn without_write_access_the_self_test_is_reported_as_not_run() {
+    let (code, page) =
+        doctor_after_sql("create user reader; grant select on lockattr_lock to reader", "reader");
     assert_eq!(code, 69, "{page}");
     assert!(page.contains("self-test did not run") && !page.contains('✓'), "{page}");
 }
@@ -82,7 +83,7 @@ fn a_failed_check_is_named_and_no_guarantee_is_ticked() {
     let forgets_leases = "create function forget() returns trigger language plpgsql as
             'begin new.expires_at = null; new.owner = null; return new; end';
         create trigger forget before insert or update on lockattr_lock for each row execute function forget()";
-    let (code, page) = doctor_after(forgets_leases, "postgres");
+    let (code, page) = doctor_after_sql(forgets_leases, "postgres");
     assert_eq!(code, 1, "{page}");
     for line in ["✗ exclusion failed", "✗ P1", "✗ P2"] {
         assert!(page.contains(line), "{page}");

@@ -12,24 +12,24 @@ use serde_json::Value;
 
 use crate::servers::redis::Redis;
 use crate::servers::{Server, free_port};
-use crate::support::{User, code, eventually, stop, text};
+use crate::support::{User, eventually, exit_code, output_text, terminate};
 
 #[track_caller]
 fn assert_code(mut command: Command, expected: i32, word: &str) {
     let output = command.output().unwrap();
-    let printed = text(&output);
-    assert_eq!(code(output.status), expected, "{command:?}: {printed}");
+    let printed = output_text(&output);
+    assert_eq!(exit_code(output.status), expected, "{command:?}: {printed}");
     assert!(printed.contains(word), "{command:?}: {printed}");
 }
 
 #[test]
-fn the_code_is_that_of_the_command() {
+fn run_exits_with_the_commands_code() {
     let user = User::new();
     assert_code(user.lockattr("run -k k -- true"), 0, "");
     assert_code(user.lockattr("run -k k -- false"), 1, "");
-    assert_code(user.shell("-k k", "exit 7"), 7, "");
-    assert_code(user.shell("-k k", "kill -TERM $$"), 143, "");
-    assert_code(user.shell("-k k", "kill -KILL $$"), 137, "");
+    assert_code(user.run_script("-k k", "exit 7"), 7, "");
+    assert_code(user.run_script("-k k", "kill -TERM $$"), 143, "");
+    assert_code(user.run_script("-k k", "kill -KILL $$"), 137, "");
     assert_code(user.lockattr("run -k k -- no-such-command"), 127, "no-such-command: No such file");
     // The command never ran, so no minimum hold applies.
     assert_code(user.lockattr("run -k never --min-hold 1h -- ./reprot.sh"), 127, "reprot.sh: No such file");
@@ -40,7 +40,7 @@ fn the_code_is_that_of_the_command() {
 }
 
 #[test]
-fn keys_that_the_command_cannot_be_told_of_are_refused_before_they_are_taken() {
+fn keys_too_long_for_the_environment_are_rejected_before_acquiring() {
     let user = User::new();
     let mut run = user.lockattr("run --min-hold 1m");
     for name in ["a", "b", "c"] {
@@ -49,24 +49,24 @@ fn keys_that_the_command_cannot_be_told_of_are_refused_before_they_are_taken() {
     run.args(["--", "true"]);
     assert_code(run, 64, "more than 128 KiB");
     let list = user.lockattr("list --json").output().unwrap();
-    assert_eq!(text(&list).trim(), "[]");
+    assert_eq!(output_text(&list).trim(), "[]");
 }
 
 #[test]
-fn a_reader_that_is_stuck_keeps_no_lock_taken() {
+fn a_full_stderr_pipe_does_not_block_the_release() {
     let user = User::new();
     let (_reader, mut writer) = std::io::pipe().unwrap();
     // Fill the pipe's buffer.
     writer.write_all(&vec![b'x'; 65_536]).unwrap();
-    let mut run = user.shell("-v -k k --kill-after 0.2", "sleep 1000 & exit 0");
+    let mut run = user.run_script("-v -k k --kill-after 0.2", "sleep 1000 & exit 0");
     let mut running = run.stderr(writer).spawn().unwrap();
     drop(run);
-    assert_eq!(code(running.wait().unwrap()), 0);
+    assert_eq!(exit_code(running.wait().unwrap()), 0);
     assert_eq!(user.state("k"), "free");
 }
 
 #[test]
-fn wrong_use_is_told_from_all_else() {
+fn usage_errors_exit_with_64() {
     let user = User::new();
     for words in [
         "",
@@ -94,7 +94,7 @@ fn wrong_use_is_told_from_all_else() {
         assert_code(user.lockattr(words), 64, "");
     }
     // An empty URL must not fall back to host-local locks, which would not exclude other hosts.
-    assert_code(User::of("").lockattr("run -k k -- true"), 64, "`redis://HOST:6379`");
+    assert_code(User::with_url("").lockattr("run -k k -- true"), 64, "`redis://HOST:6379`");
     let mut empty = user.lockattr("run -k");
     empty.args(["", "--", "true"]);
     assert_code(empty, 64, "the key is empty");
@@ -104,7 +104,7 @@ fn wrong_use_is_told_from_all_else() {
 }
 
 #[test]
-fn a_mistyped_option_is_never_the_command() {
+fn a_mistyped_option_is_never_run_as_the_command() {
     let user = User::new();
     for (words, advice) in [
         ("run --key k --wiat 5 -- touch ran", "a similar argument exists: '--wait'"),
@@ -120,7 +120,7 @@ fn a_mistyped_option_is_never_the_command() {
 }
 
 #[test]
-fn the_words_of_other_tools_work_or_get_a_hint() {
+fn option_names_of_other_tools_work_or_get_a_suggestion() {
     let user = User::new();
     assert_code(user.lockattr("run -k k --timeout 1 --ttl 30 -- echo ran"), 0, "ran");
     for words in ["unlock report", "release report"] {
@@ -129,7 +129,7 @@ fn the_words_of_other_tools_work_or_get_a_hint() {
 }
 
 #[test]
-fn advice_is_for_users_of_the_command() {
+fn error_advice_is_specific_to_the_cli() {
     let user = User::new();
     for words in ["--url foo list", "--url foo:bar doctor", "--url foo migrate", "--url foo run -k k -- true"]
     {
@@ -137,7 +137,7 @@ fn advice_is_for_users_of_the_command() {
     }
     #[cfg(not(feature = "postgres"))]
     {
-        let user = User::of(&format!("postgres://127.0.0.1:{}/x", free_port().unwrap()));
+        let user = User::with_url(&format!("postgres://127.0.0.1:{}/x", free_port().unwrap()));
         for words in ["list", "migrate", "migrate --print"] {
             assert_code(user.lockattr(words), 64, "install with `--features postgres`");
         }
@@ -147,27 +147,27 @@ fn advice_is_for_users_of_the_command() {
 }
 
 #[test]
-fn a_store_that_is_not_there_is_not_busy() {
-    let user = User::of(&format!("redis://127.0.0.1:{}", free_port().unwrap()));
+fn an_unreachable_store_exits_with_69_instead_of_busy() {
+    let user = User::with_url(&format!("redis://127.0.0.1:{}", free_port().unwrap()));
     for words in ["run -k k -w 0.2 -E 3 -- true", "list", "show k", "break k --token 1", "doctor", "watch"] {
         assert_code(user.lockattr(words), 69, "refused");
     }
 }
 
 #[test]
-fn busy_has_a_code_that_can_be_chosen() {
+fn the_busy_exit_code_is_configurable() {
     let user = User::new();
-    let holder = user.hold("-k k --label night", "started; exec sleep 1000");
+    let holder = user.start_holder("-k k --label night", "started; exec sleep 1000");
     assert_code(user.lockattr("run -n -k k -- true"), 1, "k is held by process");
     assert_code(user.lockattr("run -w 0.2 -k k -- true"), 1, "(night)");
     assert_code(user.lockattr("run -n -E 99 -k k -- true"), 99, "is held");
     let skipped = user.lockattr("run -n -E 0 -k k -- true").output().unwrap();
-    assert_eq!((code(skipped.status), &*text(&skipped)), (0, ""));
-    stop(holder);
+    assert_eq!((exit_code(skipped.status), &*output_text(&skipped)), (0, ""));
+    terminate(holder);
 }
 
 #[test]
-fn the_command_gets_its_arguments_as_they_are() {
+fn the_command_gets_its_arguments_unchanged() {
     let user = User::new();
     let odd = OsStr::from_bytes(b"a \xff\"$x'\n-n");
     let mut run = user.lockattr("run -k k -- printf %s");
@@ -180,14 +180,14 @@ fn the_command_gets_its_arguments_as_they_are() {
 }
 
 #[test]
-fn a_script_can_lock_itself() {
+fn a_script_can_lock_itself_in_its_shebang() {
     let user = User::new();
     let script = "#!/usr/bin/env -S lockattr run --key job -- sh\necho \"$LOCKATTR_KEY $1\"\n";
     // Write it from a separate process. A file that this process has open for writing leaks into children that other
     // tests are spawning, and then cannot be executed.
-    let written = user.at_home("sh").args(["-c", r#"printf %s "$0" >job && chmod +x job"#, script]).status();
+    let written = user.command("sh").args(["-c", r#"printf %s "$0" >job && chmod +x job"#, script]).status();
     assert!(written.unwrap().success());
-    let mut shell = user.at_home("sh");
+    let mut shell = user.command("sh");
     assert_code(
         {
             shell.args(["-c", "./job now"]);
@@ -199,88 +199,97 @@ fn a_script_can_lock_itself() {
 }
 
 #[test]
-fn the_command_knows_its_lock() {
+fn the_command_gets_its_keys_and_tokens_in_the_environment() {
     let user = User::new();
     let print = r#"echo "$LOCKATTR_KEY $LOCKATTR_TOKEN"; lockattr show --json "$LOCKATTR_KEY""#;
-    let printed = user.shell("-k a:1", print).output().unwrap();
-    let printed = text(&printed);
+    let printed = user.run_script("-k a:1", print).output().unwrap();
+    let printed = output_text(&printed);
     let (known, shown) = printed.split_once('\n').unwrap();
     let shown: Value = serde_json::from_str(shown).unwrap();
     assert_eq!(known, format!("a:1 {}", shown["token"]));
 
-    let many =
-        user.shell("-k b -k a", r#"echo "$LOCKATTR_KEY"; echo "$LOCKATTR_TOKEN" | wc -l"#).output().unwrap();
-    assert_eq!(text(&many), "b\na\n2\n");
+    let many = user
+        .run_script("-k b -k a", r#"echo "$LOCKATTR_KEY"; echo "$LOCKATTR_TOKEN" | wc -l"#)
+        .output()
+        .unwrap();
+    assert_eq!(output_text(&many), "b\na\n2\n");
 }
 
 #[test]
-fn the_same_key_again_inside_is_refused_at_once() {
+fn a_nested_run_on_the_same_key_is_rejected_immediately() {
     let user = User::new();
     let again = "lockattr run -w forever -k k -- echo never";
-    assert_code(user.shell("-k k", again), 64, "the enclosing `lockattr run --key k`");
+    assert_code(user.run_script("-k k", again), 64, "the enclosing `lockattr run --key k`");
     // Also with another lock in between, and as one of several keys.
     assert_code(
-        user.shell("-k k", &format!("lockattr run -k other -c '{again} -k more'")),
+        user.run_script("-k k", &format!("lockattr run -k other -c '{again} -k more'")),
         64,
         "the enclosing",
     );
     assert_code(
-        user.shell("-k k --permits 2", "lockattr run -k k --permits 2 -- echo never"),
+        user.run_script("-k k --permits 2", "lockattr run -k k --permits 2 -- echo never"),
         64,
         "the enclosing",
     );
-    assert_code(user.shell("--prefix app: -k k", again), 64, "the enclosing");
-    assert_code(user.shell("-k k", "lockattr run -k other -- echo fine"), 0, "fine");
+    assert_code(user.run_script("--prefix app: -k k", again), 64, "the enclosing");
+    assert_code(user.run_script("-k k", "lockattr run -k other -- echo fine"), 0, "fine");
     // The same key in another store is another lock.
-    assert_code(user.shell("-k k", "XDG_STATE_HOME=$PWD/else lockattr run -k k -- echo fine"), 0, "fine");
+    assert_code(
+        user.run_script("-k k", "XDG_STATE_HOME=$PWD/else lockattr run -k k -- echo fine"),
+        0,
+        "fine",
+    );
 }
 
 #[test]
-fn the_command_has_the_same_locks_in_every_directory() {
+fn a_nested_run_finds_the_same_store_from_another_directory() {
     let again = "cd below && lockattr run -n -k k -- echo never";
     let quorum = "quorum:sqlite:a%25.db sqlite://b.db?busy_timeout=9 sqlite:./c.db";
     for (url, words) in [("sqlite:my locks.db", ""), (quorum, ""), ("memory:", "--url sqlite:locks.db")] {
-        let user = User::of(url);
+        let user = User::with_url(url);
         // These characters are special in a URL.
         let directory = user.file("50%25 of #1?");
         fs::create_dir_all(directory.join("below")).unwrap();
-        let mut run = user.shell(&format!("{words} -k k"), again);
+        let mut run = user.run_script(&format!("{words} -k k"), again);
         run.current_dir(directory);
         assert_code(run, 64, "the enclosing");
     }
 }
 
 #[test]
-fn an_empty_prefix_in_the_environment_is_none() {
+fn an_empty_prefix_variable_is_ignored() {
     let server = Server::start(Redis::default()).unwrap();
-    let user = User::of(&server.url());
-    let holder = user.hold("-k k", "started; exec sleep 1000");
+    let user = User::with_url(&server.url());
+    let holder = user.start_holder("-k k", "started; exec sleep 1000");
     for (words, expected) in [("run -n -k k -- true", 1), ("run --prefix= -n -k k -- true", 0)] {
         let mut run = user.lockattr(words);
         run.env("LOCKATTR_PREFIX", "");
         assert_code(run, expected, "");
     }
-    stop(holder);
+    terminate(holder);
 }
 
 #[test]
 fn two_shells_lose_no_update() {
-    const EACH: usize = 100;
+    const INCREMENTS_PER_SHELL: usize = 100;
     let user = User::new();
     fs::write(user.file("count"), "0").unwrap();
     let step = "lockattr run -w forever -k count -c 'read n < count; echo $((n + 1)) > count'";
     let race = || {
-        let mut shell = user.at_home("sh");
-        shell.args(["-ec", &format!("for i in $(seq {EACH}); do {step}; done")]).spawn().unwrap()
+        let mut shell = user.command("sh");
+        shell
+            .args(["-ec", &format!("for i in $(seq {INCREMENTS_PER_SHELL}); do {step}; done")])
+            .spawn()
+            .unwrap()
     };
     for mut shell in [race(), race()] {
         assert!(shell.wait().unwrap().success());
     }
-    assert_eq!(user.number("count"), 2 * i32::try_from(EACH).unwrap());
+    assert_eq!(user.wait_for_number("count"), 2 * i32::try_from(INCREMENTS_PER_SHELL).unwrap());
 }
 
 #[test]
-fn a_lock_is_kept_and_shared_as_asked() {
+fn min_hold_once_per_and_permits_take_effect() {
     let user = User::new();
     assert_code(user.lockattr("run -k kept --min-hold 1h -- true"), 0, "");
     assert_eq!(user.state("kept"), "kept");
@@ -293,32 +302,32 @@ fn a_lock_is_kept_and_shared_as_asked() {
     }
     assert_code(user.lockattr("run -k nightly --once-per 366d --window-offset 12h -- true"), 0, "");
 
-    let holder = user.hold("-k two --permits 2", "started; exec sleep 1000");
+    let holder = user.start_holder("-k two --permits 2", "started; exec sleep 1000");
     assert_code(user.lockattr("run -k two --permits 2 -n -- true"), 0, "");
     assert_code(user.lockattr("run -k two -n -- true"), 1, "(1 of 2 permits)");
-    let second = user.hold("-k two --permits 2", "started; exec sleep 1000");
+    let second = user.start_holder("-k two --permits 2", "started; exec sleep 1000");
     assert_code(user.lockattr("run -k two --permits 2 -n -- true"), 1, "and 1 more (2 of 2 permits)");
-    stop(second);
-    stop(holder);
+    terminate(second);
+    terminate(holder);
 }
 
 #[test]
 fn a_rejection_names_the_lock_delay() {
     let user = User::new();
-    let mut holder = user.hold("-k k --expires 1s --on-lost warn", "started; exec sleep 1000");
+    let mut holder = user.start_holder("-k k --expires 1s --on-lost warn", "started; exec sleep 1000");
     holder.kill().unwrap();
     holder.wait().unwrap();
     eventually("the lease expires", || user.state("k") == "free");
     let delayed = || user.lockattr("run -n -k k --lock-delay 1h -- true");
     assert_code(delayed(), 1, "k is blocked by --lock-delay 1h after a lease held by process");
 
-    let holder = user.hold("-k k", "started; exec sleep 1000");
+    let holder = user.start_holder("-k k", "started; exec sleep 1000");
     assert_code(delayed(), 1, "k is held by process");
-    stop(holder);
+    terminate(holder);
 }
 
 /// Runs the command, parses the last line of its stderr as JSON, and checks that it has exactly the expected fields.
-fn object(mut command: Command) -> Value {
+fn json_report(mut command: Command) -> Value {
     let output = command.output().unwrap();
     let printed = String::from_utf8(output.stderr).unwrap();
     let object: Value = serde_json::from_str(printed.lines().last().unwrap()).unwrap();
@@ -326,34 +335,34 @@ fn object(mut command: Command) -> Value {
     let expected =
         ["code", "held_ms", "holder", "keys", "message", "outcome", "signal", "tokens", "waited_ms"];
     assert_eq!(members, expected.into(), "{printed}");
-    assert_eq!(object["code"], code(output.status));
+    assert_eq!(object["code"], exit_code(output.status));
     object
 }
 
 #[test]
-fn programs_get_one_object() {
+fn json_output_is_one_object_for_every_outcome() {
     let user = User::new();
-    let ended = object(user.shell("--json -k b -k a", "exit 7"));
+    let ended = json_report(user.run_script("--json -k b -k a", "exit 7"));
     assert_eq!((&ended["outcome"], &ended["code"]), (&"ended".into(), &7.into()));
     assert_eq!(ended["keys"], serde_json::json!(["b", "a"]));
     assert!(ended["tokens"].as_array().unwrap().iter().all(Value::is_u64), "{ended}");
     assert!(ended["waited_ms"].is_number() && ended["held_ms"].is_number(), "{ended}");
     assert!(ended["holder"].is_null() && ended["message"].is_null() && ended["signal"].is_null(), "{ended}");
 
-    assert_eq!(object(user.shell("--json -k k", "kill -KILL $$"))["signal"], 9);
-    let failed = object(user.shell("--json -k k --expires 1ms", "true"));
+    assert_eq!(json_report(user.run_script("--json -k k", "kill -KILL $$"))["signal"], 9);
+    let failed = json_report(user.run_script("--json -k k --expires 1ms", "true"));
     assert_eq!((&failed["outcome"], &failed["held_ms"]), (&"failed".into(), &Value::Null));
     assert!(failed["message"].as_str().unwrap().contains("100 ms"), "{failed}");
 
-    let holder = user.hold("-k k --label night", "started; exec sleep 1000");
-    let busy = object(user.shell("--json -n -k k", "true"));
+    let holder = user.start_holder("-k k --label night", "started; exec sleep 1000");
+    let busy = json_report(user.run_script("--json -n -k k", "true"));
     assert_eq!((&busy["outcome"], &busy["holder"]["pid"]), (&"busy".into(), &holder.id().into()));
     assert_eq!(busy["holder"]["label"], "night");
-    stop(holder);
+    terminate(holder);
 }
 
 #[test]
-fn without_a_url_the_locks_are_in_a_folder_of_this_user() {
+fn the_default_store_is_in_a_private_directory() {
     let user = User::new();
     assert_code(user.lockattr("run -k k -- true"), 0, "");
     let folder = fs::metadata(user.file("lockattr")).unwrap();

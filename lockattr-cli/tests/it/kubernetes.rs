@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::servers::Server;
 use crate::servers::kubernetes::{Kubernetes, kubectl, url};
-use crate::support::{User, text};
+use crate::support::{User, output_text};
 
 #[test]
 #[ignore = "needs root for a mount namespace; run by ci/full.sh"]
@@ -17,14 +17,14 @@ fn uses_the_service_account_of_a_container() {
     let pod = r#"mount -t tmpfs none /var/run && account=/var/run/secrets/kubernetes.io/serviceaccount &&
         mkdir -p $account && cp "$CA" $account/ca.crt && printf %s "$TOKEN" >$account/token &&
         printf default >$account/namespace && exec lockattr acquire -k nightly --wait 30"#;
-    let user = User::of("kubernetes://locks");
-    let mut command = user.at_home("unshare");
+    let user = User::with_url("kubernetes://locks");
+    let mut command = user.command("unshare");
     command.args(["--mount", "sh", "-c", pod]).env_remove("KUBECONFIG").env("HOME", user.file(""));
     command.env("CA", server.place.directory.join("apiserver.crt"));
     command.env("TOKEN", admin("-n locks create token app").trim());
     command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
     let output = command.env("KUBERNETES_SERVICE_PORT", server.place.port.to_string()).output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     assert!(admin("-n locks get leases").contains("lockattr.nightly"));
 }
 
@@ -33,28 +33,29 @@ fn merges_the_files_in_kubeconfig_as_kubectl_does() {
     let server = Server::start(Kubernetes::default()).unwrap();
     let url = url(&server.place, "locks", "token: app");
     let complete = url.split_once("kubeconfig=").unwrap().1;
-    let user = User::of("kubernetes://locks");
+    let user = User::with_url("kubernetes://locks");
     let (blank, absent) = (user.file("blank"), user.file("absent"));
     std::fs::write(&blank, "current-context: ''").unwrap();
     let list = |files: &[&Path]| {
-        let mut command = user.at_home("lockattr");
+        let mut command = user.command("lockattr");
         command.env("KUBECONFIG", std::env::join_paths(files).unwrap()).env("HOME", user.file(""));
         command.env_remove("KUBERNETES_SERVICE_HOST").arg("list").output().unwrap()
     };
     for first in [&blank, &absent] {
         let output = list(&[first, complete.as_ref()]);
-        assert!(output.status.success(), "{}", text(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     let output = list(&[&absent]);
-    assert!(!output.status.success() && text(&output).contains("absent"), "{}", text(&output));
+    assert!(!output.status.success() && output_text(&output).contains("absent"), "{}", output_text(&output));
 }
 
 #[test]
 fn finds_a_plugin_in_the_working_directory() {
     let server = Server::start(Kubernetes::default()).unwrap();
-    let user = User::of(&url(&server.place, "locks", "exec: { command: ./shell, args: [-c, cat output] }"));
+    let user =
+        User::with_url(&url(&server.place, "locks", "exec: { command: ./shell, args: [-c, cat output] }"));
     std::os::unix::fs::symlink("/bin/sh", user.file("shell")).unwrap();
     std::fs::write(user.file("output"), r#"{"status": {"token": "app"}}"#).unwrap();
-    let output = user.at_home("lockattr").arg("list").output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    let output = user.command("lockattr").arg("list").output().unwrap();
+    assert!(output.status.success(), "{}", output_text(&output));
 }

@@ -10,7 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use crate::certificate::{Authority, certificate};
 use crate::servers::Server;
 use crate::servers::postgres::{Postgres, execute};
-use crate::support::{User, code, text};
+use crate::support::{User, exit_code, output_text};
 
 /// `identity` is a file with the server's certificate and key.
 fn start(identity: &Path) -> Server {
@@ -37,7 +37,7 @@ fn check(user: &User, url: &str, cases: &[(&str, &str, i32, &str)]) {
         let mut command = user.lockattr("run -n -k k -- true");
         command.env("LOCKATTR_URL", format!("{url}&{query}")).env("HOME", user.file(""));
         let output = command.envs(variable.split_once('=')).output().unwrap();
-        let (status, output) = (code(output.status), text(&output));
+        let (status, output) = (exit_code(output.status), output_text(&output));
         let is_expected = output.contains(words) && output.is_empty() == words.is_empty();
         assert!(status == expected && is_expected, "{query} {variable}: {status} {output}");
     }

@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 
 use crate::servers::Server;
 use crate::servers::redis::Redis;
-use crate::support::{User, code, eventually, runs, send_to, stop, text};
+use crate::support::{User, eventually, exit_code, is_running, output_text, signal_child, terminate};
 
-fn said(user: &User, words: &str) -> String {
+fn successful_output(user: &User, words: &str) -> String {
     let output = user.lockattr(words).output().unwrap();
-    assert!(output.status.success(), "{words}: {}", text(&output));
-    text(&output)
+    assert!(output.status.success(), "{words}: {}", output_text(&output));
+    output_text(&output)
 }
 
-fn object(user: &User, words: &str) -> Value {
-    serde_json::from_str(&said(user, words)).unwrap()
+fn json_output(user: &User, words: &str) -> Value {
+    serde_json::from_str(&successful_output(user, words)).unwrap()
 }
 
 #[test]
@@ -34,20 +34,20 @@ fn a_command_that_finds_nothing_mentions_the_fallback_store() {
 #[test]
 fn a_lock_is_listed_and_shown() {
     let user = User::new();
-    let nothing = said(&user, "list");
+    let nothing = successful_output(&user, "list");
     assert!(
         nothing.starts_with("No locks are held in sqlite:/") && nothing.contains("/locks.db.\n"),
         "{nothing}"
     );
-    assert_eq!(object(&user, "list --json"), json!([]));
-    let free = said(&user, "show k");
+    assert_eq!(json_output(&user, "list --json"), json!([]));
+    let free = successful_output(&user, "show k");
     assert!(
         free.starts_with("k is free.\nlockattr: neither --url nor LOCKATTR_URL is set; using sqlite:/"),
         "{free}"
     );
 
-    let holder = user.hold("-k report:7 --label night", "started; exec sleep 1000");
-    let shown = object(&user, "show report:7 --json");
+    let holder = user.start_holder("-k report:7 --label night", "started; exec sleep 1000");
+    let shown = json_output(&user, "show report:7 --json");
     let host = shown["holders"][0]["host"].as_str().unwrap();
     let by = json!([{ "host": host, "pid": holder.id(), "label": "night" }]);
     assert_eq!(shown["holders"], by);
@@ -55,28 +55,32 @@ fn a_lock_is_listed_and_shown() {
     let mut members: Vec<_> = shown.as_object().unwrap().keys().collect();
     members.sort();
     assert_eq!(members, ["expires_in_ms", "held_ms", "holders", "key", "permits", "state", "token"]);
-    assert_eq!(object(&user, "list --json re")[0]["token"], shown["token"]);
-    assert_eq!(object(&user, "list --json x"), json!([]));
+    assert_eq!(json_output(&user, "list --json re")[0]["token"], shown["token"]);
+    assert_eq!(json_output(&user, "list --json x"), json!([]));
 
     for words in ["list", "show report:7"] {
-        let said = said(&user, words);
+        let said = successful_output(&user, words);
         for part in ["report:7", host, &holder.id().to_string(), &shown["token"].to_string()] {
             assert!(said.contains(part), "{said}");
         }
         // Colours are only used on a terminal.
         assert!(!said.contains('\u{1b}'), "{said:?}");
     }
-    stop(holder);
+    terminate(holder);
 }
 
 #[test]
-fn a_mistyped_file_is_noticed_and_not_made() {
+fn a_missing_database_file_is_reported_and_not_created() {
     for url in ["sqlite:x.db", "quorum:sqlite:x.db sqlite:y.db sqlite:z.db"] {
-        let user = User::of(url);
+        let user = User::with_url(url);
         for words in ["list", "show k", "break k --token 1", "watch"] {
             let output = user.lockattr(words).output().unwrap();
-            assert_eq!(code(output.status), 64, "{words}: {}", text(&output));
-            assert!(text(&output).contains("database file not found: sqlite:x.db"), "{}", text(&output));
+            assert_eq!(exit_code(output.status), 64, "{words}: {}", output_text(&output));
+            assert!(
+                output_text(&output).contains("database file not found: sqlite:x.db"),
+                "{}",
+                output_text(&output)
+            );
             assert!(!user.file("x.db").exists(), "{words}");
         }
         assert!(user.lockattr("run -k k -- true").status().unwrap().success());
@@ -89,72 +93,77 @@ fn a_long_key_is_found_by_the_name_that_is_listed() {
     let user = User::new();
     let long = "x".repeat(300);
     // The holder notices the break only at its next renewal.
-    let mut holder = user.hold(&format!("-k {long} --expires 6s"), "started; exec sleep 1000");
-    let listed = object(&user, "list --json")[0].clone();
+    let mut holder = user.start_holder(&format!("-k {long} --expires 6s"), "started; exec sleep 1000");
+    let listed = json_output(&user, "list --json")[0].clone();
     let name = listed["key"].as_str().unwrap();
     assert!(name.len() < 200);
     assert_eq!(user.state(name), "held");
-    assert!(said(&user, &format!("break {name} --token {}", listed["token"])).contains("is free"));
+    assert!(
+        successful_output(&user, &format!("break {name} --token {}", listed["token"])).contains("is free")
+    );
     assert_eq!((&*user.state(name), &*user.state(&long)), ("free", "free"));
-    assert_eq!(code(holder.wait().unwrap()), 75);
+    assert_eq!(exit_code(holder.wait().unwrap()), 75);
 }
 
 #[test]
-fn a_taken_key_with_its_prefix_is_not_called_free() {
+fn a_held_key_typed_with_its_prefix_is_not_just_reported_free() {
     let user = User::new();
-    let holder = user.hold("--prefix app: -k k", "started; exec sleep 1000");
+    let holder = user.start_holder("--prefix app: -k k", "started; exec sleep 1000");
     for (words, ended) in [("show app:k", 0), ("break app:k --token 1", 64)] {
         let output = user.lockattr(&format!("{words} --prefix app:")).output().unwrap();
-        assert_eq!(code(output.status), ended, "{words}: {}", text(&output));
-        assert!(text(&output).contains("the locker's prefix"), "{}", text(&output));
+        assert_eq!(exit_code(output.status), ended, "{words}: {}", output_text(&output));
+        assert!(output_text(&output).contains("the locker's prefix"), "{}", output_text(&output));
     }
-    assert!(said(&user, "show app:k --prefix app:x").starts_with("app:k is free.\n"));
-    stop(holder);
+    assert!(successful_output(&user, "show app:k --prefix app:x").starts_with("app:k is free.\n"));
+    terminate(holder);
 
     // Only some stores have a prefix by default.
     let server = Server::start(Redis::default()).unwrap();
     for (user, expected) in [
         (user, "lockattr:k is free.\n"),
-        (User::of(&server.url()), "lockattr:k is free, but k is held; omit the locker's prefix.\n"),
+        (User::with_url(&server.url()), "lockattr:k is free, but k is held; omit the locker's prefix.\n"),
     ] {
-        let holder = user.hold("-k k", "started; exec sleep 1000");
-        assert!(said(&user, "show lockattr:k").starts_with(expected), "{expected}");
-        stop(holder);
+        let holder = user.start_holder("-k k", "started; exec sleep 1000");
+        assert!(successful_output(&user, "show lockattr:k").starts_with(expected), "{expected}");
+        terminate(holder);
     }
 }
 
 #[test]
-fn changes_are_watched() {
+fn watch_prints_each_change() {
     let user = User::new();
     let mut watch = user.lockattr("watch --json").stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut next = || serde_json::from_str::<Value>(&lines.next().unwrap().unwrap()).unwrap();
     assert_eq!(next(), json!([]));
-    let holder = user.hold("-k k", "started; exec sleep 1000");
+    let holder = user.start_holder("-k k", "started; exec sleep 1000");
     assert_eq!(next()[0]["key"], "k");
-    stop(holder);
+    terminate(holder);
     assert_eq!(next(), json!([]));
-    send_to(&watch, Signal::INT);
-    assert_eq!(code(watch.wait().unwrap()), 0);
+    signal_child(&watch, Signal::INT);
+    assert_eq!(exit_code(watch.wait().unwrap()), 0);
     assert!(lines.next().is_none());
 }
 
 #[test]
-fn watching_ends_with_its_reader_and_says_if_the_output_is_full() {
+fn watch_exits_on_a_closed_pipe_and_reports_write_errors() {
     let user = User::new();
-    let ended = user.at_home("bash").args(["-c", "lockattr watch --json | head -n1"]).output().unwrap();
-    assert_eq!(text(&ended).trim(), "[]");
+    let ended = user.command("bash").args(["-c", "lockattr watch --json | head -n1"]).output().unwrap();
+    assert_eq!(output_text(&ended).trim(), "[]");
     for words in ["list --json", "watch --json"] {
         let full = File::options().write(true).open("/dev/full").unwrap();
         let ended = user.lockattr(words).stdout(full).output().unwrap();
-        assert!(code(ended.status) == 70 && text(&ended).contains("failed to write"), "{words}: {ended:?}");
+        assert!(
+            exit_code(ended.status) == 70 && output_text(&ended).contains("failed to write"),
+            "{words}: {ended:?}"
+        );
     }
 }
 
 #[test]
-fn a_store_that_is_away_for_a_while_is_watched_on() {
+fn watch_survives_an_outage() {
     let mut server = Server::start(Redis::default()).unwrap();
-    let user = User::of(&server.url());
+    let user = User::with_url(&server.url());
     let mut watch = user.lockattr("watch --json");
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -164,18 +173,18 @@ fn a_store_that_is_away_for_a_while_is_watched_on() {
     assert!(errors.next().unwrap().starts_with("lockattr: "));
     std::thread::sleep(Duration::from_millis(2500));
     server.start_again().unwrap();
-    let holder = user.hold("-k k", "started; exec sleep 1000");
+    let holder = user.start_holder("-k k", "started; exec sleep 1000");
     assert!(lines.next().unwrap().contains(r#""key":"k""#));
-    stop(holder);
-    send_to(&watch, Signal::INT);
-    assert_eq!(code(watch.wait().unwrap()), 0);
+    terminate(holder);
+    signal_child(&watch, Signal::INT);
+    assert_eq!(exit_code(watch.wait().unwrap()), 0);
     assert_eq!(errors.next(), None);
 }
 
 #[test]
-fn nobody_reads_on_while_the_store_is_away() {
+fn watch_exits_on_a_closed_pipe_during_an_outage() {
     let mut server = Server::start(Redis::default()).unwrap();
-    let user = User::of(&server.url());
+    let user = User::with_url(&server.url());
     let mut watch = user.lockattr("watch --json");
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
@@ -184,12 +193,12 @@ fn nobody_reads_on_while_the_store_is_away() {
     let mut errors = BufReader::new(watch.stderr.take().unwrap()).lines();
     assert!(errors.next().is_some());
     drop(lines);
-    eventually("the command ends", || !runs(watch.id().try_into().unwrap()));
-    assert_eq!(code(watch.wait().unwrap()), 0);
+    eventually("the command ends", || !is_running(watch.id().try_into().unwrap()));
+    assert_eq!(exit_code(watch.wait().unwrap()), 0);
 }
 
 #[test]
-fn a_holder_that_leaves_others_or_a_minimum_hold_behind_is_watched() {
+fn watch_reports_a_released_permit_and_a_minimum_hold() {
     let user = User::new();
     let seen = File::create(user.file("seen")).unwrap();
     let watch = user.lockattr("watch --json").stdout(seen).spawn().unwrap();
@@ -200,22 +209,23 @@ fn a_holder_that_leaves_others_or_a_minimum_hold_behind_is_watched() {
             last[0]["state"] == state && last[0]["holders"].as_array().is_some_and(|by| by.len() == holders)
         });
     };
-    let [one, two] = ["one", "two"]
-        .map(|label| user.hold(&format!("-k k --permits 2 --label {label}"), "started; exec sleep 1000"));
+    let [one, two] = ["one", "two"].map(|label| {
+        user.start_holder(&format!("-k k --permits 2 --label {label}"), "started; exec sleep 1000")
+    });
     shows("shared", 2);
-    stop(two);
+    terminate(two);
     shows("shared", 1);
-    stop(one);
-    let holder = user.hold("-k k --min-hold 1h", "started; exec sleep 1000");
+    terminate(one);
+    let holder = user.start_holder("-k k --min-hold 1h", "started; exec sleep 1000");
     shows("held", 1);
-    stop(holder);
+    terminate(holder);
     shows("kept", 0);
-    stop(watch);
+    terminate(watch);
 }
 
 #[test]
-fn the_doctor_says_what_locks_are_worth() {
-    let file = object(&User::new(), "doctor --json");
+fn doctor_reports_the_guarantee_level() {
+    let file = json_output(&User::new(), "doctor --json");
     assert_eq!((&file["store"], &file["level"]), (&"sqlite".into(), &"P2".into()), "{file}");
     let mut members: Vec<_> = file.as_object().unwrap().keys().collect();
     members.sort();
@@ -229,22 +239,22 @@ fn the_doctor_says_what_locks_are_worth() {
 
     // A cache that may evict locks.
     let server = Server::start(Redis::evicting()).unwrap();
-    let output = User::of(&server.url()).lockattr("doctor").output().unwrap();
-    assert_eq!(code(output.status), 1, "{}", text(&output));
-    assert!(text(&output).contains("allkeys"), "{}", text(&output));
+    let output = User::with_url(&server.url()).lockattr("doctor").output().unwrap();
+    assert_eq!(exit_code(output.status), 1, "{}", output_text(&output));
+    assert!(output_text(&output).contains("allkeys"), "{}", output_text(&output));
 }
 
 #[test]
-fn pages_and_statements_are_printed() {
+fn completions_man_pages_and_ddl_are_printed() {
     let user = User::new();
-    assert!(said(&user, "completions bash").contains("--once-per"));
-    assert!(said(&user, "man").starts_with(".ie"));
-    let page = said(&user, "man run");
+    assert!(successful_output(&user, "completions bash").contains("--once-per"));
+    assert!(successful_output(&user, "man").starts_with(".ie"));
+    let page = successful_output(&user, "man run");
     assert!(page.contains("kill\\-after"));
     let synopsis = page.lines().skip_while(|line| *line != ".SH SYNOPSIS").nth(1).unwrap();
     assert_eq!(synopsis, r"\fBlockattr run\fR [OPTIONS] \-\-key <KEY> [\-\- <COMMAND>...]");
-    assert!(said(&user, "migrate").contains("needs no migration"));
-    assert!(said(&user, "--version").starts_with("lockattr "));
+    assert!(successful_output(&user, "migrate").contains("needs no migration"));
+    assert!(successful_output(&user, "--version").starts_with("lockattr "));
     for (url, table) in [
         #[cfg(feature = "postgres")]
         ("postgres://nowhere/x?lockattr_table=locks.jobs", r#""locks"."jobs""#),
@@ -256,23 +266,23 @@ fn pages_and_statements_are_printed() {
         #[cfg(feature = "mysql")]
         ("mysql://ann:secret@/x?socket=/cloudsql/p:r:i&lockattr_table=locks.jobs", "`locks`.`jobs`"),
     ] {
-        let ddl = said(&user, &format!("migrate --print --url {url}"));
+        let ddl = successful_output(&user, &format!("migrate --print --url {url}"));
         assert!(ddl.starts_with(&format!("create table if not exists {table} (")), "{ddl}");
     }
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-fn a_missing_table_is_made_on_request() {
+fn migrate_creates_a_missing_table() {
     let server = Server::start(crate::servers::postgres::Postgres::with(&["fsync=off"])).unwrap();
-    let user = User::of(&server.url());
+    let user = User::with_url(&server.url());
     let run = || user.lockattr("run -k k -- true").output().unwrap();
     let rejected = run();
-    assert_eq!(code(rejected.status), 69, "{}", text(&rejected));
-    assert!(text(&rejected).contains("Run `lockattr migrate`"), "{}", text(&rejected));
+    assert_eq!(exit_code(rejected.status), 69, "{}", output_text(&rejected));
+    assert!(output_text(&rejected).contains("Run `lockattr migrate`"), "{}", output_text(&rejected));
     for _ in 0..2 {
-        assert!(said(&user, "migrate").starts_with("The lock table is ready in postgres"));
+        assert!(successful_output(&user, "migrate").starts_with("The lock table is ready in postgres"));
     }
     let done = run();
-    assert_eq!(code(done.status), 0, "{}", text(&done));
+    assert_eq!(exit_code(done.status), 0, "{}", output_text(&done));
 }

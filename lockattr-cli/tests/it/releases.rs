@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use crate::support::{User, code, stop, text};
+use crate::support::{User, exit_code, output_text, terminate};
 
 /// A shell command, its exit code, and the fields of the JSON on its last line as `path:type`.
 type Row = (&'static str, i32, &'static str);
 
-const RECORD: &str = "key:string state:string holders/0/host:string holders/0/pid:number holders/0/label:string \
+const RECORD_FIELDS: &str = "key:string state:string holders/0/host:string holders/0/pid:number holders/0/label:string \
                       permits:null held_ms:number expires_in_ms:number token:number";
 
 /// The first release with a CLI. The key `held` is held.
@@ -48,8 +48,8 @@ const V0_1_1: &[Row] = &[
         1,
         "holder/host:string holder/pid:number holder/label:string message:string held_ms:null signal:null",
     ),
-    ("lockattr show held --json", 0, RECORD),
-    ("lockattr list he --json | sed 's/^.//; s/.$//'", 0, RECORD),
+    ("lockattr show held --json", 0, RECORD_FIELDS),
+    ("lockattr list he --json | sed 's/^.//; s/.$//'", 0, RECORD_FIELDS),
     ("lockattr list && lockattr show held && lockattr watch --help && lockattr migrate --help", 0, ""),
     (
         "lockattr run -k b -c 'lockattr --json break b --token $LOCKATTR_TOKEN >out' 2>/dev/null; cat out",
@@ -114,30 +114,30 @@ fn type_of(value: Option<&Value>) -> &'static str {
 
 fn assert_still_works(rows: &[Row]) {
     let user = User::new();
-    let holder = user.hold("-k held", "started; exec sleep 1000");
+    let holder = user.start_holder("-k held", "started; exec sleep 1000");
     for &(command, expected, fields) in rows {
-        let output = user.at_home("sh").args(["-c", &format!("exec 2>&1; {command}")]).output().unwrap();
-        let printed = text(&output);
-        assert_eq!(code(output.status), expected, "{command}: {printed}");
+        let output = user.command("sh").args(["-c", &format!("exec 2>&1; {command}")]).output().unwrap();
+        let printed = output_text(&output);
+        assert_eq!(exit_code(output.status), expected, "{command}: {printed}");
         for (path, expected) in fields.split_whitespace().map(|field| field.split_once(':').unwrap()) {
             let json: Value = serde_json::from_str(printed.lines().last().unwrap()).expect(command);
             assert_eq!(type_of(json.pointer(&format!("/{path}"))), expected, "{path} of `{command}`: {json}");
         }
     }
-    stop(holder);
+    terminate(holder);
 }
 
 #[test]
-fn v0_1_1() {
+fn v0_1_1_commands_still_work() {
     assert_still_works(V0_1_1);
 }
 
 #[test]
-fn v0_1_2() {
+fn v0_1_2_commands_still_work() {
     assert_still_works(V0_1_2);
 }
 
 #[test]
-fn v0_1_3() {
+fn v0_1_3_commands_still_work() {
     assert_still_works(V0_1_3);
 }

@@ -9,17 +9,17 @@ use rustix::process::Signal;
 use crate::servers::Server;
 use crate::servers::clock::{Clock, preload};
 use crate::servers::redis::Redis;
-use crate::support::{User, code, eventually, send_to, text};
+use crate::support::{User, eventually, exit_code, output_text, signal_child};
 
-const JOB: &str = "-k job --once-per 366d --rerun-failed";
+const JOB_OPTIONS: &str = "-k job --once-per 366d --rerun-failed";
 
-fn runs(user: &User) -> usize {
+fn run_count(user: &User) -> usize {
     fs::read_to_string(user.file("runs")).unwrap_or_default().lines().count()
 }
 
-fn ended(command: &mut Command) -> (i32, String) {
+fn code_and_output(command: &mut Command) -> (i32, String) {
     let output = command.output().unwrap();
-    (code(output.status), text(&output))
+    (exit_code(output.status), output_text(&output))
 }
 
 /// Sets the fake clock, which commands wrapped in `preload` read, to `time`.
@@ -31,7 +31,7 @@ fn set_clock(user: &User, time: &str) {
 }
 
 /// Starts the job on three hosts at each of `times`, and returns the number of runs for each time.
-fn runs_at(schedule: &str, times: &[&str]) -> Vec<usize> {
+fn run_counts_at(schedule: &str, times: &[&str]) -> Vec<usize> {
     let user = User::new();
     let start = || {
         let mut command = user.lockattr("run -k job -E 0 --time-zone Europe/Helsinki -c");
@@ -39,11 +39,11 @@ fn runs_at(schedule: &str, times: &[&str]) -> Vec<usize> {
     };
     let count = |time: &&str| {
         set_clock(&user, time);
-        let before = runs(&user);
+        let before = run_count(&user);
         for mut host in [start(), start(), start()] {
             assert!(host.wait().unwrap().success());
         }
-        runs(&user) - before
+        run_count(&user) - before
     };
     times.iter().map(count).collect()
 }
@@ -53,18 +53,18 @@ fn a_nightly_job_runs_once_across_both_clock_changes() {
     // The first two are on the same day in UTC.
     let spring =
         ["2027-03-28T00:30:00Z", "2027-03-28T23:29:50Z", "2027-03-28T23:30:10Z", "2027-03-29T23:30:00Z"];
-    assert_eq!(runs_at("30 2 * * *", &spring), [1, 1, 0, 1]);
+    assert_eq!(run_counts_at("30 2 * * *", &spring), [1, 1, 0, 1]);
     let skipped = ["2027-03-27T01:30:00Z", "2027-03-28T01:00:00Z", "2027-03-28T01:30:00Z"];
-    assert_eq!(runs_at("30 3 * * *", &skipped), [1, 1, 0]);
+    assert_eq!(run_counts_at("30 3 * * *", &skipped), [1, 1, 0]);
     let repeated = ["2027-10-31T00:30:00Z", "2027-10-31T01:30:00Z", "2027-11-01T01:30:00Z"];
-    assert_eq!(runs_at("0 30 3 * * *", &repeated), [1, 0, 1]);
+    assert_eq!(run_counts_at("0 30 3 * * *", &repeated), [1, 0, 1]);
 }
 
 #[test]
 fn a_monthly_job_runs_once_in_each_month_of_a_leap_year() {
     let times =
         ["2028-01-31T22:00:00Z", "2028-02-28T22:00:00Z", "2028-02-29T22:00:00Z", "2028-03-31T21:00:00Z"];
-    assert_eq!(runs_at("@monthly", &times), [1, 0, 1, 1]);
+    assert_eq!(run_counts_at("@monthly", &times), [1, 0, 1, 1]);
 }
 
 #[test]
@@ -72,8 +72,8 @@ fn the_time_zone_defaults_to_the_systems_and_a_wait_ends_with_the_interval() {
     let user = User::new();
     set_clock(&user, "2027-06-01T12:00:00Z");
     let job = || {
-        let mut command = user.shell("-k job --once-per @daily -w forever", "true");
-        ended(preload(command.env("TZ", "Asia/Tokyo"), &user.file("")))
+        let mut command = user.run_script("-k job --once-per @daily -w forever", "true");
+        code_and_output(preload(command.env("TZ", "Asia/Tokyo"), &user.file("")))
     };
     assert_eq!(job().0, 0);
     let (code, text) = job();
@@ -84,8 +84,8 @@ fn the_time_zone_defaults_to_the_systems_and_a_wait_ends_with_the_interval() {
 fn a_duration_warns_near_a_boundary_and_for_months() {
     let user = User::new();
     let job = |length: &str| {
-        ended(preload(
-            &mut user.shell(&format!("-k job -n -E 0 --once-per {length}"), "true"),
+        code_and_output(preload(
+            &mut user.run_script(&format!("-k job -n -E 0 --once-per {length}"), "true"),
             &user.file(""),
         ))
     };
@@ -108,33 +108,39 @@ fn misuse_is_rejected_before_the_store_is_opened() {
         (&["--once-per", "1d", "--time-zone", "UTC"], "requires a schedule"),
         (&["--rerun-failed"], "--once-per"),
     ] {
-        let (code, text) = ended(user.shell("-k job", "true").args(options));
+        let (code, text) = code_and_output(user.run_script("-k job", "true").args(options));
         assert!(code == 64 && text.contains(expected), "{text}");
     }
     assert!(!user.file("lockattr").exists());
 }
 
-fn standby(user: &User) -> Child {
-    user.shell(&format!("{JOB} -w 40s -E 0"), "echo >> runs").stderr(Stdio::null()).spawn().unwrap()
+fn spawn_standby(user: &User) -> Child {
+    user.run_script(&format!("{JOB_OPTIONS} -w 40s -E 0"), "echo >> runs")
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap()
 }
 
 #[test]
 fn one_standby_takes_over_after_a_failure_or_a_kill() {
     for signal in [Signal::TERM, Signal::KILL] {
         let server = Server::start(Redis::default()).unwrap();
-        for user in [User::new(), User::of(&server.url())] {
-            assert_eq!(ended(&mut user.shell(&format!("{JOB} --min-hold 1h"), "exit 3")).0, 3);
-            let mut primary = user.hold(
-                &format!("{JOB} -n --expires 3s"),
+        for user in [User::new(), User::with_url(&server.url())] {
+            assert_eq!(
+                code_and_output(&mut user.run_script(&format!("{JOB_OPTIONS} --min-hold 1h"), "exit 3")).0,
+                3
+            );
+            let mut primary = user.start_holder(
+                &format!("{JOB_OPTIONS} -n --expires 3s"),
                 "trap 'exit 0' TERM; started; while :; do sleep 0.1; done",
             );
-            let standbys = [standby(&user), standby(&user), standby(&user)];
-            send_to(&primary, signal);
+            let standbys = [spawn_standby(&user), spawn_standby(&user), spawn_standby(&user)];
+            signal_child(&primary, signal);
             primary.wait().unwrap();
             for mut standby in standbys {
                 assert!(standby.wait().unwrap().success());
             }
-            assert_eq!(runs(&user), 1);
+            assert_eq!(run_count(&user), 1);
         }
     }
 }
@@ -142,46 +148,48 @@ fn one_standby_takes_over_after_a_failure_or_a_kill() {
 #[test]
 fn a_run_that_an_outage_stops_is_repeated() {
     let mut server = Server::start(Redis::durable()).unwrap();
-    let user = User::of(&server.url());
-    let mut primary = user.hold(&format!("{JOB} --expires 3s"), "started; exec sleep 1000");
+    let user = User::with_url(&server.url());
+    let mut primary = user.start_holder(&format!("{JOB_OPTIONS} --expires 3s"), "started; exec sleep 1000");
     server.kill().unwrap();
-    assert_eq!(code(primary.wait().unwrap()), 75);
+    assert_eq!(exit_code(primary.wait().unwrap()), 75);
     server.start_again().unwrap();
     for _ in 0..2 {
-        assert!(standby(&user).wait().unwrap().success());
+        assert!(spawn_standby(&user).wait().unwrap().success());
     }
-    assert_eq!(runs(&user), 1);
+    assert_eq!(run_count(&user), 1);
 }
 
 #[test]
 fn a_success_after_a_loss_is_recorded_if_nobody_has_taken_over() {
     let user = User::new();
     let script = "started; until [ -e done ]; do sleep 0.1; done";
-    let mut primary = user.hold(&format!("{JOB} --expires 1s --on-lost warn"), script);
-    send_to(&primary, Signal::STOP);
+    let mut primary = user.start_holder(&format!("{JOB_OPTIONS} --expires 1s --on-lost warn"), script);
+    signal_child(&primary, Signal::STOP);
     eventually("the lease expires", || user.state("job") != "held");
     fs::write(user.file("done"), "").unwrap();
-    send_to(&primary, Signal::CONT);
-    assert_eq!(code(primary.wait().unwrap()), 75);
-    assert!(standby(&user).wait().unwrap().success());
-    assert_eq!(runs(&user), 0);
+    signal_child(&primary, Signal::CONT);
+    assert_eq!(exit_code(primary.wait().unwrap()), 75);
+    assert!(spawn_standby(&user).wait().unwrap().success());
+    assert_eq!(run_count(&user), 0);
 }
 
 #[test]
 fn a_duplicate_does_not_wait_out_the_minimum_hold_of_a_success() {
     let user = User::new();
-    let deliver = |script| ended(&mut user.shell("-k hook --min-hold 24h --rerun-failed -w 1h", script)).0;
+    let deliver = |script| {
+        code_and_output(&mut user.run_script("-k hook --min-hold 24h --rerun-failed -w 1h", script)).0
+    };
     assert_eq!(["exit 3", "true", "exit 4"].map(deliver), [3, 0, 1]);
 }
 
 #[test]
 fn breaking_a_run_leaves_its_window_used() {
     let user = User::new();
-    let mut primary = user.hold(&format!("{JOB} --expires 3s"), "started; exec sleep 1000");
+    let mut primary = user.start_holder(&format!("{JOB_OPTIONS} --expires 3s"), "started; exec sleep 1000");
     let token = user.show("job")["token"].to_string();
-    assert_eq!(ended(user.lockattr("break job --token").arg(token.trim_matches('"'))).0, 0);
-    assert_eq!(code(primary.wait().unwrap()), 75);
+    assert_eq!(code_and_output(user.lockattr("break job --token").arg(token.trim_matches('"'))).0, 0);
+    assert_eq!(exit_code(primary.wait().unwrap()), 75);
     eventually("the key is free", || user.state("job") == "free");
-    assert!(standby(&user).wait().unwrap().success());
-    assert_eq!(runs(&user), 0);
+    assert!(spawn_standby(&user).wait().unwrap().success());
+    assert_eq!(run_count(&user), 0);
 }

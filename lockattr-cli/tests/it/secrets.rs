@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::servers::Server;
 use crate::servers::redis::Redis;
-use crate::support::{User, code, runs, text};
+use crate::support::{User, exit_code, is_running, output_text};
 
 const PASSWORD: &str = "hunter2";
 
@@ -17,7 +17,7 @@ fn process_list() -> String {
 }
 
 #[test]
-fn a_password_is_seen_nowhere() {
+fn a_password_appears_in_no_output_or_process_list() {
     let server = Server::start(Redis::with(&["--requirepass", PASSWORD])).unwrap();
     let address = server.place.address();
     let url = format!("redis://:{PASSWORD}@{address}");
@@ -35,7 +35,7 @@ fn a_password_is_seen_nowhere() {
             "echo $$ > pid; while ! [ -e go ]; do sleep 0.01; done",
         ]);
         let running = run.stderr(std::process::Stdio::piped()).spawn().unwrap();
-        assert!(runs(user.number("pid")));
+        assert!(is_running(user.wait_for_number("pid")));
         let list = process_list();
         assert!(list.contains("run -v -k k"), "{list}");
         // The Redis server has the password in its own arguments.
@@ -44,8 +44,8 @@ fn a_password_is_seen_nowhere() {
         assert!(shown.is_empty(), "{shown:?}");
         fs::write(user.file("go"), "").unwrap();
         let output = running.wait_with_output().unwrap();
-        assert_eq!(code(output.status), 0, "{}", text(&output));
-        assert!(!text(&output).contains(PASSWORD), "{}", text(&output));
+        assert_eq!(exit_code(output.status), 0, "{}", output_text(&output));
+        assert!(!output_text(&output).contains(PASSWORD), "{}", output_text(&output));
         fs::remove_file(user.file("go")).unwrap();
         fs::remove_file(user.file("pid")).unwrap();
     }
@@ -65,11 +65,11 @@ fn a_password_is_seen_nowhere() {
         (&format!("mongodb+x://{PASSWORD}@{address}"), "list"),
     ] {
         for output in [
-            User::of(url).lockattr(words).output().unwrap(),
+            User::with_url(url).lockattr(words).output().unwrap(),
             // The URL as a misplaced argument.
             user.lockattr(words).arg(url).output().unwrap(),
         ] {
-            assert!(!text(&output).contains(PASSWORD), "{words}: {}", text(&output));
+            assert!(!output_text(&output).contains(PASSWORD), "{words}: {}", output_text(&output));
         }
     }
 }

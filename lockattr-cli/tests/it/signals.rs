@@ -10,113 +10,113 @@ use rustix::process::Signal;
 
 use crate::servers::Server;
 use crate::servers::redis::Redis;
-use crate::support::{User, code, eventually, runs, send, send_to};
+use crate::support::{User, eventually, exit_code, is_running, signal_child, signal_pid};
 
 /// Shorter than any wait in these tests, but long enough for a busy machine.
-const SOON: Duration = Duration::from_secs(15);
+const MAX_EXIT_TIME: Duration = Duration::from_secs(15);
 
 /// Sends the signal and returns the exit code.
-fn end(mut child: Child, signal: Signal) -> i32 {
+fn signal_and_wait(mut child: Child, signal: Signal) -> i32 {
     let started = Instant::now();
-    send_to(&child, signal);
-    let code = code(child.wait().unwrap());
-    assert!(started.elapsed() < SOON, "it took {:?}", started.elapsed());
+    signal_child(&child, signal);
+    let code = exit_code(child.wait().unwrap());
+    assert!(started.elapsed() < MAX_EXIT_TIME, "it took {:?}", started.elapsed());
     code
 }
 
 #[test]
-fn while_it_connects() {
+fn a_signal_interrupts_connecting() {
     // This server accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let user = User::of(&format!("redis://{}", silent.local_addr().unwrap()));
+    let user = User::with_url(&format!("redis://{}", silent.local_addr().unwrap()));
     let child = user.lockattr("run -k k -w forever -- true").spawn().unwrap();
     let _silence = silent.accept().unwrap();
-    assert_eq!(end(child, Signal::TERM), 143);
+    assert_eq!(signal_and_wait(child, Signal::TERM), 143);
 }
 
 #[test]
-fn while_it_waits() {
+fn a_signal_interrupts_the_wait() {
     let user = User::new();
-    let holder = user.hold("-k k", "started; exec sleep 1000");
+    let holder = user.start_holder("-k k", "started; exec sleep 1000");
     for (signal, expected) in
         [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 129), (Signal::QUIT, 131)]
     {
         let mut waiter =
-            user.shell("-k k -w forever", "echo ran > ran").stderr(Stdio::piped()).spawn().unwrap();
+            user.run_script("-k k -w forever", "echo ran > ran").stderr(Stdio::piped()).spawn().unwrap();
         // It prints a progress message after waiting for a second.
         waiter.stderr.as_mut().unwrap().read_exact(&mut [0; 10]).unwrap();
-        assert_eq!(end(waiter, signal), expected);
+        assert_eq!(signal_and_wait(waiter, signal), expected);
     }
-    end(holder, Signal::TERM);
+    signal_and_wait(holder, Signal::TERM);
     // The interrupted waiters left nothing that blocks the key.
     assert!(user.lockattr("run -n -k k -- true").status().unwrap().success());
     assert!(!user.file("ran").exists());
 }
 
 #[test]
-fn while_the_command_runs() {
+fn signals_are_forwarded_to_the_command() {
     let user = User::new();
-    assert_eq!(end(user.hold("-k k", "started; exec sleep 1000"), Signal::TERM), 143);
+    assert_eq!(signal_and_wait(user.start_holder("-k k", "started; exec sleep 1000"), Signal::TERM), 143);
     let trap =
         "trap 'exit 5' TERM HUP; trap 'echo heard > heard' USR1; started; while :; do sleep 0.01; done";
-    let running = user.hold("-k k", trap);
-    send_to(&running, Signal::USR1);
+    let running = user.start_holder("-k k", trap);
+    signal_child(&running, Signal::USR1);
     eventually("the command hears it", || user.file("heard").exists());
     assert_eq!(user.state("k"), "held");
-    assert_eq!(end(running, Signal::HUP), 5);
+    assert_eq!(signal_and_wait(running, Signal::HUP), 5);
     assert_eq!(user.state("k"), "free");
 }
 
 #[test]
-fn while_the_lock_is_given_back() {
+fn a_signal_does_not_interrupt_the_release() {
     let server = Server::start(Redis::default()).unwrap();
-    let user = User::of(&server.url());
-    let mut running = user.hold("-k k", "started; while ! [ -e go ]; do sleep 0.01; done; exit 3");
+    let user = User::with_url(&server.url());
+    let mut running = user.start_holder("-k k", "started; while ! [ -e go ]; do sleep 0.01; done; exit 3");
     server.pause().unwrap();
-    let command = user.number("pid");
+    let command = user.wait_for_number("pid");
     fs::write(user.file("go"), "").unwrap();
-    eventually("the command ends", || !runs(command));
-    send_to(&running, Signal::TERM);
+    eventually("the command ends", || !is_running(command));
+    signal_child(&running, Signal::TERM);
     server.resume().unwrap();
-    assert_eq!(code(running.wait().unwrap()), 3);
+    assert_eq!(exit_code(running.wait().unwrap()), 3);
     assert_eq!(user.state("k"), "free");
 }
 
 #[test]
-fn what_was_ignored_stays_ignored() {
+fn ignored_signals_stay_ignored() {
     let user = User::new();
-    let mut shell = user.at_home("sh");
+    let mut shell = user.command("sh");
     shell.args([
         "-c",
         "trap '' HUP; exec lockattr run -k k -c 'kill -HUP $$; kill -HUP $PPID; sleep 0.2; exit 4'",
     ]);
-    assert_eq!(code(shell.status().unwrap()), 4);
+    assert_eq!(exit_code(shell.status().unwrap()), 4);
     // The exception is SIGCHLD, which is needed to get the child's exit status.
-    let mut shell = user.at_home("bash");
+    let mut shell = user.command("bash");
     shell.args(["-c", "trap '' CHLD; exec lockattr run -k k -c 'exit 4'"]);
-    assert_eq!(code(shell.status().unwrap()), 4);
+    assert_eq!(exit_code(shell.status().unwrap()), 4);
 }
 
 /// The process IDs of the command and of its child.
-fn family(user: &User) -> [i32; 2] {
+fn command_and_child_pids(user: &User) -> [i32; 2] {
     eventually("both have started", || user.file("inner").exists());
-    [user.number("pid"), user.number("inner")]
+    [user.wait_for_number("pid"), user.wait_for_number("inner")]
 }
 
-const FAMILY: &str = "started; sh -c 'echo $$ > made; mv made inner; exec sleep 1000' & wait";
+const SCRIPT_WITH_CHILD: &str = "started; sh -c 'echo $$ > made; mv made inner; exec sleep 1000' & wait";
 
 #[test]
-fn a_killed_run_takes_all_with_it_and_frees_the_lock_with_its_lease() {
+fn killing_a_run_kills_its_job_and_the_lock_expires() {
     let user = User::new();
-    let running = user.hold("-k k --expires 2", FAMILY);
-    let family = family(&user);
-    assert_eq!(end(running, Signal::KILL), 137);
-    eventually("all of them end", || !family.into_iter().any(runs));
+    let running = user.start_holder("-k k --expires 2", SCRIPT_WITH_CHILD);
+    let family = command_and_child_pids(&user);
+    assert_eq!(signal_and_wait(running, Signal::KILL), 137);
+    eventually("all of them end", || !family.into_iter().any(is_running));
     assert!(user.lockattr("run -k k -w 60 -- true").status().unwrap().success());
 }
 
 /// The watchdog's process ID. It is the run's only child apart from the command.
-fn watchdog(run: &Child, command: i32) -> i32 {
+fn watchdog_pid(run: &Child, command: i32) -> i32 {
     let parent = run.id().to_string();
     let is_child = |pid: &i32| {
         let status = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -128,11 +128,11 @@ fn watchdog(run: &Child, command: i32) -> i32 {
 }
 
 #[test]
-fn what_ends_the_run_leaves_its_watchdog() {
+fn the_watchdog_survives_signals_aimed_at_the_run() {
     let user = User::new();
-    let running = user.hold("-k k", FAMILY);
-    let family = family(&user);
-    let watchdog = watchdog(&running, family[0]);
+    let running = user.start_holder("-k k", SCRIPT_WITH_CHILD);
+    let family = command_and_child_pids(&user);
+    let watchdog = watchdog_pid(&running, family[0]);
     // `pkill lockattr` matches `comm`, and with `-f`, `cmdline`.
     for name in ["comm", "cmdline"] {
         let name = format!("/proc/{watchdog}/{name}");
@@ -140,48 +140,48 @@ fn what_ends_the_run_leaves_its_watchdog() {
     }
     // systemd sends such signals to all processes of a service.
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
-        send(watchdog, signal);
+        signal_pid(watchdog, signal);
     }
-    assert_eq!(end(running, Signal::KILL), 137);
-    eventually("all of them end", || !family.into_iter().chain([watchdog]).any(runs));
+    assert_eq!(signal_and_wait(running, Signal::KILL), 137);
+    eventually("all of them end", || !family.into_iter().chain([watchdog]).any(is_running));
 }
 
 #[test]
-fn a_killed_command_ends_the_run_and_what_it_left() {
+fn killing_the_command_ends_the_run_and_its_background_processes() {
     let user = User::new();
-    let mut running = user.hold("-k k --kill-after 0.1", FAMILY);
-    let [command, inner] = family(&user);
-    send(command, Signal::KILL);
-    assert_eq!(code(running.wait().unwrap()), 137);
-    assert!(!runs(inner));
+    let mut running = user.start_holder("-k k --kill-after 0.1", SCRIPT_WITH_CHILD);
+    let [command, inner] = command_and_child_pids(&user);
+    signal_pid(command, Signal::KILL);
+    assert_eq!(exit_code(running.wait().unwrap()), 137);
+    assert!(!is_running(inner));
     assert_eq!(user.state("k"), "free");
 }
 
 #[test]
-fn what_ends_soon_after_the_command_is_let_be() {
+fn a_short_lived_background_process_may_finish() {
     let user = User::new();
     let text = "(sleep 0.3; echo written > late) & exit 0";
-    let output = user.shell("-k k", text).output().unwrap();
-    assert_eq!((code(output.status), &*output.stderr), (0, &b""[..]));
+    let output = user.run_script("-k k", text).output().unwrap();
+    assert_eq!((exit_code(output.status), &*output.stderr), (0, &b""[..]));
     assert!(user.file("late").exists());
 }
 
 #[test]
-fn what_stays_behind_is_stopped_unless_it_has_a_session_of_its_own() {
+fn background_processes_are_terminated_unless_they_use_setsid() {
     let user = User::new();
     let text = "sleep 1000 & echo $! > in; setsid sleep 1000 & echo $! > out; sleep 0.1; exit 0";
-    let mut run = user.shell("-k k --kill-after 0.2", text);
+    let mut run = user.run_script("-k k --kill-after 0.2", text);
     let run = run.stdout(Stdio::null()).stderr(fs::File::create(user.file("said")).unwrap());
-    assert_eq!(code(run.status().unwrap()), 0);
-    assert!(!runs(user.number("in")) && runs(user.number("out")));
+    assert_eq!(exit_code(run.status().unwrap()), 0);
+    assert!(!is_running(user.wait_for_number("in")) && is_running(user.wait_for_number("out")));
     assert!(fs::read_to_string(user.file("said")).unwrap().contains("`setsid`"));
-    send(user.number("out"), Signal::KILL);
+    signal_pid(user.wait_for_number("out"), Signal::KILL);
 }
 
 #[test]
-fn what_stays_behind_has_a_third_of_the_lease_at_most() {
+fn the_grace_period_is_capped_at_a_third_of_the_lease() {
     let user = User::new();
-    let mut run = user.shell("-k k --expires 3 --kill-after 1h", "sleep 1000 & exit 0").spawn().unwrap();
-    eventually("the run ends", || !runs(run.id().try_into().unwrap()));
-    assert_eq!(code(run.wait().unwrap()), 0);
+    let mut run = user.run_script("-k k --expires 3 --kill-after 1h", "sleep 1000 & exit 0").spawn().unwrap();
+    eventually("the run ends", || !is_running(run.id().try_into().unwrap()));
+    assert_eq!(exit_code(run.wait().unwrap()), 0);
 }

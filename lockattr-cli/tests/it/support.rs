@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// Far longer than any step takes, but shorter than the test's timeout, whose failure would not name the step.
-const PATIENCE: Duration = Duration::from_secs(45);
+const EVENTUALLY_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_lockattr");
 
@@ -28,7 +28,7 @@ impl User {
     }
 
     /// A user with `LOCKATTR_URL` set to `url`.
-    pub(crate) fn of(url: &str) -> Self {
+    pub(crate) fn with_url(url: &str) -> Self {
         Self { url: Some(url.to_owned()), ..Self::new() }
     }
 
@@ -37,7 +37,7 @@ impl User {
         self.home.path().join(name)
     }
 
-    pub(crate) fn at_home(&self, program: impl AsRef<OsStr>) -> Command {
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in
             std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LOCKATTR_"))
@@ -59,13 +59,13 @@ impl User {
 
     /// Builds a `lockattr` command from whitespace-separated arguments.
     pub(crate) fn lockattr(&self, args: &str) -> Command {
-        let mut command = self.at_home(BINARY);
+        let mut command = self.command(BINARY);
         command.args(args.split_whitespace());
         command
     }
 
     /// Builds a `lockattr run` command with these arguments and a shell script.
-    pub(crate) fn shell(&self, args: &str, script: &str) -> Command {
+    pub(crate) fn run_script(&self, args: &str, script: &str) -> Command {
         let mut command = self.lockattr(&format!("run {args}"));
         command.args(["-c", script]);
         command
@@ -74,7 +74,7 @@ impl User {
     /// The output of `show --json`.
     pub(crate) fn show(&self, key: &str) -> Value {
         let output = self.lockattr("show --json").arg(key).output().unwrap();
-        assert!(output.status.success(), "{}", text(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
@@ -83,16 +83,16 @@ impl User {
     }
 
     /// Starts a holder, and waits until its script calls `started`, which writes its process ID to the file `pid`.
-    pub(crate) fn hold(&self, args: &str, script: &str) -> Child {
+    pub(crate) fn start_holder(&self, args: &str, script: &str) -> Child {
         fs::remove_file(self.file("pid")).ok();
         let script = format!("started() {{ echo $$ > new; mv new pid; }}; {script}");
-        let child = self.shell(args, &script).stderr(Stdio::piped()).spawn().unwrap();
+        let child = self.run_script(args, &script).stderr(Stdio::piped()).spawn().unwrap();
         eventually("the command starts", || self.file("pid").exists());
         child
     }
 
     /// Waits until a command has written a number to the file, and returns it.
-    pub(crate) fn number(&self, name: &str) -> i32 {
+    pub(crate) fn wait_for_number(&self, name: &str) -> i32 {
         let read = || fs::read_to_string(self.file(name)).ok()?.trim().parse().ok();
         eventually(&format!("there is a number in {name}"), || read().is_some());
         read().unwrap()
@@ -111,47 +111,47 @@ fn reset_signals() -> std::io::Result<()> {
 }
 
 /// The exit code as a shell reports it.
-pub(crate) fn code(status: ExitStatus) -> i32 {
+pub(crate) fn exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap())
 }
 
 /// Stdout followed by stderr.
-pub(crate) fn text(output: &Output) -> String {
+pub(crate) fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-pub(crate) fn send(pid: i32, signal: Signal) {
+pub(crate) fn signal_pid(pid: i32, signal: Signal) {
     kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
 }
 
-pub(crate) fn send_to(child: &Child, signal: Signal) {
-    send(child.id().try_into().unwrap(), signal);
+pub(crate) fn signal_child(child: &Child, signal: Signal) {
+    signal_pid(child.id().try_into().unwrap(), signal);
 }
 
 /// Terminates a run, which releases its lock.
-pub(crate) fn stop(mut child: Child) {
-    send_to(&child, Signal::TERM);
+pub(crate) fn terminate(mut child: Child) {
+    signal_child(&child, Signal::TERM);
     child.wait().unwrap();
 }
 
 /// The letter of the process's state (`proc_pid_stat(5)`); `None` if there is no such process.
-fn state(pid: i32) -> Option<char> {
+fn process_state(pid: i32) -> Option<char> {
     fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.chars().next()
 }
 
 /// Whether the process exists and is not a zombie.
-pub(crate) fn runs(pid: i32) -> bool {
-    !matches!(state(pid), None | Some('Z' | 'X'))
+pub(crate) fn is_running(pid: i32) -> bool {
+    !matches!(process_state(pid), None | Some('Z' | 'X'))
 }
 
 pub(crate) fn is_stopped(pid: i32) -> bool {
-    state(pid) == Some('T')
+    process_state(pid) == Some('T')
 }
 
 pub(crate) fn eventually(what: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < PATIENCE, "it does not come to this: {what}");
+        assert!(started.elapsed() < EVENTUALLY_TIMEOUT, "it does not come to this: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

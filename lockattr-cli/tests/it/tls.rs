@@ -3,11 +3,11 @@
 
 use crate::certificate::Authority;
 use crate::servers::{self, Server, free_port};
-use crate::support::{User, code, text};
+use crate::support::{User, exit_code, output_text};
 
 fn run(url: &str) -> (i32, String) {
-    let output = User::of(url).lockattr("run -k k --wait 30 -- true").output().unwrap();
-    (code(output.status), text(&output))
+    let output = User::with_url(url).lockattr("run -k k --wait 30 -- true").output().unwrap();
+    (exit_code(output.status), output_text(&output))
 }
 
 #[cfg(feature = "redis")]

@@ -2,21 +2,21 @@
 
 use std::process::Command;
 
-use crate::support::{User, stop, text};
+use crate::support::{User, output_text, terminate};
 
 fn stderr(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     String::from_utf8(output.stderr).unwrap()
 }
 
 #[test]
-fn a_quoted_or_padded_prefix() {
+fn a_quoted_or_padded_prefix_warns() {
     let user = User::new();
     let run = |prefix: &str, words: &str| stderr(user.lockattr(words).env("LOCKATTR_PREFIX", prefix));
     assert_eq!(run("app:", "run -k k -- true"), "");
     assert_eq!(run("ann's app:", "run -k k -- true"), "");
-    let holder = user.hold("--prefix app: -k k", "started; exec sleep 1000");
+    let holder = user.start_holder("--prefix app: -k k", "started; exec sleep 1000");
     for (prefix, cause) in
         [("\"app:\"", "quot"), ("'app:'", "quot"), ("app: ", "whitespace"), (" app:", "whitespace")]
     {
@@ -25,12 +25,12 @@ fn a_quoted_or_padded_prefix() {
             assert!(warning.starts_with("lockattr: warning:") && warning.contains(cause), "{warning}");
         }
     }
-    stop(holder);
+    terminate(holder);
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-fn one_table_per_postgres_role() {
+fn separate_tables_per_postgres_role_warn() {
     use crate::servers::Server;
     use crate::servers::postgres::{Postgres, execute};
 
@@ -39,14 +39,16 @@ fn one_table_per_postgres_role() {
     execute(&server.url(), roles).unwrap();
     let run = |role: &str, parameter: &str| {
         let url = format!("{}&{parameter}", server.url().replace("postgres@", &format!("{role}@")));
-        stderr(&mut User::of(&url).lockattr("run -k k -- true"))
+        stderr(&mut User::with_url(&url).lockattr("run -k k -- true"))
     };
     assert_eq!(run("app", "lockattr_migrate=true"), "");
     let cron = server.url().replace("postgres@", "cron@");
-    assert!(stderr(&mut User::of(&cron).lockattr("migrate")).contains("schema `app`"));
-    let denied =
-        User::of(&format!("{cron}&lockattr_table=app.lockattr_lock")).lockattr("list").output().unwrap();
-    assert!(text(&denied).contains("grant usage on schema"), "{}", text(&denied));
+    assert!(stderr(&mut User::with_url(&cron).lockattr("migrate")).contains("schema `app`"));
+    let denied = User::with_url(&format!("{cron}&lockattr_table=app.lockattr_lock"))
+        .lockattr("list")
+        .output()
+        .unwrap();
+    assert!(output_text(&denied).contains("grant usage on schema"), "{}", output_text(&denied));
     for (role, other) in [("cron", "app"), ("app", "cron")] {
         let warning = run(role, "lockattr_migrate=true");
         assert!(warning.contains(&format!("uses the table `{role}.lockattr_lock`")), "{warning}");

@@ -13,35 +13,35 @@ use url::{Position, Url};
 
 use crate::args::{Arguments, Command};
 use crate::exit::Failure;
-use crate::text::shown;
+use crate::format::escape_control;
 
 /// The environment variable for the store's URL. It is also set for commands that run under a lock.
-pub(crate) const VARIABLE: &str = "LOCKATTR_URL";
+pub(crate) const URL_VARIABLE: &str = "LOCKATTR_URL";
 
 /// The characters that would end a URL's path, or one URL in a quorum's list.
-const IN_PATH: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
+const PATH_ESCAPES: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
 
 /// If the store's URL is on the command line, where every local user can read it, re-executes this program with the URL
 /// in its environment instead.
-pub(crate) fn hide(args: &[OsString], arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn hide_from_process_list(args: &[OsString], arguments: &Arguments) -> Result<(), Failure> {
     let child_args = match &arguments.command {
         Command::Run(options) => options.command.len(),
         _ => 0,
     };
     let (own, child_args) = args.split_at(args.len() - child_args);
-    let Some((rest, url)) = taken_out(own) else { return Ok(()) };
-    let mut reexec = process::Command::new(this_program()?);
+    let Some((rest, url)) = extract_url_argument(own) else { return Ok(()) };
+    let mut reexec = process::Command::new(current_executable()?);
     if let Some(name) = args.first() {
         reexec.arg0(name);
     }
-    let error = reexec.args(rest.iter().skip(1)).args(child_args).env(VARIABLE, url).exec();
-    Err(Failure::broken(format!(
-        "failed to hide `--url` from the process list: {error}; set {VARIABLE} instead"
+    let error = reexec.args(rest.iter().skip(1)).args(child_args).env(URL_VARIABLE, url).exec();
+    Err(Failure::internal(format!(
+        "failed to hide `--url` from the process list: {error}; set {URL_VARIABLE} instead"
     )))
 }
 
 /// Returns the arguments without `--url`, and that option's value.
-fn taken_out(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
+fn extract_url_argument(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
     let at =
         args.iter().position(|argument| argument == "--url" || argument.as_bytes().starts_with(b"--url="))?;
     let (url, next) = match args[at].as_bytes().strip_prefix(b"--url=") {
@@ -52,23 +52,26 @@ fn taken_out(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
 }
 
 /// The path of this executable. If an upgrade has replaced the file, `/proc` still has the running version.
-pub(crate) fn this_program() -> Result<PathBuf, Failure> {
+pub(crate) fn current_executable() -> Result<PathBuf, Failure> {
     let running = PathBuf::from("/proc/self/exe");
     match std::env::current_exe() {
         Ok(path) if path.exists() => Ok(path),
         _ if running.exists() => Ok(running),
-        Ok(path) => Err(Failure::broken(format!("the executable {} no longer exists", path.display()))),
-        Err(error) => Err(Failure::broken(format!("failed to locate the lockattr executable: {error}"))),
+        Ok(path) => Err(Failure::internal(format!("the executable {} no longer exists", path.display()))),
+        Err(error) => Err(Failure::internal(format!("failed to locate the lockattr executable: {error}"))),
     }
 }
 
 /// The store's location: its URL without user, password and options.
-pub(crate) fn place(url: &str) -> String {
+pub(crate) fn redacted_location(url: &str) -> String {
     let normalized = normalize_url(url);
     let url = normalized.as_deref().unwrap_or(url);
     let Some((scheme, rest)) = url.split_once(':') else { return "…".to_owned() };
     if scheme.eq_ignore_ascii_case("quorum") {
-        return format!("quorum of {}", rest.split_whitespace().map(place).collect::<Vec<_>>().join(", "));
+        return format!(
+            "quorum of {}",
+            rest.split_whitespace().map(redacted_location).collect::<Vec<_>>().join(", ")
+        );
     }
     let hidden = format!("{scheme}:…");
     let Ok(url) = Url::parse(url) else { return hidden };
@@ -84,18 +87,18 @@ pub(crate) fn place(url: &str) -> String {
 }
 
 /// Makes the URL's SQLite paths absolute, for a child process that may change its working directory.
-pub(crate) fn for_command(url: &str) -> String {
-    let (quorum, stores) = stores(url);
+pub(crate) fn with_absolute_paths(url: &str) -> String {
+    let (quorum, stores) = split_quorum(url);
     let stores = stores.into_iter().map(|url| {
-        let Some(file) = file(url) else { return url.to_owned() };
-        let path = percent_encode(file.as_os_str().as_bytes(), &IN_PATH);
+        let Some(file) = sqlite_path(url) else { return url.to_owned() };
+        let path = percent_encode(file.as_os_str().as_bytes(), &PATH_ESCAPES);
         format!("sqlite://{path}{}", url.find('?').map_or("", |options| &url[options..]))
     });
     format!("{quorum}{}", stores.collect::<Vec<_>>().join(" "))
 }
 
 /// Returns the `quorum:` prefix, or an empty string, and the URL of each store.
-pub(crate) fn stores(url: &str) -> (&str, Vec<&str>) {
+pub(crate) fn split_quorum(url: &str) -> (&str, Vec<&str>) {
     let url = url.trim();
     match url.split_once(':') {
         Some((scheme, stores)) if scheme.eq_ignore_ascii_case("quorum") => {
@@ -106,7 +109,7 @@ pub(crate) fn stores(url: &str) -> (&str, Vec<&str>) {
 }
 
 /// The absolute path of the file that a `sqlite:` URL names.
-pub(crate) fn file(url: &str) -> Option<PathBuf> {
+pub(crate) fn sqlite_path(url: &str) -> Option<PathBuf> {
     let url = normalize_url(url).ok()?;
     let path = url.strip_prefix("sqlite:")?.split('?').next()?;
     let path = percent_decode_str(path.strip_prefix("//").unwrap_or(path)).decode_utf8().ok()?;
@@ -114,14 +117,14 @@ pub(crate) fn file(url: &str) -> Option<PathBuf> {
 }
 
 /// Formats a key for display, redacting it if the user passed a URL with a password by mistake.
-pub(crate) fn typed(key: &str) -> Cow<'_, str> {
+pub(crate) fn redact_key(key: &str) -> Cow<'_, str> {
     let user = key.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
     let is_url = user.is_some_and(|(user, _)| user.contains(':'));
-    if is_url { without_urls(key).into() } else { shown(key) }
+    if is_url { redact_urls(key).into() } else { escape_control(key) }
 }
 
 /// Removes everything after the scheme of each URL in `text`.
-pub(crate) fn without_urls(text: &str) -> String {
+pub(crate) fn redact_urls(text: &str) -> String {
     let mut parts = text.split("://");
     let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -137,18 +140,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_url_is_taken_out_and_nothing_else() {
+    fn only_the_url_argument_is_extracted() {
         let args = |words: &str| words.split(' ').map(OsString::from).collect::<Vec<_>>();
         for words in ["lockattr --url redis://:a@h list x", "lockattr list --url=redis://:a@h x"] {
             let args = args(words);
-            let (rest, url) = taken_out(&args).unwrap();
+            let (rest, url) = extract_url_argument(&args).unwrap();
             assert_eq!((rest.len(), url), (3, OsStr::new("redis://:a@h")), "{rest:?}");
         }
-        assert!(taken_out(&args("lockattr list x")).is_none());
+        assert!(extract_url_argument(&args("lockattr list x")).is_none());
     }
 
     #[test]
-    fn a_place_has_no_secrets() {
+    fn redacted_urls_contain_no_password() {
         for (url, expected) in [
             ("redis://ann:hunter2@host:6379/0", "redis://host:6379/0"),
             ("postgres://host/app?password=hunter2", "postgres://host/app"),
@@ -161,10 +164,10 @@ mod tests {
             ("sqlite:/var/lib/locks.db", "sqlite:/var/lib/locks.db"),
             ("quorum:redis://:hunter2@a redis://b redis://c", "quorum of redis://a, redis://b, redis://c"),
         ] {
-            assert_eq!(place(url), expected);
+            assert_eq!(redacted_location(url), expected);
         }
-        assert_eq!(typed("ssh://git@host/app"), "ssh://git@host/app");
-        assert_eq!(typed("redis://:hunter2@host"), "redis://…");
-        assert_eq!(without_urls("no 'redis://:hunter2@h' and x://y?z"), "no 'redis://… and x://…");
+        assert_eq!(redact_key("ssh://git@host/app"), "ssh://git@host/app");
+        assert_eq!(redact_key("redis://:hunter2@host"), "redis://…");
+        assert_eq!(redact_urls("no 'redis://:hunter2@h' and x://y?z"), "no 'redis://… and x://…");
     }
 }

@@ -4,25 +4,25 @@ use serde_json::{Value, json};
 
 use crate::servers::Server;
 use crate::servers::redis::Redis;
-use crate::support::{User, code, stop, text};
+use crate::support::{User, exit_code, output_text, terminate};
 
-fn ended(user: &User, words: &str) -> (i32, String) {
+fn code_and_output(user: &User, words: &str) -> (i32, String) {
     let output = user.lockattr(words).output().unwrap();
-    (code(output.status), text(&output))
+    (exit_code(output.status), output_text(&output))
 }
 
 #[test]
 fn a_reopened_window_allows_one_more_run() {
     let user = User::new();
-    let job = || ended(&user, "run --prefix app: -n -k k --once-per 366d -- true").0;
+    let job = || code_and_output(&user, "run --prefix app: -n -k k --once-per 366d -- true").0;
     let reopen = || {
-        let (code, text) = ended(&user, "reopen --prefix app: k --json");
+        let (code, text) = code_and_output(&user, "reopen --prefix app: k --json");
         (code, serde_json::from_str::<Value>(&text).unwrap())
     };
     assert_eq!(reopen(), (1, json!({ "reopened": false, "reason": "not_used" })));
-    let holder = user.hold("--prefix app: -k k --once-per 366d", "started; exec sleep 1000");
+    let holder = user.start_holder("--prefix app: -k k --once-per 366d", "started; exec sleep 1000");
     assert_eq!(reopen(), (1, json!({ "reopened": false, "reason": "taken" })));
-    stop(holder);
+    terminate(holder);
     assert_eq!(job(), 1);
     assert_eq!(reopen(), (0, json!({ "reopened": true, "reason": null })));
     assert_eq!([job(), job()], [0, 1]);
@@ -31,32 +31,32 @@ fn a_reopened_window_allows_one_more_run() {
 #[test]
 fn show_reports_a_used_window_until_it_is_reopened() {
     let server = Server::start(Redis::default()).unwrap();
-    for user in [User::new(), User::of(&server.url())] {
-        assert_eq!(ended(&user, "run -k plain -- true").0, 0);
-        assert!(ended(&user, "show plain").1.starts_with("plain is free."));
+    for user in [User::new(), User::with_url(&server.url())] {
+        assert_eq!(code_and_output(&user, "run -k plain -- true").0, 0);
+        assert!(code_and_output(&user, "show plain").1.starts_with("plain is free."));
 
-        assert_eq!(ended(&user, "run -k k --once-per 366d -- true").0, 0);
-        let (_, shown) = ended(&user, "show k");
+        assert_eq!(code_and_output(&user, "run -k k --once-per 366d -- true").0, 0);
+        let (_, shown) = code_and_output(&user, "show k");
         assert!(shown.contains("window, which ends in") && shown.contains("`lockattr reopen k`"), "{shown}");
         assert_eq!(user.state("k"), "free");
 
-        assert_eq!(ended(&user, "reopen k").0, 0);
-        assert!(ended(&user, "show k").1.starts_with("k is free."));
+        assert_eq!(code_and_output(&user, "reopen k").0, 0);
+        assert!(code_and_output(&user, "show k").1.starts_with("k is free."));
     }
 }
 
 #[test]
-fn a_store_that_cannot_reopen_windows_says_so() {
-    let user = User::of("quorum:sqlite:x.db sqlite:y.db sqlite:z.db");
-    assert_eq!(ended(&user, "run -k k -- true").0, 0);
-    let (code, text) = ended(&user, "reopen k");
+fn reopen_reports_an_unsupported_store() {
+    let user = User::with_url("quorum:sqlite:x.db sqlite:y.db sqlite:z.db");
+    assert_eq!(code_and_output(&user, "run -k k -- true").0, 0);
+    let (code, text) = code_and_output(&user, "reopen k");
     assert!(code == 64 && text.contains("cannot be reopened: the quorum store"), "{text}");
 }
 
 #[test]
 fn a_capital_m_means_months_with_a_warning() {
     let user = User::new();
-    let job = || ended(&user, "run --url sqlite:locks.db -n -k k --once-per 1M -- true");
+    let job = || code_and_output(&user, "run --url sqlite:locks.db -n -k k --once-per 1M -- true");
     let (code, text) = job();
     assert!(code == 0 && text.matches("`M` means months").count() == 1, "{text}");
     let (code, text) = job();
@@ -65,30 +65,32 @@ fn a_capital_m_means_months_with_a_warning() {
 
 /// Starts a job on a host whose clock is two days fast, and then on one whose clock is right.
 #[cfg(any(feature = "etcd", feature = "kubernetes"))]
-fn after_a_fast_host(server: &Server) -> (i32, String) {
+fn run_after_host_with_fast_clock(server: &Server) -> (i32, String) {
     use crate::servers::clock::{Clock, preload};
 
-    let user = User::of(&server.url());
+    let user = User::with_url(&server.url());
     // The boundary is half a day away, so that no window ends during the test.
     let hour = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 % 24;
     let job = format!("run -k k -n --once-per 1d --window-offset {}h -- true", (hour + 12) % 24);
     Clock::new(&user.file("")).unwrap().forward(std::time::Duration::from_secs(2 * 86_400)).unwrap();
     let output = preload(&mut user.lockattr(&job), &user.file("")).output().unwrap();
-    assert_eq!((code(output.status), &*text(&output)), (0, ""));
-    ended(&user, &job)
+    assert_eq!((exit_code(output.status), &*output_text(&output)), (0, ""));
+    code_and_output(&user, &job)
 }
 
 #[cfg(feature = "etcd")]
 #[test]
-fn a_grant_in_the_future_is_a_warning() {
-    let (_, text) = after_a_fast_host(&Server::start(crate::servers::etcd::Etcd::alone().unwrap()).unwrap());
+fn a_grant_dated_in_the_future_warns() {
+    let (_, text) =
+        run_after_host_with_fast_clock(&Server::start(crate::servers::etcd::Etcd::alone().unwrap()).unwrap());
     assert!(text.starts_with("lockattr: warning:") && text.contains("clocks"), "{text}");
 }
 
 #[cfg(feature = "kubernetes")]
 #[test]
 fn kubernetes_windows_follow_the_api_servers_clock() {
-    let (code, text) =
-        after_a_fast_host(&Server::start(crate::servers::kubernetes::Kubernetes::default()).unwrap());
+    let (code, text) = run_after_host_with_fast_clock(
+        &Server::start(crate::servers::kubernetes::Kubernetes::default()).unwrap(),
+    );
     assert!(code == 1 && text.contains("already acquired") && !text.contains("warning"), "{text}");
 }

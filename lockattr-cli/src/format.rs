@@ -15,48 +15,48 @@ pub(crate) fn styled(style: Style, text: impl std::fmt::Display) -> String {
 }
 
 /// Formats the two largest units of a duration, with milliseconds only if it is below a second.
-pub(crate) fn time(time: Duration) -> String {
+pub(crate) fn rounded_duration(time: Duration) -> String {
     let exact = match time.as_secs() {
         0 => Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or_default()),
         seconds => Duration::from_secs(seconds),
     };
-    let text = limit(exact);
+    let text = exact_duration(exact);
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a duration without rounding, in the syntax that options accept.
-pub(crate) fn limit(time: Duration) -> String {
+pub(crate) fn exact_duration(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace("days", "d").replace("day", "d")
 }
 
 /// A duration as JSON milliseconds, with microsecond precision.
-pub(crate) fn milliseconds(time: Duration) -> Value {
+pub(crate) fn millis_json(time: Duration) -> Value {
     json!((time.as_secs_f64() * 1e6).round() / 1e3)
 }
 
 /// Escapes control characters in untrusted text, which a terminal would otherwise interpret.
-pub(crate) fn shown(text: &str) -> Cow<'_, str> {
+pub(crate) fn escape_control(text: &str) -> Cow<'_, str> {
     if text.chars().any(char::is_control) { text.escape_debug().to_string().into() } else { text.into() }
 }
 
 /// Describes a holder, including its label unless that equals the key.
-pub(crate) fn holder(holder: &Holder, key: &str) -> String {
+pub(crate) fn describe_holder(holder: &Holder, key: &str) -> String {
     let label = if holder.label == key || holder.label.is_empty() {
         String::new()
     } else {
-        format!(" ({})", shown(&holder.label))
+        format!(" ({})", escape_control(&holder.label))
     };
-    format!("process {} on {}{label}", holder.pid, shown(&holder.host))
+    format!("process {} on {}{label}", holder.pid, escape_control(&holder.host))
 }
 
 /// Describes a key's state, in a phrase that follows its name. `None` if it is free.
-pub(crate) fn taken(record: &Record, key: &str) -> Option<String> {
+pub(crate) fn describe_state(record: &Record, key: &str) -> Option<String> {
     match &record.state {
         RecordState::Held { age, holder: by, .. } => {
-            Some(format!("held for {} by {}", time(*age), holder(by, key)))
+            Some(format!("held for {} by {}", rounded_duration(*age), describe_holder(by, key)))
         }
         RecordState::Shared { holders, .. } => {
-            let first = holders.first().map(|first| holder(first, key)).unwrap_or_default();
+            let first = holders.first().map(|first| describe_holder(first, key)).unwrap_or_default();
             let usage = permits(&record.state)
                 .map(|permits| format!(" ({} of {permits} permits)", holders.len()))
                 .unwrap_or_default();
@@ -66,7 +66,7 @@ pub(crate) fn taken(record: &Record, key: &str) -> Option<String> {
             })
         }
         RecordState::Kept { remaining } => {
-            Some(format!("reserved by a minimum hold for another {}", time(*remaining)))
+            Some(format!("reserved by a minimum hold for another {}", rounded_duration(*remaining)))
         }
         _ => None,
     }
@@ -82,7 +82,7 @@ pub(crate) fn holders(state: &RecordState) -> Vec<&Holder> {
 }
 
 /// How long until the key is free if nothing is renewed.
-pub(crate) fn left(state: &RecordState) -> Option<Duration> {
+pub(crate) fn remaining_ttl(state: &RecordState) -> Option<Duration> {
     match state {
         RecordState::Held { remaining, .. }
         | RecordState::Shared { remaining, .. }
@@ -107,7 +107,7 @@ pub(crate) fn permits(state: &RecordState) -> Option<u32> {
     }
 }
 
-pub(crate) fn record(record: &Record) -> Value {
+pub(crate) fn record_json(record: &Record) -> Value {
     let state = match &record.state {
         RecordState::Free => "free",
         RecordState::Held { .. } => "held",
@@ -118,20 +118,20 @@ pub(crate) fn record(record: &Record) -> Value {
     json!({
         "key": *record.key,
         "state": state,
-        "holders": holders(&record.state).into_iter().map(person).collect::<Vec<_>>(),
+        "holders": holders(&record.state).into_iter().map(holder_json).collect::<Vec<_>>(),
         "permits": permits(&record.state),
-        "held_ms": age(&record.state).map(milliseconds),
-        "expires_in_ms": left(&record.state).map(milliseconds),
+        "held_ms": age(&record.state).map(millis_json),
+        "expires_in_ms": remaining_ttl(&record.state).map(millis_json),
         "token": record.token.get(),
     })
 }
 
-pub(crate) fn person(holder: &Holder) -> Value {
+pub(crate) fn holder_json(holder: &Holder) -> Value {
     json!({ "host": holder.host, "pid": holder.pid, "label": holder.label })
 }
 
 /// Quotes `text` as one shell word, if necessary.
-pub(crate) fn quoted(text: &str) -> String {
+pub(crate) fn shell_quote(text: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+=,".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
@@ -144,20 +144,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_short() {
+    fn durations_are_rounded_to_two_units() {
         for (millis, text) in
             [(7, "7ms"), (1_900, "1s"), (192_000, "3m 12s"), (90_061_000, "1d 1h"), (0, "0s")]
         {
-            assert_eq!(time(Duration::from_millis(millis)), text);
+            assert_eq!(rounded_duration(Duration::from_millis(millis)), text);
         }
     }
 
     #[test]
-    fn a_key_is_one_word_for_a_shell() {
+    fn keys_are_quoted_as_one_shell_word() {
         for (key, word) in
             [("account:7", "account:7"), ("a b", "'a b'"), ("it's $x", r"'it'\''s $x'"), ("", "''")]
         {
-            assert_eq!(quoted(key), word);
+            assert_eq!(shell_quote(key), word);
         }
     }
 }

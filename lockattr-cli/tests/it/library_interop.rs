@@ -5,7 +5,7 @@ use std::path::Path;
 use lockattr::store::SqliteStore;
 use lockattr::{LockError, Locker, distributed_lock};
 
-use crate::support::{BINARY, User, code, stop, text};
+use crate::support::{BINARY, User, exit_code, output_text, terminate};
 
 #[distributed_lock(key = "nightly", locker = locker)]
 async fn nightly(locker: &Locker, work: impl AsyncFnOnce()) -> Result<(), LockError> {
@@ -14,28 +14,28 @@ async fn nightly(locker: &Locker, work: impl AsyncFnOnce()) -> Result<(), LockEr
 }
 
 #[tokio::test]
-async fn a_function_and_a_command_keep_each_other_out() {
+async fn a_locked_function_and_the_cli_exclude_each_other() {
     let user = User::new();
     assert!(user.lockattr("list").status().unwrap().success());
     let locker = Locker::new(SqliteStore::open(user.file("lockattr/locks.db")).await.unwrap());
 
-    let run = || code(user.lockattr("run --nonblock --key nightly -- true").status().unwrap());
+    let run = || exit_code(user.lockattr("run --nonblock --key nightly -- true").status().unwrap());
     nightly(&locker, async || assert_eq!(run(), 1)).await.unwrap();
     assert_eq!(run(), 0);
 
-    let running = user.hold("--key nightly", "started; exec sleep 1000");
+    let running = user.start_holder("--key nightly", "started; exec sleep 1000");
     let error = nightly(&locker, async || unreachable!("the command has the lock")).await.unwrap_err();
     assert!(error.is_busy() && error.to_string().contains(&running.id().to_string()), "{error}");
-    stop(running);
+    terminate(running);
     nightly(&locker, async || ()).await.unwrap();
 }
 
 #[test]
-fn the_example_shows_it() {
+fn the_nightly_example_prints_the_expected_output() {
     let example = Path::new(BINARY).with_file_name("examples").join("nightly");
-    let output = User::new().at_home(example).output().unwrap();
+    let output = User::new().command(example).output().unwrap();
     let expected = "while the function runs, the command ends with Some(1)\n\
                     while the command runs, the function is busy: true\n\
                     then it runs\n";
-    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{}", text(&output));
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{}", output_text(&output));
 }

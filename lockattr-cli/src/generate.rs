@@ -14,7 +14,7 @@ pub(crate) fn completions(shell: Shell) -> String {
 }
 
 /// The man page of `lockattr` itself, or of one subcommand.
-pub(crate) fn manual(subcommand: Option<&str>) -> Result<String, Failure> {
+pub(crate) fn man_page(subcommand: Option<&str>) -> Result<String, Failure> {
     let mut root = Arguments::command();
     // Gives the subcommands their full names and the global options.
     root.build();
@@ -31,6 +31,6 @@ pub(crate) fn manual(subcommand: Option<&str>) -> Result<String, Failure> {
     let usage = page.render_usage().to_string();
     let page = page.override_usage(usage.trim_start_matches("Usage: ").to_owned());
     let mut text = Vec::new();
-    Man::new(page).render(&mut text).map_err(|error| Failure::broken(error.to_string()))?;
+    Man::new(page).render(&mut text).map_err(|error| Failure::internal(error.to_string()))?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }

@@ -5,29 +5,29 @@ use std::process::Child;
 
 use rustix::process::Signal;
 
-use crate::support::{User, code, eventually, runs, send_to};
+use crate::support::{User, eventually, exit_code, is_running, signal_child};
 
 /// Exits only after SIGTERM and once the file `go` exists.
-const JOB: &str = "trap 'touch terminated' TERM; echo $$ > job
+const JOB_SCRIPT: &str = "trap 'touch terminated' TERM; echo $$ > job
     until [ -e terminated ] && [ -e go ]; do sleep 0.02; done";
 
 /// Returns the run and the job's process id.
-fn start(user: &User, options: &str, command: &str) -> (Child, i32) {
-    fs::write(user.file("job.sh"), JOB).unwrap();
-    (user.shell(options, command).spawn().unwrap(), user.number("job"))
+fn start_job(user: &User, options: &str, command: &str) -> (Child, i32) {
+    fs::write(user.file("job.sh"), JOB_SCRIPT).unwrap();
+    (user.run_script(options, command).spawn().unwrap(), user.wait_for_number("job"))
 }
 
 #[test]
 fn sigterm_reaches_the_job_and_the_lock_outlasts_it() {
     for command in ["timeout -k 100 100 sh job.sh; exit", "env -i timeout -k 100 100 sh job.sh; exit"] {
         let user = User::new();
-        let (mut run, job) = start(&user, "-k k --expires 1h --kill-after 10m", command);
-        send_to(&run, Signal::TERM);
+        let (mut run, job) = start_job(&user, "-k k --expires 1h --kill-after 10m", command);
+        signal_child(&run, Signal::TERM);
         eventually("the job gets SIGTERM", || user.file("terminated").exists());
         assert_eq!(user.state("k"), "held");
         fs::write(user.file("go"), "").unwrap();
-        assert_eq!(code(run.wait().unwrap()), 143);
-        assert!(!runs(job));
+        assert_eq!(exit_code(run.wait().unwrap()), 143);
+        assert!(!is_running(job));
         assert_eq!(user.state("k"), "free");
     }
 }
@@ -35,13 +35,13 @@ fn sigterm_reaches_the_job_and_the_lock_outlasts_it() {
 #[test]
 fn the_watchdog_kills_the_job_of_a_killed_run() {
     let user = User::new();
-    let (mut run, job) = start(&user, "-k k", "timeout -k 100 100 sh job.sh; exit");
-    let (mut neighbour, other_job) = start(&User::new(), "-k k", "timeout -k 100 100 sh job.sh; exit");
-    send_to(&run, Signal::KILL);
+    let (mut run, job) = start_job(&user, "-k k", "timeout -k 100 100 sh job.sh; exit");
+    let (mut neighbour, other_job) = start_job(&User::new(), "-k k", "timeout -k 100 100 sh job.sh; exit");
+    signal_child(&run, Signal::KILL);
     run.wait().unwrap();
-    eventually("the job is killed", || !runs(job));
-    assert!(runs(other_job));
-    send_to(&neighbour, Signal::KILL);
+    eventually("the job is killed", || !is_running(job));
+    assert!(is_running(other_job));
+    signal_child(&neighbour, Signal::KILL);
     neighbour.wait().unwrap();
 }
 
@@ -49,18 +49,18 @@ fn the_watchdog_kills_the_job_of_a_killed_run() {
 fn a_lost_lock_stops_the_job() {
     let user = User::new();
     let (mut run, job) =
-        start(&user, "-k k --expires 6 --kill-after 0.2", "timeout -k 100 100 sh job.sh; exit");
+        start_job(&user, "-k k --expires 6 --kill-after 0.2", "timeout -k 100 100 sh job.sh; exit");
     let token = &user.show("k")["token"];
     assert!(user.lockattr(&format!("break k --token {token}")).output().unwrap().status.success());
-    assert_eq!(code(run.wait().unwrap()), 75);
-    assert!(!runs(job));
+    assert_eq!(exit_code(run.wait().unwrap()), 75);
+    assert!(!is_running(job));
 }
 
 #[test]
 fn a_job_left_in_the_background_is_stopped_before_the_release() {
     let user = User::new();
     let command = "timeout -k 100 100 sh job.sh & until [ -s job ]; do sleep 0.02; done";
-    let (mut run, job) = start(&user, "-k k --kill-after 0.2", command);
-    assert_eq!(code(run.wait().unwrap()), 0);
-    assert!(!runs(job));
+    let (mut run, job) = start_job(&user, "-k k --kill-after 0.2", command);
+    assert_eq!(exit_code(run.wait().unwrap()), 0);
+    assert!(!is_running(job));
 }
